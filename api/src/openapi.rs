@@ -134,7 +134,7 @@ impl Document {
 
     fn into_v3(self) -> Value {
         let definitions = self.definitions();
-        json!({
+        let mut document = json!({
             "openapi": "3.0.0",
             "info": {"title": "Kubernetes", "version": API_VERSION},
             "paths": self.paths,
@@ -142,7 +142,9 @@ impl Document {
                 "schemas": definitions,
                 "securitySchemes": {"BearerToken": bearer_token()},
             },
-        })
+        });
+        paths::drop_empty(&mut document["components"], "schemas");
+        document
     }
 
     /// The definitions that are used, and those they use.

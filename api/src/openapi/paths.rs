@@ -18,6 +18,18 @@ const PATCH_TYPES: [&str; 4] = [
     "application/apply-patch+yaml",
 ];
 
+/// Upstream leaves empty lists and maps out.
+pub(super) fn drop_empty(object: &mut Value, key: &str) {
+    let is_empty = match &object[key] {
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+        _ => false,
+    };
+    if let Some(fields) = object.as_object_mut().filter(|_| is_empty) {
+        fields.shift_remove(key);
+    }
+}
+
 const RESOURCE_LIST: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList";
 
 fn root(group: &str, version: &str) -> String {
@@ -146,12 +158,14 @@ impl Document {
         self.write_answers(&mut out, answers, answer, operation.types);
         out["x-kubernetes-action"] = json!(operation.action);
         out["x-kubernetes-group-version-kind"] = kind_json(&operation.gvk);
+        drop_empty(&mut out, "parameters");
         let mut parameters = parameters::of_path(dialect, path, operation.action == "connect");
         parameters.extend(streams::options(dialect, operation.subresource));
         let item = self
             .paths
             .entry(path)
             .or_insert_with(|| json!({"parameters": parameters}));
+        drop_empty(item, "parameters");
         item[operation.method] = out;
     }
 

@@ -30,10 +30,6 @@ func describe(_ context.Context, config *rest.Config) error {
 		return err
 	}
 	for path, version := range paths {
-		// Not compared: the two differ for these, which describe no object. docs/status.md says so.
-		if path == "openid/v1/jwks" || path == ".well-known/openid-configuration" {
-			continue
-		}
 		if err := compare(version); err != nil {
 			return fmt.Errorf("%s: %w", path, err)
 		}

@@ -21,9 +21,10 @@ pub(in super::super) fn encode(document: &Value) -> Vec<u8> {
         }
     });
     out.message(5, |components| {
-        components.message(1, |schemas| {
-            named_schemas(schemas, document.pointer("/components/schemas"));
-        });
+        let found = document.pointer("/components/schemas");
+        if found.is_some() {
+            components.message(1, |schemas| named_schemas(schemas, found));
+        }
         components.message(7, |schemes| {
             let found = document.pointer("/components/securitySchemes");
             for (name, scheme) in entries(found) {
