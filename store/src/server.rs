@@ -4,7 +4,6 @@
 //! over the leadership, drain clients with a deadline, stop consensus, flush.
 
 mod clients;
-pub(crate) mod http2;
 pub(crate) mod listen;
 mod metrics;
 pub(crate) mod start;
@@ -208,7 +207,7 @@ fn desk(
     config: &Config,
     admin: AdminServer,
     calls: crate::services::Calls,
-) -> http2::Desk {
+) -> clients::Desk {
     let options = crate::services::Options {
         request_bytes_max: config.max_request_bytes,
         txn_ops_max: config.max_txn_ops,
@@ -218,7 +217,7 @@ fn desk(
     let services = crate::services::services(Arc::clone(&replica) as Arc<_>, options, calls);
     let (routes, lane) = services;
     let routes = crate::http::face(routes, replica, admin, options.message_bytes_max());
-    http2::Desk {
+    clients::Desk {
         routes: routes.prepare(),
         lane,
         streams_max: config.max_concurrent_streams,

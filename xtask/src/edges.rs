@@ -48,9 +48,20 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &[],
         dev: &[],
     },
+    // The HTTP/2 server of the client port; it knows no service: docs/decisions/0010.
+    Edges {
+        name: "corten-store-http2",
+        normal: &["corten-base"],
+        dev: &[],
+    },
     Edges {
         name: "corten-store",
-        normal: &["corten-base", "corten-proto", "corten-store-core"],
+        normal: &[
+            "corten-base",
+            "corten-proto",
+            "corten-store-core",
+            "corten-store-http2",
+        ],
         dev: &[],
     },
     // The apiserver reaches the store only through its gRPC API; tests start one in process.

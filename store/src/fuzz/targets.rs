@@ -16,6 +16,7 @@ use corten_proto::corten::store::v1 as pb;
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store_core::Revision;
 use corten_store_core::backend::Backend as _;
+use corten_store_http2::answer_all;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
@@ -30,7 +31,6 @@ use crate::raft::snapshot::SnapshotDir;
 use crate::raft::types::MemberId;
 use crate::raft::wal::{self, Wal, WalOptions};
 use crate::replica::backup;
-use crate::server::http2::answer_all;
 
 fn nothing(_: &mut Vec<u8>) {}
 

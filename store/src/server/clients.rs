@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_store_http2 as http2;
 use futures::{Stream, StreamExt as _};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -17,7 +18,10 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 use tower::Service as _;
 
-use super::http2::{self, Desk};
+use crate::services::lane::Lane;
+
+/// Routes client requests to the services of this member.
+pub(super) type Desk = http2::Desk<Lane>;
 
 /// Whoever connects and says nothing is not waited for.
 const FIRST_WORD: Duration = Duration::from_secs(30);

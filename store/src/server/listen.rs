@@ -21,7 +21,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::{Connected, TcpIncoming};
 
-use super::http2::Desk;
+use super::clients::Desk;
 use super::{Serving, StoreError, clients};
 use crate::config::{Listen, ServerFiles};
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use corten_proto::etcd::etcdserverpb::kv_server::Kv as Api;
+use corten_store_http2::{FastPath, PREFIX_BYTES, too_long};
 use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap};
 use prost::Message;
@@ -18,8 +19,6 @@ use super::kv::Kv;
 use super::sound;
 use crate::offload::offload;
 
-/// The flag that a message is compressed, and its length.
-pub(crate) const PREFIX_BYTES: usize = 5;
 /// Answers from this size on are encoded where they hold nobody up.
 const LONG_BYTES: usize = 64 << 10;
 
@@ -30,24 +29,6 @@ pub(crate) enum Call {
     Put,
     DeleteRange,
     Txn,
-}
-
-impl Call {
-    /// The call of a path, if it is one of these.
-    pub(crate) fn of(path: &[u8]) -> Option<Self> {
-        let all = [Self::Range, Self::Put, Self::DeleteRange, Self::Txn];
-        all.into_iter().find(|call| call.path().as_bytes() == path)
-    }
-
-    /// Its path.
-    pub(crate) fn path(self) -> &'static str {
-        match self {
-            Self::Range => "/etcdserverpb.KV/Range",
-            Self::Put => "/etcdserverpb.KV/Put",
-            Self::DeleteRange => "/etcdserverpb.KV/DeleteRange",
-            Self::Txn => "/etcdserverpb.KV/Txn",
-        }
-    }
 }
 
 /// Answers them. Clones are the same.
@@ -62,14 +43,31 @@ impl Lane {
             kv: Arc::new(Kv(context)),
         }
     }
+}
 
-    /// What a message may be.
-    pub(crate) fn message_bytes_max(&self) -> usize {
+impl FastPath for Lane {
+    type Method = Call;
+
+    fn method(path: &[u8]) -> Option<Call> {
+        let all = [Call::Range, Call::Put, Call::DeleteRange, Call::Txn];
+        all.into_iter()
+            .find(|call| Self::path(*call).as_bytes() == path)
+    }
+
+    fn path(call: Call) -> &'static str {
+        match call {
+            Call::Range => "/etcdserverpb.KV/Range",
+            Call::Put => "/etcdserverpb.KV/Put",
+            Call::DeleteRange => "/etcdserverpb.KV/DeleteRange",
+            Call::Txn => "/etcdserverpb.KV/Txn",
+        }
+    }
+
+    fn message_bytes_max(&self) -> usize {
         self.kv.0.options().message_bytes_max()
     }
 
-    /// Answers a request of one message, which has its prefix as the answer has.
-    pub(crate) fn call(
+    fn call(
         &self,
         call: Call,
         headers: HeaderMap,
@@ -116,13 +114,6 @@ fn unprefixed(mut frame: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
         true => Ok(message),
         false => Err(Status::internal("corten: the request is not one message")),
     }
-}
-
-/// In the words of the library behind all other calls, which clients may know.
-pub(crate) fn too_long(len: usize, bytes_max: usize) -> Status {
-    Status::out_of_range(format!(
-        "Error, decoded message length too large: found {len} bytes, the limit is: {bytes_max} bytes"
-    ))
 }
 
 fn read<T: Message + Default>(

@@ -81,6 +81,7 @@ impl Intake {
     }
 
     /// Bytes that were read since the last call.
+    #[inline]
     pub(super) fn take_read(&self) -> usize {
         std::mem::take(&mut self.0.state.lock().read)
     }

@@ -17,6 +17,7 @@ mod call;
 mod connection;
 mod deadline;
 mod encoder;
+mod fast_path;
 mod frame;
 mod hpack;
 mod huffman;
@@ -34,25 +35,27 @@ use tokio::task::unconstrained;
 use tokio::time::timeout_at;
 use tonic::service::Routes;
 
-use crate::services::lane::Lane;
 use connection::Connection;
+pub use fast_path::{FastPath, PREFIX_BYTES, too_long};
 
 /// How long a connection is kept for a client that has yet to read its last answers.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Who answers the requests of a connection.
 #[derive(Clone)]
-pub(crate) struct Desk {
-    pub(crate) routes: Routes,
-    pub(crate) lane: Lane,
+pub struct Desk<F> {
+    /// Serves every request that the fast path does not.
+    pub routes: Routes,
+    /// Serves the most frequent unary methods.
+    pub lane: F,
     /// Requests of one connection at a time.
-    pub(crate) streams_max: u32,
+    pub streams_max: u32,
     /// What is known of the client, for whoever answers it.
-    pub(crate) facts: Extensions,
+    pub facts: Extensions,
 }
 
 /// Whether what a client has sent first is HTTP/2; none: that cannot be told yet.
-pub(crate) fn is_spoken(first: &[u8]) -> Option<bool> {
+pub fn is_spoken(first: &[u8]) -> Option<bool> {
     let preface = frame::PREFACE;
     let here = first.len().min(preface.len());
     if first[..here] != preface[..here] {
@@ -62,7 +65,12 @@ pub(crate) fn is_spoken(first: &[u8]) -> Option<bool> {
 }
 
 /// Serves one connection, of which `read` has come already, until it ends. After `stop` it takes on nothing new.
-pub(crate) async fn serve<IO>(io: IO, read: BytesMut, desk: Desk, stop: Shutdown) -> io::Result<()>
+pub async fn serve<IO>(
+    io: IO,
+    read: BytesMut,
+    desk: Desk<impl FastPath>,
+    stop: Shutdown,
+) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
@@ -77,8 +85,8 @@ where
 }
 
 /// For fuzzing: what is read of one connection's bytes, and what would be written for it, if every request were answered.
-#[cfg(test)]
-pub(crate) fn answer_all(bytes: &[u8]) -> (usize, usize) {
+#[doc(hidden)]
+pub fn answer_all(bytes: &[u8]) -> (usize, usize) {
     let (mut machine, mut inbox, mut events) = (
         machine::Machine::new(machine::Limits::new(100)),
         BytesMut::from(bytes),

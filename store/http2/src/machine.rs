@@ -217,11 +217,13 @@ impl Machine {
     }
 
     /// What is to be written.
+    #[inline]
     pub(super) fn out(&mut self) -> &mut Outbox {
         &mut self.out
     }
 
     /// Whether to read more: a client that does not take answers is not heard either.
+    #[inline]
     pub(super) fn listens(&self) -> bool {
         self.out.len() < OUT_BYTES * 2
     }

@@ -14,7 +14,7 @@ pub(super) type Heard = Result<Option<Event>, Failure>;
 
 impl Machine {
     /// Takes frames from the front of `inbox` until one means something to others. None: more bytes are needed.
-    pub(in super::super) fn next(&mut self, inbox: &mut BytesMut) -> Heard {
+    pub(crate) fn next(&mut self, inbox: &mut BytesMut) -> Heard {
         if !self.greeted {
             let preface = frame::PREFACE;
             let here = inbox.len().min(preface.len());
@@ -194,7 +194,8 @@ impl Machine {
     }
 
     /// Somebody has read so much of some bodies: the client may send as much again.
-    pub(in super::super) fn consumed(&mut self, bytes: usize) {
+    #[inline]
+    pub(crate) fn consumed(&mut self, bytes: usize) {
         self.consumed += u32::try_from(bytes).unwrap_or(u32::MAX);
         if self.consumed >= CONNECTION_WINDOW / 2 {
             let more = std::mem::take(&mut self.consumed);
@@ -204,7 +205,8 @@ impl Machine {
     }
 
     /// So much of it was of one stream.
-    pub(in super::super) fn consumed_of(&mut self, stream: u32, bytes: usize) {
+    #[inline]
+    pub(crate) fn consumed_of(&mut self, stream: u32, bytes: usize) {
         let Some(open) = self.streams.get_mut(&stream).filter(|open| !open.heard) else {
             return;
         };

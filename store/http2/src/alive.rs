@@ -33,6 +33,7 @@ impl Alive {
     }
 
     /// The client has said something.
+    #[inline]
     pub(super) fn heard(&mut self) {
         self.heard = true;
     }

@@ -27,6 +27,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.bytes + self.tail.len()
     }

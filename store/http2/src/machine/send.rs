@@ -10,7 +10,7 @@ use super::{Failure, Machine, OUT_BYTES, PENDING_BYTES, STREAMS_A_STRAIN};
 
 /// How an answer ends.
 #[derive(Debug)]
-pub(in super::super) enum End {
+pub(crate) enum End {
     /// With its last byte.
     Plain,
     /// As gRPC that went well.
@@ -21,7 +21,7 @@ pub(in super::super) enum End {
 
 impl Machine {
     /// Answers a gRPC request with one message, which has its prefix already.
-    pub(in super::super) fn answer(&mut self, stream: u32, message: Bytes) {
+    pub(crate) fn answer(&mut self, stream: u32, message: Bytes) {
         let Some(open) = self.streams.get(&stream) else {
             return;
         };
@@ -43,7 +43,7 @@ impl Machine {
     }
 
     /// Begins an answer. With `ended` that is all of it.
-    pub(in super::super) fn begin(
+    pub(crate) fn begin(
         &mut self,
         stream: u32,
         status: StatusCode,
@@ -64,7 +64,7 @@ impl Machine {
     }
 
     /// Adds to the body of an answer.
-    pub(in super::super) fn data(&mut self, stream: u32, data: Bytes) {
+    pub(crate) fn data(&mut self, stream: u32, data: Bytes) {
         let open = self.streams.get_mut(&stream);
         if let Some(open) = open.filter(|_| !data.is_empty()) {
             open.pending_bytes += data.len();
@@ -74,7 +74,7 @@ impl Machine {
     }
 
     /// Ends an answer, once all of its body is sent.
-    pub(in super::super) fn end(&mut self, stream: u32, end: End) {
+    pub(crate) fn end(&mut self, stream: u32, end: End) {
         match self.streams.get_mut(&stream) {
             Some(open) if !open.pending.is_empty() => open.end = Some(end),
             Some(_) => self.finish(stream, end),
@@ -83,7 +83,8 @@ impl Machine {
     }
 
     /// Whether to ask for more of a body. If not, `fed` will name the stream once there is room.
-    pub(in super::super) fn has_room(&mut self, stream: u32) -> bool {
+    #[inline]
+    pub(crate) fn has_room(&mut self, stream: u32) -> bool {
         let Some(open) = self.streams.get_mut(&stream) else {
             return false;
         };
@@ -92,12 +93,13 @@ impl Machine {
     }
 
     /// Streams that have room again.
-    pub(in super::super) fn fed(&mut self) -> Vec<u32> {
+    #[inline]
+    pub(crate) fn fed(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.fed)
     }
 
     /// Makes frames of what waits, as far as the windows and the space for bytes ready to be written allow.
-    pub(in super::super) fn pump(&mut self) {
+    pub(crate) fn pump(&mut self) {
         while self.out.len() < OUT_BYTES
             && let Some(stream) = self.waiting.pop_front()
         {
@@ -113,7 +115,8 @@ impl Machine {
     }
 
     /// Whether `pump` would make frames once what is ready has been written.
-    pub(in super::super) fn has_more(&self) -> bool {
+    #[inline]
+    pub(crate) fn has_more(&self) -> bool {
         self.window > 0 && !self.waiting.is_empty()
     }
 

@@ -22,6 +22,7 @@ use super::Desk;
 use super::alive::Alive;
 use super::bell::{Bell, Rope};
 use super::call::Call;
+use super::fast_path::FastPath;
 use super::frame::Code;
 use super::machine::{Event, Limits, Machine};
 
@@ -32,17 +33,17 @@ const TURNS: usize = 8;
 /// Parts of messages whose rest is still to come, of all requests of a connection together.
 const PARTS_BYTES_MAX: usize = 64 << 20;
 
-pub(super) struct Connection<IO> {
+pub(super) struct Connection<IO, F: FastPath> {
     io: IO,
     inbox: BytesMut,
     machine: Machine,
-    calls: HashMap<u32, Call>,
+    calls: HashMap<u32, Call<F>>,
     /// Bytes in parts of messages.
     parts: usize,
     bell: Arc<Bell>,
     /// Streams that were woken; empty between two turns.
     rung: Vec<u32>,
-    desk: Desk,
+    desk: Desk<F>,
     alive: Alive,
     stop: BoxFuture<'static, ()>,
     stage: Stage,
@@ -57,9 +58,9 @@ enum Stage {
     Ending,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
     /// `inbox` holds what has been read of it.
-    pub(super) fn new(io: IO, inbox: BytesMut, desk: Desk, stop: Shutdown) -> Self {
+    pub(super) fn new(io: IO, inbox: BytesMut, desk: Desk<F>, stop: Shutdown) -> Self {
         Self {
             io,
             inbox,

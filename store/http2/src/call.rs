@@ -25,22 +25,22 @@ use super::Desk;
 use super::bell::{Bell, Rope};
 use super::body::{self, Intake};
 use super::deadline;
+use super::fast_path::{FastPath, PREFIX_BYTES, too_long};
 use super::frame::Code;
 use super::machine::{End, Machine, Request};
-use crate::services::lane::{self, PREFIX_BYTES};
 
 /// A request that is being worked on.
-pub(super) struct Call {
+pub(super) struct Call<F: FastPath> {
     rope: Arc<Rope>,
     waker: Waker,
-    work: Work,
+    work: Work<F::Method>,
     /// Where the rest of its body goes.
     intake: Option<Intake>,
 }
 
-enum Work {
+enum Work<M> {
     /// The one message of a frequent call is still coming.
-    Collecting(lane::Call, HeaderMap, Collected),
+    Collecting(M, HeaderMap, Collected),
     Answering(BoxFuture<'static, Result<Bytes, Status>>),
     /// Some service is to begin its answer; with a head alone when only that was asked for.
     Beginning(BoxFuture<'static, Response<Body>>, bool),
@@ -66,10 +66,12 @@ impl Collected {
         self.all.extend_from_slice(&part);
     }
 
+    #[inline]
     fn len(&self) -> usize {
         self.first.len() + self.all.len()
     }
 
+    #[inline]
     fn whole(self) -> Bytes {
         match self.all.is_empty() {
             true => self.first,
@@ -78,9 +80,9 @@ impl Collected {
     }
 }
 
-impl Call {
-    pub(super) fn begin(desk: &Desk, rope: &Arc<Rope>, request: Request, ended: bool) -> Self {
-        let frequent = lane::Call::of(&request.path)
+impl<F: FastPath> Call<F> {
+    pub(super) fn begin(desk: &Desk<F>, rope: &Arc<Rope>, request: Request, ended: bool) -> Self {
+        let frequent = F::method(&request.path)
             .filter(|_| request.method == Method::POST && is_grpc(&request.headers) && !ended);
         let (work, intake) = match frequent {
             Some(call) => {
@@ -111,7 +113,7 @@ impl Call {
     }
 
     /// Takes more of the body. Whether there is something to do now.
-    pub(super) fn add(&mut self, desk: &Desk, data: Bytes, ended: bool, bell: &Bell) -> bool {
+    pub(super) fn add(&mut self, desk: &Desk<F>, data: Bytes, ended: bool, bell: &Bell) -> bool {
         if let Some(intake) = &self.intake {
             // Whoever reads it wakes this when there is an answer.
             intake.push(&data, ended);
@@ -125,14 +127,14 @@ impl Call {
         let len = message.len();
         let bytes_max = desk.lane.message_bytes_max();
         if len > bytes_max + PREFIX_BYTES {
-            let refused = lane::too_long(len - PREFIX_BYTES, bytes_max);
+            let refused = too_long(len - PREFIX_BYTES, bytes_max);
             self.work = Work::Answering(futures::future::ready(Err(refused)).boxed());
             return true;
         }
         if !ended {
             return false;
         }
-        let span = trace::request("store", "POST", call.path(), headers);
+        let span = trace::request("store", "POST", F::path(*call), headers);
         let limit = deadline::of(headers);
         let message = std::mem::take(message).whole();
         let extensions = desk.facts.clone();
@@ -223,7 +225,12 @@ fn stream_body(
 }
 
 /// Has a request answered by the routes.
-fn route(desk: &Desk, rope: &Arc<Rope>, asked: Request, ended: bool) -> (Work, Option<Intake>) {
+fn route<F: FastPath>(
+    desk: &Desk<F>,
+    rope: &Arc<Rope>,
+    asked: Request,
+    ended: bool,
+) -> (Work<F::Method>, Option<Intake>) {
     let Ok(uri) = Uri::from_maybe_shared(asked.path) else {
         let mut refusal = Response::new(Body::empty());
         *refusal.status_mut() = StatusCode::BAD_REQUEST;
@@ -258,6 +265,7 @@ fn route(desk: &Desk, rope: &Arc<Rope>, asked: Request, ended: bool) -> (Work, O
     (Work::Beginning(answer, head_only), intake)
 }
 
+#[inline]
 fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE);
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))

@@ -22,16 +22,19 @@ pub(super) struct Bell {
 
 impl Bell {
     /// Who is to be woken.
+    #[inline]
     pub(super) fn listen(&self, waker: &Waker) {
         self.task.register(waker);
     }
 
     /// The streams that were woken since the last call. Takes an empty list and gives a full one.
+    #[inline]
     pub(super) fn rung(&self, list: &mut Vec<u32>) {
         std::mem::swap(&mut *self.rung.lock(), list);
     }
 
     /// Somebody has read so much of a body.
+    #[inline]
     pub(super) fn add_read(&self, bytes: usize) {
         if self.read.fetch_add(bytes, Ordering::Relaxed) + bytes >= UNTOLD_BYTES {
             self.task.wake();
@@ -39,6 +42,7 @@ impl Bell {
     }
 
     /// Bytes of bodies that were read since the last call.
+    #[inline]
     pub(super) fn take_read(&self) -> usize {
         self.read.swap(0, Ordering::Relaxed)
     }
@@ -67,6 +71,7 @@ impl Rope {
 
     /// To be called before the stream is polled, so that what wakes it meanwhile is not missed. A swap: what is polled must not be
     /// looked at before.
+    #[inline]
     pub(super) fn release(&self) {
         self.pulled.swap(false, Ordering::AcqRel);
     }
