@@ -1,6 +1,6 @@
 //! Backups on a schedule: when the next one is due, what is told about each, and what an alert can be built on.
 //!
-//! Not how one is taken or kept (`corten_store::archive`). Invariant: a failed backup is tried again soon and shows as
+//! Not how one is taken or kept (`corten_store_backup`). Invariant: a failed backup is tried again soon and shows as
 //! failed until one succeeds; nothing is removed unless a good one was just made.
 
 use std::time::Duration;
@@ -9,9 +9,7 @@ use anyhow::{Result, bail};
 use corten_base::admin::AdminServer;
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
-use corten_store::archive::{
-    self, Manifest, Place, PlaceError, Retained, Source, TakeError, TakeOptions,
-};
+use corten_store_backup::{Manifest, Place, PlaceError, Retained, Source, TakeError, TakeOptions};
 use jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -116,7 +114,13 @@ impl Figures {
 /// Takes one backup, checks it, and then removes what is too many.
 pub async fn once(job: &Job, figures: &Figures) -> Result<Made, Failure> {
     let began = Instant::now();
-    let taken = match Box::pin(archive::take(&job.source, &job.place, &job.options)).await {
+    let taken = match Box::pin(corten_store_backup::take(
+        &job.source,
+        &job.place,
+        &job.options,
+    ))
+    .await
+    {
         Ok(taken) => taken,
         Err(error) => {
             figures.failed.inc();
@@ -131,7 +135,7 @@ pub async fn once(job: &Job, figures: &Figures) -> Result<Made, Failure> {
     figures.bytes.set(number(manifest.stored_bytes));
     figures.revision.set(manifest.revision);
     let keep = job.keep.unwrap_or(usize::MAX);
-    match archive::retain(&job.place, keep, &manifest, Timestamp::now()).await {
+    match corten_store_backup::retain(&job.place, keep, &manifest, Timestamp::now()).await {
         Ok(retained) => {
             figures.good.set(number(retained.good as u64));
             Ok(Made { manifest, retained })
@@ -187,7 +191,7 @@ pub async fn every(
 
 /// How long the newest good backup is good enough. A place that cannot be asked is asked by taking one.
 async fn until_due(job: &Job, period: Duration) -> Duration {
-    let Ok(found) = archive::found(&job.place).await else {
+    let Ok(found) = corten_store_backup::found(&job.place).await else {
         return Duration::ZERO;
     };
     let newest = found.iter().find(|kept| kept.good);

@@ -24,7 +24,8 @@ use tonic::service::Routes;
 use tower::Service;
 
 use crate::replica::Replica;
-use crate::services::{ETCD_VERSION, STORAGE_VERSION};
+use crate::services::ETCD_VERSION;
+use crate::snapshot::STORAGE_VERSION;
 pub(crate) use gateway::Gateway;
 
 /// The services with everything else that the client port answers.

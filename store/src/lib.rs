@@ -3,7 +3,6 @@
 //! Knows keys, bytes and revisions, and no kind of Kubernetes.
 //! Invariant: services know only the `Replica` trait, so that a member in memory and a member of a cluster answer alike.
 
-pub mod archive;
 mod config;
 mod disk;
 #[cfg(test)]
@@ -24,6 +23,7 @@ mod server;
 pub mod services;
 #[cfg(test)]
 mod sim;
+mod snapshot;
 mod trickle;
 
 pub use config::{Config, Repair};
@@ -32,3 +32,4 @@ pub use recover::{RecoverError, Recovered, Recovery, Refusal, recover};
 pub use repair::Refusal as RepairRefusal;
 pub use restore::{RestoreError, Restored, check_empty, restore};
 pub use server::{Store, StoreError};
+pub use snapshot::{BoltError, EtcdError};

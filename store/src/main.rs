@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser};
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
-use corten_store::archive::Secret;
 use corten_store::{Config, Refounding, Store};
+use corten_store_backup::Secret;
 
 /// A member of Corten's replicated key-value store, which speaks etcd's v3 API.
 #[derive(Parser)]

@@ -2,10 +2,8 @@
 //! Not here: the services, and how a replica agrees with its peers.
 //! Invariant: a proposal is answered after it is applied here and its events are with the watches of this member.
 
-pub mod backup;
 pub mod engine;
 pub(crate) mod health;
-pub(crate) mod pieces;
 pub mod usage;
 pub mod watches;
 

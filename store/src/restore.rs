@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corten_store_backup::rows;
+use corten_store_backup::{OpenError, Secret};
 use corten_store_core::backend::{Backend, BackendError};
 use corten_store_core::{FOUNDING, Refounding, Store};
 use openraft::Membership;
 use prost::Message;
 
-use crate::archive::{self, EtcdError, OpenError, Secret, etcd};
 use crate::config::{Config, ConfigError, Settings};
 use crate::raft::codec;
 use crate::raft::identity;
@@ -23,8 +24,8 @@ use crate::raft::snapshot::sync_dir;
 use crate::raft::tables::Tables as _;
 use crate::raft::types::{LogId, StoredMembership};
 use crate::raft::wal::{Wal, WalError, WalOptions};
-use crate::replica::backup;
 use crate::rocks::{Rocks, RocksOptions};
+use crate::snapshot::{EtcdError, etcd};
 
 /// What the name of a folder in the making adds to that of the data folder.
 pub(crate) const BUILDING: &str = ".restoring";
@@ -40,7 +41,7 @@ pub enum RestoreError {
     NotEmpty(PathBuf),
     /// The copy cannot be used.
     #[error("the backup {0} cannot be restored")]
-    Backup(PathBuf, #[source] backup::RestoreError),
+    Backup(PathBuf, #[source] rows::RestoreError),
     /// The copy cannot be opened.
     #[error("the backup {0} cannot be opened")]
     Open(PathBuf, #[source] OpenError),
@@ -97,9 +98,9 @@ pub fn restore(
             rows.map_err(|error| RestoreError::Etcd(backup.to_owned(), error))
         });
     }
-    let mut copy = archive::open(file, secret).map_err(unusable)?;
+    let mut copy = corten_store_backup::open(file, secret).map_err(unusable)?;
     fill(&settings, how, |rocks| {
-        let rows = backup::restore(rocks, &mut copy);
+        let rows = rows::restore(rocks, &mut copy);
         rows.map_err(|error| RestoreError::Backup(backup.to_owned(), error))
     })
 }

@@ -39,7 +39,7 @@ pub use access::Options;
 pub(crate) use calls::Calls;
 use context::Context;
 use lane::Lane;
-pub(crate) use maintenance::{ETCD_VERSION, STORAGE_VERSION};
+pub(crate) use maintenance::ETCD_VERSION;
 
 /// All services of a replica, to be mounted on a server.
 pub fn routes(replica: Arc<dyn Replica>, options: Options) -> Routes {

@@ -54,6 +54,12 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &["corten-base"],
         dev: &[],
     },
+    // Backups reach a member only through its gRPC API: docs/decisions/0014.
+    Edges {
+        name: "corten-store-backup",
+        normal: &["corten-base", "corten-proto", "corten-store-core"],
+        dev: &[],
+    },
     Edges {
         name: "corten-store",
         normal: &[
@@ -61,6 +67,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-proto",
             "corten-store-core",
             "corten-store-http2",
+            "corten-store-backup",
         ],
         dev: &[],
     },
@@ -110,6 +117,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-api",
             "corten-client",
             "corten-store",
+            "corten-store-backup",
             "corten-apiserver",
             "corten-scheduler",
             "corten-controllers",

@@ -12,10 +12,10 @@ use corten::backup::{self, Figures, Job};
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
-use corten_store::archive::{
-    self, Credentials, Kept, Login, Manifest, Place, S3, S3Options, Secret, Source, TakeOptions,
-};
 use corten_store::{Config, Recovery, Refounding};
+use corten_store_backup::{
+    Credentials, Kept, Login, Manifest, Place, S3, S3Options, Secret, Source, TakeOptions,
+};
 
 /// What the name of a backup ends with.
 const SUFFIX: &str = ".corten";
@@ -208,7 +208,7 @@ fn summary(manifest: &Manifest) -> String {
 }
 
 async fn list(place: &Place) -> Result<()> {
-    let found = archive::found(place).await?;
+    let found = corten_store_backup::found(place).await?;
     println!(
         "TAKEN                    REVISION    KEYS       BYTES        CLUSTER           STATE  NAME"
     );
@@ -232,7 +232,7 @@ async fn list(place: &Place) -> Result<()> {
 }
 
 async fn newest(place: &Place) -> Result<String> {
-    let found = archive::found(place).await?;
+    let found = corten_store_backup::found(place).await?;
     let newest = found.into_iter().find(|kept| kept.good);
     let newest = newest.with_context(|| format!("there is no good backup in {place}"))?;
     Ok(newest.manifest.file)
@@ -243,7 +243,7 @@ async fn verify(place: &Place, name: &str, secret: &Secret) -> Result<()> {
         "newest" => newest(place).await?,
         name => name.to_owned(),
     };
-    let manifest = archive::verify(place, &name, secret)
+    let manifest = corten_store_backup::verify(place, &name, secret)
         .await
         .with_context(|| format!("{name} is not good"))?;
     println!("{}", summary(&manifest));
@@ -305,15 +305,17 @@ impl Restore {
                 let mut path = config.data_dir.clone().into_os_string();
                 path.push(".download");
                 let fetched = Fetched::Temporary(path.into());
-                archive::fetch(&place, &name, fetched.path()).await?;
+                corten_store_backup::fetch(&place, &name, fetched.path()).await?;
                 fetched
             }
         };
         if name.ends_with(SUFFIX) {
-            let found = archive::found(&place).await?;
+            let found = corten_store_backup::found(&place).await?;
             match found.into_iter().find(|kept| kept.manifest.file == name) {
-                Some(kept) => archive::verify_file(file.path(), &kept.manifest, &secret)
-                    .with_context(|| format!("the backup {name} is not good"))?,
+                Some(kept) => {
+                    corten_store_backup::verify_file(file.path(), &kept.manifest, &secret)
+                        .with_context(|| format!("the backup {name} is not good"))?
+                }
                 None if self.without_manifest => {}
                 None => bail!(
                     "{name} has no manifest ({name}.json) that can be read beside it: it was never finished, or the manifest \

@@ -14,6 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use corten_proto::corten::store::v1 as pb;
 use corten_proto::etcd::etcdserverpb as etcd;
+use corten_store_backup::rows;
+use corten_store_backup::{Manifest, Secret};
 use corten_store_core::Revision;
 use corten_store_core::backend::Backend as _;
 use corten_store_http2::answer_all;
@@ -21,8 +23,6 @@ use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use super::run;
-use crate::archive::etcd::export::Export;
-use crate::archive::{self, Manifest, Secret};
 use crate::config::Config;
 use crate::peer::transfer;
 use crate::raft::codec;
@@ -30,7 +30,7 @@ use crate::raft::identity::{self, Identity};
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::types::MemberId;
 use crate::raft::wal::{self, Wal, WalOptions};
-use crate::replica::backup;
+use crate::snapshot::etcd::export::Export;
 
 fn nothing(_: &mut Vec<u8>) {}
 
@@ -256,22 +256,22 @@ fn the_content_of_backups() {
     };
     run("backup", &corpus, repair, |bytes| {
         let at = Some((Revision::new(i64::MAX), Revision::new(3)));
-        let _ = backup::inspect(bytes, at);
-        let _ = backup::restore(&corten_store_core::memory::MemoryBackend::new(), bytes);
+        let _ = rows::inspect(bytes, at);
+        let _ = rows::restore(&corten_store_core::memory::MemoryBackend::new(), bytes);
     });
 }
 
 #[test]
 fn snapshots_of_etcd_itself() {
     let corpus = [
-        archive::etcd::tests::snapshot(false),
-        archive::etcd::tests::snapshot(true),
+        crate::snapshot::etcd::tests::snapshot(false),
+        crate::snapshot::etcd::tests::snapshot(true),
         state::file_of_etcd(),
     ];
     run("etcd's snapshot", &corpus, nothing, |bytes| {
         let backend = Arc::new(corten_store_core::memory::MemoryBackend::new());
         // The hash in front of it hides nothing that is read here.
-        if archive::etcd::read(&Bytes::copy_from_slice(bytes), backend.as_ref()).is_ok() {
+        if crate::snapshot::etcd::read(&Bytes::copy_from_slice(bytes), backend.as_ref()).is_ok() {
             // A key that changes twice at one revision is taken, and cannot be given out again.
             let snapshot = backend.snapshot();
             let export = Export::prepare(snapshot.as_ref(), || true);
@@ -282,7 +282,8 @@ fn snapshots_of_etcd_itself() {
 
 #[test]
 fn packed_and_sealed_backups() {
-    let pack = |secret: &Secret, content: &[u8]| archive::pack_for_tests(secret, content);
+    let pack =
+        |secret: &Secret, content: &[u8]| corten_store_backup::pack_for_tests(secret, content);
     let key = Secret::Key([5; 32]);
     let content = state::backup();
     let corpus = [
@@ -293,7 +294,7 @@ fn packed_and_sealed_backups() {
     ];
     run("archive", &corpus, nothing, |bytes| {
         for secret in [&Secret::None, &key] {
-            if let Ok(content) = archive::open(bytes, secret) {
+            if let Ok(content) = corten_store_backup::open(bytes, secret) {
                 let mut sink = std::io::sink();
                 // A few bytes may stand for many: what matters is that they are never held at once.
                 let _ = std::io::copy(&mut content.take(256 << 20), &mut sink);
@@ -309,9 +310,9 @@ fn zstd_within_a_good_seal() {
     encoder.write_all(&state::backup()).expect("written");
     let corpus = [encoder.finish().expect("finished")];
     run("sealed zstd", &corpus, nothing, |bytes| {
-        let sealed = archive::seal_for_tests(&key, bytes);
-        if let Ok(content) = archive::open(&sealed[..], &key) {
-            let _ = backup::inspect(content, None);
+        let sealed = corten_store_backup::seal_for_tests(&key, bytes);
+        if let Ok(content) = corten_store_backup::open(&sealed[..], &key) {
+            let _ = rows::inspect(content, None);
         }
     });
 }

@@ -13,6 +13,8 @@ use corten_proto::etcd::etcdserverpb::{
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse, alarm_request::AlarmAction, maintenance_server,
 };
+use corten_store_backup::pieces::{HASH_LEN, Pieces};
+use corten_store_backup::rows;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -20,15 +22,12 @@ use tonic::{Request, Response, Status};
 use super::access::Origin;
 use super::calls::counted;
 use super::context::{Context, mismatch, refused};
-use crate::archive::etcd::export::{Export, ExportError};
-use crate::replica::backup;
-use crate::replica::pieces::{HASH_LEN, Pieces};
+use crate::snapshot::STORAGE_VERSION;
+use crate::snapshot::etcd::export::{Export, ExportError};
 
 /// The etcd whose API this is: clients choose features by it. Upstream's API server asks for at least 3.4.31 / 3.5.13
 /// before it uses progress requests.
 pub(crate) const ETCD_VERSION: &str = "3.6.5";
-/// The storage schema that goes with it.
-pub(crate) const STORAGE_VERSION: &str = "3.6.0";
 /// Pieces of a backup read ahead of the client.
 const PIECES_MAX: usize = 4;
 
@@ -199,8 +198,8 @@ impl Maintenance {
 fn wants_rows(request: &Request<SnapshotRequest>) -> bool {
     request
         .metadata()
-        .get(backup::FIELD)
-        .is_some_and(|format| format == backup::ROWS)
+        .get(rows::FIELD)
+        .is_some_and(|format| format == rows::ROWS)
 }
 
 fn stream_backup(
@@ -242,7 +241,7 @@ fn stream(
     if rows {
         // Their length is known only at the end.
         let about = context.store().size().in_use;
-        return Ok(backup::write(snapshot.as_ref(), sink(about))?);
+        return Ok(rows::write(snapshot.as_ref(), sink(about))?);
     }
     let export = Export::prepare(snapshot.as_ref(), || !pieces.is_closed())?;
     let mut sink = sink(export.len() + HASH_LEN as u64);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsFiles};
-use corten_store::archive::{Credentials, Place, S3, S3Options};
+use corten_store_backup::{Credentials, Place, S3, S3Options};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::service::service_fn;

@@ -276,7 +276,7 @@ async fn a_changed_snapshot_of_etcd_leaves_nothing_behind() {
         (&whole[..whole.len() - 512], "changed or cut short"),
     ] {
         std::fs::write(&file, bytes).expect("written");
-        let secret = corten_store::archive::Secret::None;
+        let secret = corten_store_backup::Secret::None;
         let refused = restore(&cluster.configs[0], &file, &secret, Refounding::default());
         let refused = refused.expect_err("refused");
         let cause = std::error::Error::source(&refused)

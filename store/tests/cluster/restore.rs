@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use corten_proto::etcd::etcdserverpb as etcd;
-use corten_store::archive::Secret;
-use corten_store::replica::backup;
 use corten_store::{Refounding, Restored, restore};
+use corten_store_backup::Secret;
+use corten_store_backup::rows;
 use etcd::maintenance_client::MaintenanceClient;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -25,8 +25,8 @@ pub(crate) async fn save_from(channel: Channel, file: &Path) {
 /// What it stored before snapshots had etcd's format.
 async fn save_rows(member: &Running, file: &Path) {
     let mut request = Request::new(etcd::SnapshotRequest {});
-    let rows = MetadataValue::from_static(backup::ROWS);
-    request.metadata_mut().insert(backup::FIELD, rows);
+    let rows = MetadataValue::from_static(rows::ROWS);
+    request.metadata_mut().insert(rows::FIELD, rows);
     save_as(member.channel.clone(), request, file).await;
 }
 

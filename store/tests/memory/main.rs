@@ -23,7 +23,8 @@ use corten_proto::etcd::etcdserverpb::{
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
     watch_create_request::FilterType, watch_request::RequestUnion,
 };
-use corten_store::{memory, replica::backup};
+use corten_store::memory;
+use corten_store_backup::rows;
 use corten_store_core::{Store, backend::Backend, memory::MemoryBackend};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -374,8 +375,8 @@ async fn a_backup_restores_to_the_same_content() {
         .unwrap()
         .into_inner();
     let mut request = tonic::Request::new(SnapshotRequest {});
-    let rows = tonic::metadata::MetadataValue::from_static(backup::ROWS);
-    request.metadata_mut().insert(backup::FIELD, rows);
+    let rows = tonic::metadata::MetadataValue::from_static(rows::ROWS);
+    request.metadata_mut().insert(rows::FIELD, rows);
     let mut pieces = maintenance.snapshot(request).await.unwrap().into_inner();
     let mut copy = BytesMut::new();
     while let Some(piece) = pieces.message().await.unwrap() {
@@ -388,7 +389,7 @@ async fn a_backup_restores_to_the_same_content() {
         "etcdctl looks for the hash by the length"
     );
     let backend = Arc::new(MemoryBackend::new());
-    backup::restore(backend.as_ref() as &dyn Backend, &mut Cursor::new(&copy)).unwrap();
+    rows::restore(backend.as_ref() as &dyn Backend, &mut Cursor::new(&copy)).unwrap();
     let (store, _) = Store::open(backend).unwrap();
     let restored = store.hash_kv(0).unwrap();
     assert_eq!(
@@ -399,10 +400,10 @@ async fn a_backup_restores_to_the_same_content() {
         let mut damaged = copy.to_vec();
         damaged[place] ^= 1;
         let backend = MemoryBackend::new();
-        assert!(backup::restore(&backend, &mut Cursor::new(damaged)).is_err());
+        assert!(rows::restore(&backend, &mut Cursor::new(damaged)).is_err());
     }
     for len in [0, 7, 8, 40, 1000, copy.len() - 1] {
         let backend = MemoryBackend::new();
-        assert!(backup::restore(&backend, &mut Cursor::new(&copy[..len])).is_err());
+        assert!(rows::restore(&backend, &mut Cursor::new(&copy[..len])).is_err());
     }
 }

@@ -1,8 +1,9 @@
 //! What a bucket of S3 answers, which may be anybody's server.
 
+use corten_store_backup::read_bucket_for_tests as read;
+
 use super::super::run;
 use super::nothing;
-use crate::archive::read_bucket_for_tests as read;
 
 /// More letters of a bucket than this reach neither a log nor a terminal.
 const WORDS_MAX: usize = 1024;

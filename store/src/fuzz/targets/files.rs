@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use corten_store_backup::{Credentials, Login, Secret};
+
 use super::super::run;
 use super::nothing;
-use crate::archive::{Credentials, Login, Secret};
 use crate::config::Config;
 use crate::peer::connect::PeerUrl;
 use crate::raft::identity::Identity;

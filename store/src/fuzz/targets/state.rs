@@ -13,14 +13,14 @@ use corten_proto::etcd::etcdserverpb::{
     AlarmRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserGrantRoleRequest,
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
+use corten_store_backup::rows;
 use corten_store_core::auth::{Auth, Caller};
 use corten_store_core::backend::{Backend, Batch, Keyspace};
 use corten_store_core::memory::MemoryBackend;
 use corten_store_core::{LeaseId, Position, Revision, Span, Store, level};
 use prost::Message as _;
 
-use crate::archive::etcd::export::Export;
-use crate::replica::backup;
+use crate::snapshot::etcd::export::Export;
 
 /// Users and roles, which are told apart from the last command on.
 fn users() -> Vec<Command> {
@@ -130,7 +130,7 @@ pub(super) fn state() -> Arc<dyn Backend> {
 /// What `corten backup` would be given of it.
 pub(super) fn backup() -> Vec<u8> {
     let mut bytes = Vec::new();
-    backup::write(state().snapshot().as_ref(), |piece| {
+    rows::write(state().snapshot().as_ref(), |piece| {
         bytes.extend_from_slice(&piece);
         true
     })

@@ -1,7 +1,7 @@
 //! What an operator asks: health, status, hashes, snapshots, alarms, who leads.
 
-use corten_store::archive::Secret;
 use corten_store::{Config, Refounding, restore};
+use corten_store_backup::Secret;
 
 use super::command::Etcdctl;
 use super::start;

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 
 use super::{Item, PlaceError};
-use crate::raft::snapshot::sync_dir;
 
 fn failed(what: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> PlaceError {
     move |source| PlaceError::Folder { what, path, source }
@@ -70,4 +69,8 @@ pub(super) fn remove(dir: &Path, name: &str) -> Result<(), PlaceError> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
         _ => sync_dir(dir).map_err(failed("sync", dir.to_owned())),
     }
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }

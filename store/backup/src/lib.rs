@@ -12,25 +12,23 @@
 //!                                               └── read back, HashKV ──┘         (the manifest, last)
 //! ```
 
-mod bolt;
-pub(crate) mod etcd;
 mod file;
 mod key;
 mod manifest;
+pub mod pieces;
 mod place;
 mod retention;
+pub mod rows;
 mod seal;
 mod take;
 
-pub use bolt::BoltError;
-pub use etcd::EtcdError;
 pub use file::{OpenError, open};
-#[cfg(test)]
-pub(crate) use file::{pack_for_tests, seal_for_tests};
+#[doc(hidden)]
+pub use file::{pack_for_tests, seal_for_tests};
 pub use key::{Secret, SecretError};
 pub use manifest::{Manifest, ManifestError};
-#[cfg(test)]
-pub(crate) use place::s3::read_for_tests as read_bucket_for_tests;
+#[doc(hidden)]
+pub use place::s3::read_for_tests as read_bucket_for_tests;
 pub use place::s3::{Credentials, S3, S3Error, S3Options};
 pub use place::{Place, PlaceError};
 pub use retention::{Kept, Retained, found, retain};

@@ -9,12 +9,12 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
 pub(super) const BLOCK: usize = 512;
-pub(crate) const HASH_LEN: usize = 32;
+pub const HASH_LEN: usize = 32;
 /// Bytes in one piece.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Takes the stream, and gives its pieces to a sink that says whether it wants more.
-pub(crate) struct Pieces<'a> {
+pub struct Pieces<'a> {
     sink: &'a mut dyn FnMut(Bytes) -> bool,
     buffer: BytesMut,
     hash: Sha256,
@@ -23,7 +23,7 @@ pub(crate) struct Pieces<'a> {
 }
 
 impl<'a> Pieces<'a> {
-    pub(crate) fn new(sink: &'a mut dyn FnMut(Bytes) -> bool) -> Self {
+    pub fn new(sink: &'a mut dyn FnMut(Bytes) -> bool) -> Self {
         Self {
             sink,
             buffer: BytesMut::with_capacity(CHUNK_BYTES),
@@ -53,7 +53,7 @@ impl<'a> Pieces<'a> {
     }
 
     /// Ends the stream.
-    pub(crate) fn finish(mut self) {
+    pub fn finish(mut self) {
         let fill = self.len.next_multiple_of(BLOCK) - self.len;
         self.put(&[0; BLOCK][..fill]);
         let hash = self.hash.finalize();

@@ -20,7 +20,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status, Streaming};
 
-use crate::replica::backup;
+use crate::rows;
 
 /// A member that does not answer for this long is passed over for the next.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -72,8 +72,8 @@ impl Member {
 
     pub(super) async fn snapshot(&self) -> Result<Streaming<SnapshotResponse>, Status> {
         let mut request = self.signed(SnapshotRequest {}).await?;
-        let rows = MetadataValue::from_static(backup::ROWS);
-        request.metadata_mut().insert(backup::FIELD, rows);
+        let rows = MetadataValue::from_static(rows::ROWS);
+        request.metadata_mut().insert(rows::FIELD, rows);
         Ok(self.client().snapshot(request).await?.into_inner())
     }
 

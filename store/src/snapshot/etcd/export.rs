@@ -22,8 +22,8 @@ use super::{
     AUTH_ENABLED, AUTH_REVISION, FINISHED, Lease, NAME_LEN, OWN, OWN_HEAD, OWN_LEVEL, OWN_USER,
     SCHEDULED, name,
 };
-use crate::archive::bolt::write::{Pages, Room, Tree, file_len};
-use crate::services::STORAGE_VERSION;
+use crate::snapshot::STORAGE_VERSION;
+use crate::snapshot::bolt::write::{Pages, Room, Tree, file_len};
 
 /// Why no such file could be made.
 #[derive(Debug, thiserror::Error)]

@@ -1,5 +1,5 @@
 //! A portable copy of a whole state, row by row, as one stream: what `corten backup` asks for, and packs.
-//! Not what others are given, which is etcd's format (`archive::etcd::export`), and not how members send each other snapshots.
+//! Not what others are given, which is etcd's format (`snapshot::etcd::export`), and not how members send each other snapshots.
 //! Invariant: every keyspace is in it, from one point in time, and a SHA-256 over everything before it ends it.
 //!
 //! ```text

@@ -18,7 +18,7 @@ use super::key::Secret;
 use super::manifest::{self, Manifest, ManifestError};
 use super::place::{Pipe, Place, PlaceError};
 use super::seal::ManifestKey;
-use crate::replica::backup::{self, RestoreError};
+use crate::rows::{self, RestoreError};
 
 pub use source::{Login, Source, SourceError};
 
@@ -264,7 +264,7 @@ fn pack(content: impl Read, path: &Path, secret: &Secret) -> Result<Packed, Take
         to: packer,
         failed: None,
     };
-    let inspected = backup::inspect(&mut copy, None);
+    let inspected = rows::inspect(&mut copy, None);
     if let Some(error) = copy.failed.take() {
         return Err(failed(error));
     }
@@ -358,7 +358,7 @@ pub(crate) fn check_blocking(
     let mut content = Counted::new(content);
     let at = Revision::new(manifest.revision);
     let compacted = Revision::new(manifest.hash_kv_compacted_revision);
-    let facts = backup::inspect(&mut content, Some((at, compacted)))?;
+    let facts = rows::inspect(&mut content, Some((at, compacted)))?;
     let content_bytes = content.bytes;
     drop(content);
     let hash = facts.hash.map_or(0, |hash| hash.hash);

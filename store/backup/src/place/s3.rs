@@ -22,8 +22,7 @@ use http_body_util::BodyExt as _;
 
 use super::{Item, Pipe};
 use http::{Ask, Endpoint};
-#[cfg(test)]
-pub(crate) use page::read_for_tests;
+pub use page::read_for_tests;
 pub use sign::Credentials;
 
 /// Bodies up to this size go in one request, larger ones in parts of it: what is held in memory, and sent again when a

@@ -65,8 +65,7 @@ pub(super) fn refusal(answer: &str) -> (String, String) {
 }
 
 /// Everything that is read of an answer: the names of a page, if it is one, and the words of a refusal.
-#[cfg(test)]
-pub(crate) fn read_for_tests(answer: &str, prefix: &str) -> (Option<Vec<String>>, String) {
+pub fn read_for_tests(answer: &str, prefix: &str) -> (Option<Vec<String>>, String) {
     let _ = xml::text(answer, "UploadId");
     let _ = xml::escape(answer);
     let (code, message) = refusal(answer);
