@@ -3,6 +3,7 @@
 //! Does nothing with the values beyond checking them. Invariant: all faults of a configuration are reported together,
 //! and nothing past `Config::check` sees a value that was not checked.
 
+pub(crate) mod peer;
 mod prefixes;
 mod settings;
 

@@ -105,7 +105,7 @@ impl Disk for HostDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        sync_dir(dir)
     }
 }
 
@@ -158,4 +158,19 @@ impl DiskFile for HostFile {
             wiped => Ok(wiped?),
         }
     }
+}
+
+/// Writes a small file of a folder, synced: whole, or as it was before.
+pub(crate) fn write_whole(dir: &Path, name: &str, data: &[u8]) -> io::Result<()> {
+    let new = dir.join(format!("{name}.new"));
+    let mut file = File::create(&new)?;
+    io::Write::write_all(&mut file, data)?;
+    file.sync_all()?;
+    std::fs::rename(new, dir.join(name))?;
+    sync_dir(dir)
+}
+
+/// Makes names created or renamed in `dir` survive a power cut.
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }

@@ -3,14 +3,19 @@
 //!
 //! Not what can be read off at scrape time; that is in `server::metrics`. Invariant: the only labels are another member, a method with its outcome, and what was damaged.
 
+pub(crate) mod calls;
+pub(crate) mod in_flight;
+pub(crate) mod log_limiter;
+pub(crate) mod write_latency;
+
 use corten_base::admin::AdminServer;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use crate::raft::trail::Trail;
-use crate::raft::wal::UnderWay;
-use crate::services::Calls;
+use calls::Calls;
+use in_flight::UnderWay;
+use write_latency::Trail;
 
 /// Handles; clones share the figures.
 #[derive(Clone, Debug)]

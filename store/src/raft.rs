@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   proposal ─▶ member ─▶ openraft ─┬─▶ log_store ─▶ wal (one fdatasync per batch)
-//!      ▲           │                └─▶ network ─▶ other members' peer::service
-//!      │           └─ forward ─▶ the leader's peer::service
+//!      ▲           │                └─▶ network ─▶ other members' server::peers
+//!      │           └─ forward ─▶ the leader's server::peers
 //!      └───────────────────────── state_machine ◀─ committed entries
 //!                                      └─▶ machine (one thread) ─▶ store core ─▶ rocks
 //! ```
@@ -16,18 +16,19 @@ pub(crate) mod applied;
 pub(crate) mod codec;
 pub(crate) mod forward;
 pub(crate) mod identity;
+pub(crate) mod known_peers;
 pub(crate) mod log_store;
 pub(crate) mod machine;
+pub(crate) mod mark;
 pub(crate) mod member;
 pub(crate) mod network;
 pub(crate) mod read;
 pub(crate) mod replica;
 pub(crate) mod rounds;
-pub(crate) mod seldom;
 pub(crate) mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
 pub(crate) mod tables;
-pub(crate) mod trail;
+pub(crate) mod transport;
 pub(crate) mod types;
 pub(crate) mod wal;

@@ -22,9 +22,10 @@ use corten_store_core::backend::{
 };
 use parking_lot::RwLock;
 
-use crate::raft::snapshot::{SnapshotDir, sync_dir};
+use crate::disk::sync_dir;
+use crate::raft::mark;
+use crate::raft::snapshot::SnapshotDir;
 use crate::raft::tables::{Backlog, Tables};
-use crate::repair::mark;
 #[cfg(test)]
 pub(crate) use current::settle as settle_for_tests;
 use current::{current, set_current, state_path};

@@ -6,6 +6,7 @@
 mod clients;
 pub(crate) mod listen;
 mod metrics;
+pub(crate) mod peers;
 pub(crate) mod start;
 mod threads;
 
@@ -61,7 +62,7 @@ pub enum StoreError {
         /// What was found.
         what: String,
         /// Why nothing is done about it.
-        refusal: crate::repair::Refusal,
+        refusal: crate::recovery::repair::Refusal,
     },
     /// A file or thread could not be had.
     #[error("cannot start: {0}")]
@@ -206,7 +207,7 @@ fn desk(
     replica: Arc<RaftReplica>,
     config: &Config,
     admin: AdminServer,
-    calls: crate::services::Calls,
+    calls: crate::metrics::calls::Calls,
 ) -> clients::Desk {
     let options = crate::services::Options {
         request_bytes_max: config.max_request_bytes,

@@ -4,7 +4,6 @@
 
 mod access;
 mod auth;
-mod calls;
 mod cluster;
 mod context;
 mod election;
@@ -34,9 +33,9 @@ use tonic::codegen::InterceptedService;
 use tonic::service::{Interceptor, Routes};
 use tonic::{Request, Status};
 
+use crate::metrics::calls::Calls;
 use crate::replica::{ProposeError, Replica};
 pub use access::Options;
-pub(crate) use calls::Calls;
 use context::Context;
 use lane::Lane;
 pub(crate) use maintenance::ETCD_VERSION;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use corten_base::tls::{Admitted, TlsFiles};
 use corten_store_core::compactor::Retention;
 
+use super::peer::{MESSAGE_BYTES_MAX, PeerUrl};
 use super::{CompactionMode, Config, ConfigError, prefixes};
-use crate::peer::connect::{MESSAGE_BYTES_MAX, PeerUrl};
 use crate::replica::usage::PrefixQuota;
 
 /// The largest --max-request-bytes: a request and what goes with it must fit into a message between members.

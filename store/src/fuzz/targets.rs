@@ -24,10 +24,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::run;
 use crate::config::Config;
-use crate::peer::transfer;
 use crate::raft::codec;
 use crate::raft::identity::{self, Identity};
 use crate::raft::snapshot::SnapshotDir;
+use crate::raft::transport::transfer;
 use crate::raft::types::MemberId;
 use crate::raft::wal::{self, Wal, WalOptions};
 use crate::snapshot::etcd::export::Export;

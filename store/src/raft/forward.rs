@@ -17,8 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::types::{MemberId, Node};
-use crate::peer::batch::cut;
-use crate::peer::connect::{Client, Lane, Peers};
+use crate::raft::transport::batch::cut;
+use crate::raft::transport::connect::{Client, Lane, Peers};
 
 /// Commands that go into one message when they are ready together.
 const BATCH: usize = 256;

@@ -13,9 +13,9 @@ use corten_proto::corten::store::v1 as pb;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
-use super::snapshot::write_whole;
 use super::types::{MemberId, Node};
 use crate::config::{ClusterState, Settings};
+use crate::disk::write_whole;
 
 const FORMAT: u32 = 1;
 const FILE: &str = "identity";

@@ -26,7 +26,7 @@ use super::snapshot::SnapshotDir;
 use super::tables::Tables;
 use super::types::{Applied, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::metrics::Metrics;
-use crate::repair::mark;
+use crate::raft::mark;
 use crate::replica::Engine;
 
 /// The one writer of a member's state.

@@ -5,17 +5,13 @@
 
 mod compactor;
 mod confirm;
-mod corruption;
 mod disk;
 mod leases;
 mod level;
 mod membership;
-mod mend;
-mod peers;
 mod publish;
 mod quota;
 mod renewals;
-mod repair;
 mod status;
 
 use std::path::{Path, PathBuf};
@@ -42,18 +38,15 @@ use super::silence::Silence;
 use super::state_machine::{Jobs, StateMachine};
 use super::types::{Callback, Command, MemberId, Node, TypeConfig};
 use crate::metrics::Metrics;
-use crate::peer::connect::Peers;
+use crate::raft::transport::connect::Peers;
 use crate::replica::{Engine, ProposeError};
 
 pub(crate) use compactor::run_compactor;
 pub(crate) use confirm::Word;
-pub(crate) use corruption::run_comparisons;
 pub(crate) use disk::watch_disk;
 pub(crate) use leases::run_lessor;
 pub(crate) use level::raise_level;
-pub(crate) use membership::promote_learners;
-pub(crate) use mend::{Mender, run_repairs};
-pub(crate) use peers::note_peers;
+pub(crate) use membership::{LEARNERS_MAX, promote_learners};
 pub(crate) use publish::publish_self;
 pub(crate) use quota::run_quota;
 pub(crate) use renewals::TOGETHER_MAX;
@@ -65,7 +58,7 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 /// Proposals of this member's clients in flight; etcd allows a gap of 5,000 between commit and apply.
 const PROPOSALS_MAX: usize = 10_000;
 /// How long a proposal or a read may take, as in etcd; an election fits in several times.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// Without a sign of a new leader, ask again after this.
 const LEADER_POLL: Duration = Duration::from_millis(50);
 
@@ -94,13 +87,13 @@ pub(crate) struct Member {
     gate: ReadGate,
     proposals: Semaphore,
     /// Membership changes go one at a time: openraft refuses a second one, and callers would only retry.
-    changes: tokio::sync::Mutex<()>,
+    pub(crate) changes: tokio::sync::Mutex<()>,
     counting: leases::Counting,
     renewals: Rounds<renewals::Waiting>,
     /// As leader: whom this member helps to repair itself, since when.
-    helped: Mutex<Option<(MemberId, Instant)>>,
+    pub(crate) helped: Mutex<Option<(MemberId, Instant)>>,
     /// Why this member is damaged and not repaired.
-    unrepaired: Mutex<Option<String>>,
+    pub(crate) unrepaired: Mutex<Option<String>>,
 }
 
 /// Where a proposal goes.
@@ -142,6 +135,19 @@ impl Member {
 
     pub(crate) fn silence(&self) -> &Silence {
         &self.parts.silence
+    }
+
+    /// Whether this member's data is known to be wrong: the others have found it to be, or its tables take nothing more.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.applied().is_halted() || self.engine().store().is_corrupt(self.id().0)
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.parts.peers
+    }
+
+    pub(crate) fn jobs(&self) -> &Jobs {
+        &self.parts.jobs
     }
 
     pub(crate) fn engine(&self) -> &Engine {

@@ -26,8 +26,8 @@ use super::silence::Silence;
 use super::snapshot::SnapshotDir;
 use super::types::{MemberId, Node, TypeConfig, Vote};
 use crate::metrics::Metrics;
-use crate::peer::connect::{Client, Lane, Peers};
-use crate::peer::transfer;
+use crate::raft::transport::connect::{Client, Lane, Peers};
+use crate::raft::transport::transfer;
 
 /// Answers to small calls; beyond this the member is as good as gone for this election.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(250);

@@ -18,7 +18,7 @@ use super::tables::Tables;
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::offload::offload;
 use crate::priority;
-use crate::repair::mark;
+use crate::raft::mark;
 
 /// Entries in one table write: enough to make writes rare, few enough that replies do not wait for a huge batch.
 const APPLY_MAX: usize = 1024;

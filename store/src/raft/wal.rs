@@ -21,7 +21,6 @@ mod recover;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
-mod under_way;
 
 use std::io;
 use std::ops::Range;
@@ -35,14 +34,14 @@ use prometheus_client::metrics::histogram::Histogram;
 use prost::Message;
 
 use super::codec;
-use super::trail::Trail;
 use super::types::{Entry, LogId, Vote};
 use crate::disk::{Disk, DiskFile, HostDisk};
 use crate::metrics::Metrics;
+use crate::metrics::in_flight::UnderWay;
+use crate::metrics::write_latency::Trail;
 use crate::priority;
 pub(crate) use flusher::Flusher;
 use state::{Fetched, Location, State};
-pub(crate) use under_way::UnderWay;
 
 /// Called with the result of the write that it was handed in with, on the flusher thread: must not block.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use corten_store_core::backend::{BackendError, Result};
 
 use super::io_failed;
-use crate::raft::snapshot::sync_dir;
-use crate::repair::mark::Damaged;
+use crate::disk::sync_dir;
+use crate::raft::mark::Damaged;
 
 /// Names the folder with the state.
 const CURRENT: &str = "CURRENT";

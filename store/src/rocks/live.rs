@@ -17,8 +17,8 @@ use rocksdb::{
 
 use super::held::Held;
 use super::options::{RocksOptions, key_part};
+use crate::raft::mark;
 use crate::raft::tables::Backlog;
-use crate::repair::mark;
 
 /// An open database.
 pub(super) struct Live {

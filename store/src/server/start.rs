@@ -22,21 +22,24 @@ use super::listen::{self, Bound, Wire};
 use super::{Serving, StoreError};
 use crate::config::{ClusterState, Settings};
 use crate::metrics::Metrics;
-use crate::peer::connect::Peers;
-use crate::peer::dial::{Dial, HostNetwork};
-use crate::peer::service::{Opened, PeerService};
 use crate::raft::applied::AppliedIndex;
 use crate::raft::identity::{self, Identity};
 use crate::raft::log_store::LogStore;
 use crate::raft::machine::Machine;
-use crate::raft::member::{self, Member, Mender, Parts, Raft};
+use crate::raft::member::{self, Member, Parts, Raft};
 use crate::raft::network::NetworkFactory;
 use crate::raft::silence::{self, Silence};
 use crate::raft::snapshot;
 use crate::raft::state_machine::{Applier, ApplyThread, Jobs, StateMachine};
 use crate::raft::tables::Tables;
+use crate::raft::transport::connect::Peers;
+use crate::raft::transport::dial::{Dial, HostNetwork};
 use crate::raft::wal::Wal;
+use crate::recovery::corruption::run_comparisons;
+use crate::recovery::repair::online::{Mender, run_repairs};
+use crate::recovery::repair::peers::note_peers;
 use crate::replica::Engine;
+use crate::server::peers::{Opened, PeerService};
 
 /// How often the size of the log is looked at.
 const LOG_CHECK: Duration = Duration::from_secs(1);
@@ -82,7 +85,7 @@ pub(super) async fn start(
     };
     spawn_background(settings, &member, Arc::clone(&wal), metrics, background);
     let dir = settings.config.data_dir.clone();
-    let peers_noted = member::note_peers(Arc::clone(&member), dir, background.clone());
+    let peers_noted = note_peers(Arc::clone(&member), dir, background.clone());
     spawn("note-peers", TaskKind::Background, peers_noted);
     Ok(Started {
         member,
@@ -308,7 +311,7 @@ pub(crate) fn spawn_background(
     spawn(
         "compare-members",
         TaskKind::Background,
-        member::run_comparisons(Arc::clone(member), every, stop.clone()),
+        run_comparisons(Arc::clone(member), every, stop.clone()),
     );
     let compactor = member::run_compactor(Arc::clone(member), settings.retention, stop.clone());
     spawn("compactor", TaskKind::Background, compactor);
@@ -345,7 +348,7 @@ pub(crate) fn spawn_background(
     spawn(
         "repair",
         TaskKind::Background,
-        member::run_repairs(Arc::clone(member), mender, stop.clone()),
+        run_repairs(Arc::clone(member), mender, stop.clone()),
     );
     let limit = settings.config.snapshot_log_bytes;
     spawn(

@@ -11,8 +11,8 @@ use rand::RngCore as _;
 use tonic::{Request, Response, Status};
 
 use super::access::Origin;
-use super::calls::counted;
 use super::context::{Context, refused};
+use crate::metrics::calls::counted;
 
 /// As long as what it makes.
 const TOKEN_KEY_BYTES: usize = 32;

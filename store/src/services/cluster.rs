@@ -10,8 +10,8 @@ use corten_proto::etcd::etcdserverpb::{
 use tonic::{Request, Response, Status};
 
 use super::access::Origin;
-use super::calls::counted;
 use super::context::{Context, mismatch};
+use crate::metrics::calls::counted;
 use crate::replica::MemberChange;
 
 pub(super) struct Cluster(pub(super) Context);

@@ -16,9 +16,9 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::access::Options;
-use super::calls::Calls;
 use super::passwords::Passwords;
 use super::quota::Quota;
+use crate::metrics::calls::Calls;
 use crate::offload::offload;
 use crate::replica::usage::{OverQuota, Reservation};
 use crate::replica::{ProposeError, Replica};

@@ -19,9 +19,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::access::Origin;
-use super::calls::counted;
 use super::context::Context;
 use super::line::{Caller, News, Place, Wish, all, below};
+use crate::metrics::calls::counted;
 
 /// Answers that wait for the client's window; what waits longer is with the hub.
 const ANSWERS_MAX: usize = 8;

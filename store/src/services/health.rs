@@ -12,8 +12,8 @@ use corten_proto::grpc::health::{
 use futures::{Stream, StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
-use super::calls::counted;
 use super::context::Context;
+use crate::metrics::calls::counted;
 use crate::replica::health;
 
 /// The only name that is known, as in etcd: the server as a whole.

@@ -12,8 +12,8 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::access::Origin;
-use super::calls::counted;
 use super::context::{Context, mismatch, refused};
+use crate::metrics::calls::counted;
 
 pub(super) struct Kv(pub(super) Context);
 

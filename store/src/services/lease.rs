@@ -18,8 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::{Origin, Permit};
-use super::calls::counted;
 use super::context::{Context, mismatch, refused};
+use crate::metrics::calls::counted;
 
 /// The shortest time to live that is granted: etcd's, at its default election timeout.
 const TTL_MIN: i64 = 2;

@@ -8,9 +8,9 @@ use corten_proto::etcd::v3lockpb::{
 use tonic::{Request, Response, Status};
 
 use super::access::Origin;
-use super::calls::counted;
 use super::context::Context;
 use super::line::{Caller, Wish};
+use crate::metrics::calls::counted;
 
 pub(super) struct Lock(pub(super) Context);
 

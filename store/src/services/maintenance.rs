@@ -20,8 +20,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::access::Origin;
-use super::calls::counted;
 use super::context::{Context, mismatch, refused};
+use crate::metrics::calls::counted;
 use crate::snapshot::STORAGE_VERSION;
 use crate::snapshot::etcd::export::{Export, ExportError};
 

@@ -17,8 +17,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::Origin;
-use super::calls::counted;
 use super::context::Context;
+use crate::metrics::calls::counted;
 use crate::replica::watches::Subscription;
 
 /// Answers that wait for the client's window. Small: what waits longer belongs in the hub, which is bounded.

@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::server::Connected;
 
-use crate::peer::connect::PeerUrl;
-use crate::peer::dial::{Connection, Dial};
+use crate::config::peer::PeerUrl;
+use crate::raft::transport::dial::{Connection, Dial};
 
 /// Bytes under way in one direction before the writer has to wait.
 const WINDOW: usize = 256 * 1024;

@@ -7,10 +7,11 @@ use corten_store_backup::{Credentials, Login, Secret};
 use super::super::run;
 use super::nothing;
 use crate::config::Config;
-use crate::peer::connect::PeerUrl;
+use crate::config::peer::PeerUrl;
 use crate::raft::identity::Identity;
 use crate::raft::types::MemberId;
-use crate::repair::{ledger, log, mark, peers};
+use crate::raft::{known_peers, mark};
+use crate::recovery::repair::{ledger, log};
 use crate::rocks::settle_for_tests;
 
 /// A folder, and a name in it.
@@ -103,17 +104,17 @@ fn marks_of_damage() {
 #[test]
 fn peers_that_were_known() {
     let file = File::new("peers");
-    let known = peers::Peers::from([
+    let known = known_peers::Peers::from([
         vec!["http://10.0.0.2:2380".to_owned()],
         vec![
             "https://[fd00::3]:2380".to_owned(),
             "http://c.example:2380".to_owned(),
         ],
     ]);
-    peers::note(file.dir(), &known).expect("noted");
+    known_peers::note(file.dir(), &known).expect("noted");
     run("peers", &[file.read()], nothing, |bytes| {
         file.write(bytes);
-        for urls in peers::known(file.dir()) {
+        for urls in known_peers::known(file.dir()) {
             assert!(!urls.is_empty(), "somebody who lives nowhere");
             for url in urls {
                 let _ = PeerUrl::parse(&url);

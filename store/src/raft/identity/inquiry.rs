@@ -15,11 +15,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Identity, IdentityError};
 use crate::config::Settings;
-use crate::peer::connect;
-use crate::peer::dial::{Dial, HostNetwork};
 use crate::raft::codec;
+use crate::raft::known_peers;
+use crate::raft::transport::connect;
+use crate::raft::transport::dial::{Dial, HostNetwork};
 use crate::raft::types::{MemberId, Node};
-use crate::repair::peers;
 
 /// A joining member asks this long for the cluster before it gives up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -160,11 +160,11 @@ async fn ask_all(settings: &Settings, patience: Duration) -> Vec<Answer> {
 }
 
 /// Peer URLs of the other members: those it was configured with, and those it knew last.
-fn others(settings: &Settings) -> peers::Peers {
+fn others(settings: &Settings) -> known_peers::Peers {
     let founders = settings.cluster.iter();
     let founders = founders.filter(|(name, _)| **name != settings.config.name);
-    let mut others: peers::Peers = founders.map(|(_, urls)| urls.clone()).collect();
-    let mut known = peers::known(&settings.config.data_dir);
+    let mut others: known_peers::Peers = founders.map(|(_, urls)| urls.clone()).collect();
+    let mut known = known_peers::known(&settings.config.data_dir);
     known.remove(&settings.advertise_peer);
     others.append(&mut known);
     others

@@ -18,9 +18,9 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::time::timeout;
 
 use super::{Member, Raft, leader_may_change, leader_of};
-use crate::peer::connect::{Lane, Peers};
 use crate::raft::codec;
 use crate::raft::read::{ReadError, ReadIndex};
+use crate::raft::transport::connect::{Lane, Peers};
 use crate::raft::types::{LogId, MemberId, Vote};
 
 /// A leader that does not answer for this long is asked again, or its successor is.

@@ -18,7 +18,7 @@ use pb::raft_request::Command;
 use tokio::time::timeout;
 
 use super::{Member, REQUEST_TIMEOUT};
-use crate::peer::connect::Lane;
+use crate::raft::transport::connect::Lane;
 use crate::replica::{LeaseTtl, ProposeError};
 
 /// How late an expired lease may be noticed; etcd looks as often.

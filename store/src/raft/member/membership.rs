@@ -18,9 +18,10 @@ use pb::change_member_request::Change;
 use tokio::time::timeout;
 
 use super::{Member, REQUEST_TIMEOUT, leader_may_change};
-use crate::peer::connect::{Lane, PeerUrl};
+use crate::config::peer::PeerUrl;
 use crate::raft::codec;
 use crate::raft::identity::added_member_id;
+use crate::raft::transport::connect::Lane;
 use crate::raft::types::{MemberId, Node, StoredMembership, TypeConfig};
 use crate::replica::{MemberChange, ProposeError};
 
@@ -29,7 +30,7 @@ const PROMOTE_LAG_MAX: u64 = 1_000;
 /// How often the leader looks for learners that have caught up.
 const PROMOTE_EVERY: Duration = Duration::from_millis(500);
 /// As in etcd: more learners than this only burden the leader.
-pub(super) const LEARNERS_MAX: usize = 1;
+pub(crate) const LEARNERS_MAX: usize = 1;
 
 impl Member {
     /// The membership in effect. The consensus task tells of it at the end of its turn, and by then a change may have been
@@ -304,7 +305,7 @@ impl Member {
             .map_err(|_| ProposeError::Stopped)
     }
 
-    pub(super) async fn write_membership(
+    pub(crate) async fn write_membership(
         &self,
         change: ChangeMembers<MemberId, Node>,
     ) -> Result<(), ProposeError> {
@@ -335,7 +336,7 @@ impl Member {
     }
 
     /// Whether a member answered a heartbeat lately.
-    pub(super) fn is_alive(&self, id: MemberId) -> bool {
+    pub(crate) fn is_alive(&self, id: MemberId) -> bool {
         let metrics = self.parts.raft.metrics();
         let metrics = metrics.borrow_watched();
         let heard = metrics

@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{Member, REQUEST_TIMEOUT};
-use crate::peer::connect::Lane;
 use crate::raft::rounds::{NotTaken, Rounds};
+use crate::raft::transport::connect::Lane;
 use crate::replica::ProposeError;
 
 /// Leases of one call to the leader, as peer.proto says.

@@ -14,7 +14,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use super::state::{Batch, Op};
 use super::{Done, Shared, in_file, segment_path};
 use crate::disk::{Disk, DiskFile};
-use crate::raft::seldom::Seldom;
+use crate::metrics::log_limiter::Seldom;
 
 /// Writes the log's files; one thread's own.
 pub(crate) struct Flusher {

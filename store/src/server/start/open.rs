@@ -1,6 +1,6 @@
 //! Opening a member's log and tables, with the repair of those that are damaged.
 //!
-//! Not the repair itself (`crate::repair`). Invariant: a log that is damaged or gone is never opened under the old
+//! Not the repair itself (`crate::recovery::repair`). Invariant: a log that is damaged or gone is never opened under the old
 //! identity, and tables that end before the log begins are never used.
 
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use corten_store_core::backend::BackendError;
 
 use super::State;
 use crate::config::Settings;
+use crate::disk::sync_dir;
 use crate::metrics::Metrics;
 use crate::raft::identity::{Identity, IdentityError, inquiry};
-use crate::raft::snapshot::sync_dir;
+use crate::raft::mark::{self, Damaged};
 use crate::raft::tables::Tables;
 use crate::raft::wal::{Wal, WalError, WalOptions};
-use crate::repair::mark::Damaged;
-use crate::repair::{self, Refusal};
+use crate::recovery::repair::{self, Refusal};
 use crate::rocks::{Rocks, RocksOptions};
 use crate::server::StoreError;
 
@@ -31,7 +31,7 @@ pub(super) async fn log(
     options.sync_seconds = metrics.wal_fsync.clone();
     options.under_way = metrics.wal_under_way.clone();
     options.trail = metrics.trail.clone();
-    let mut damage = repair::mark::get(&dir);
+    let mut damage = mark::get(&dir);
     if damage.is_none() && known {
         damage = lost_log(settings, identity).await?;
     }
@@ -123,8 +123,8 @@ pub(super) async fn state(
 
 fn damage_of(error: &StoreError) -> Option<String> {
     match error {
-        StoreError::State(error) => repair::mark::of(error),
-        StoreError::Io(error) => repair::mark::of_io(error),
+        StoreError::State(error) => mark::of(error),
+        StoreError::Io(error) => mark::of_io(error),
         _ => None,
     }
 }

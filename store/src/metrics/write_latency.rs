@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
-use super::seldom::Seldom;
+use super::log_limiter::Seldom;
 
 /// A write that takes longer is slow: where etcd begins to warn as well (its `--warning-apply-duration`).
 const SLOW: Duration = Duration::from_millis(100);

@@ -18,9 +18,9 @@ use openraft::Membership;
 use prost::Message;
 
 use crate::config::{Config, ConfigError, Settings};
+use crate::disk::sync_dir;
 use crate::raft::codec;
 use crate::raft::identity;
-use crate::raft::snapshot::sync_dir;
 use crate::raft::tables::Tables as _;
 use crate::raft::types::{LogId, StoredMembership};
 use crate::raft::wal::{Wal, WalError, WalOptions};

@@ -17,12 +17,13 @@ use corten_store_core::{Refounding, Store};
 use jiff::Timestamp;
 
 use crate::config::{Config, ConfigError, Settings};
+use crate::disk::sync_dir;
 use crate::raft::identity::{self, Identity, IdentityError};
-use crate::raft::snapshot::{SnapshotDir, sync_dir};
+use crate::raft::snapshot::SnapshotDir;
 use crate::raft::tables::Tables as _;
 use crate::raft::types::{LogId, MemberId, Node, StoredMembership};
 use crate::raft::wal::{Wal, WalError, WalOptions};
-use crate::restore::{self, RestoreError, Restored};
+use crate::recovery::restore::{self, RestoreError, Restored};
 use crate::rocks::{Rocks, RocksOptions};
 use ask::{Answer, Answers};
 

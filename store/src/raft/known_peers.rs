@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use crate::raft::snapshot::write_whole;
+use crate::disk::write_whole;
 
 /// Peer URLs of the other members, a member a line.
 const FILE: &str = "peers";

@@ -6,12 +6,13 @@
 use std::io;
 use std::path::Path;
 
-use super::{Refusal, ask, ledger, mark};
+use super::{Refusal, ask, ledger};
 use crate::config::Settings;
+use crate::disk::write_whole;
 use crate::disk::{Disk as _, HostDisk};
 use crate::metrics::Metrics;
 use crate::raft::identity::{self, Identity};
-use crate::raft::snapshot::write_whole;
+use crate::raft::mark;
 use crate::raft::types::MemberId;
 
 /// Folder of the log.

@@ -9,10 +9,11 @@ use corten_base::backoff::Backoff;
 use corten_proto::corten::store::v1 as pb;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Refusal, ledger, peers};
+use super::{Refusal, ledger};
 use crate::config::Settings;
-use crate::peer::connect::{self, Client};
 use crate::raft::identity::{Identity, inquiry};
+use crate::raft::known_peers;
+use crate::raft::transport::connect::{self, Client};
 use crate::raft::types::MemberId;
 
 /// A cluster that can help elects a leader well within this; one that cannot will not for longer.
@@ -29,7 +30,7 @@ pub(super) struct Help {
 
 /// Whether there is anybody to ask, and this member may.
 pub(super) fn possible(settings: &Settings) -> Result<(), Refusal> {
-    if settings.cluster.len() < 2 && peers::known(&settings.config.data_dir).is_empty() {
+    if settings.cluster.len() < 2 && known_peers::known(&settings.config.data_dir).is_empty() {
         return Err(Refusal::Alone);
     }
     ledger::allow(settings)

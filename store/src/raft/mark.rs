@@ -7,7 +7,7 @@ use std::path::Path;
 
 use corten_store_core::backend::BackendError;
 
-use crate::raft::snapshot::sync_dir;
+use crate::disk::sync_dir;
 
 /// The file that is the mark; it holds what was found.
 const MARK: &str = "DAMAGED";

@@ -22,11 +22,11 @@ struct State {
 }
 
 impl UnderWay {
-    pub(super) fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.0.lock().since = Some(SystemClock.now());
     }
 
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         let mut state = self.0.lock();
         if let Some(since) = state.since.take() {
             let took = SystemClock.now().saturating_duration_since(since);

@@ -10,9 +10,9 @@ use corten_proto::corten::store::v1 as pb;
 use tokio::time::timeout;
 
 use crate::config::Settings;
-use crate::peer::connect::{self, Client};
-use crate::peer::dial::{Dial, HostNetwork};
 use crate::raft::codec;
+use crate::raft::transport::connect::{self, Client};
+use crate::raft::transport::dial::{Dial, HostNetwork};
 use crate::raft::types::{LogId, MemberId, Node};
 
 /// How long one member may take for all its answers. A busy one must not be taken for a lost one.

@@ -1,7 +1,7 @@
 //! The leader's part in another member's repair: whether it may begin, a new member in the place of one that lost its log,
 //! and the state to repair it from.
 //!
-//! Not the damaged member's part (`crate::repair`, `mend`). Invariant: nobody is helped unless a quorum has just confirmed
+//! Not the damaged member's part (`crate::recovery::repair`, `mend`). Invariant: nobody is helped unless a quorum has just confirmed
 //! this leader, and the voters that answer are a majority without the one that is helped.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +13,9 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::membership::LEARNERS_MAX;
-use super::{Member, REQUEST_TIMEOUT};
 use crate::raft::identity::replacement_id;
+use crate::raft::member::LEARNERS_MAX;
+use crate::raft::member::{Member, REQUEST_TIMEOUT};
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::types::{MemberId, Node, TypeConfig, Vote};
 
@@ -71,7 +71,7 @@ impl Member {
         self.check_turn(id)?;
         self.take_turn(id);
         self.vouch(id).await.map_err(later)?;
-        if self.is_corrupt() || self.parts.jobs.tables().damage().is_some() {
+        if self.is_corrupt() || self.jobs().tables().damage().is_some() {
             return Err(later("the leader is damaged itself"));
         }
         let snapshot = self.raft().get_snapshot().await.map_err(later)?;
@@ -82,7 +82,7 @@ impl Member {
     }
 
     /// The alarm of a member was disarmed: the next one may be repaired.
-    pub(super) fn repaired(&self, id: MemberId) {
+    pub(in crate::recovery) fn repaired(&self, id: MemberId) {
         let mut helped = self.helped.lock();
         if helped.is_some_and(|(other, _)| other == id) {
             *helped = None;
@@ -181,7 +181,7 @@ impl Member {
 
     /// Whether a member was added and has never worked.
     fn is_unused(&self, id: MemberId) -> bool {
-        let metrics = self.parts.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let has_log = metrics
             .replication

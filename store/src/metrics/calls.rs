@@ -284,24 +284,24 @@ macro_rules! counted {
             ) -> Result<tonic::Response<$answer>, tonic::Status> {
                 let asked = prost::Message::encoded_len(request.get_ref());
                 let answering = $service::$unary(self, request);
-                let method = $crate::services::calls::Method::$method;
+                let method = $crate::metrics::calls::Method::$method;
                 self.0.calls().unary(method, asked, answering).await
             })*
             $($(
-            type $name = $crate::services::calls::Answers<$answers>;
+            type $name = $crate::metrics::calls::Answers<$answers>;
 
             async fn $stream(
                 &self,
                 request: tonic::Request<$from>,
             ) -> Result<tonic::Response<Self::$name>, tonic::Status> {
                 let answering = $service::$stream(self, request);
-                let method = $crate::services::calls::Method::$streaming;
+                let method = $crate::metrics::calls::Method::$streaming;
                 self.0.calls().stream(method, answering).await
             })*)?
         }
     };
 }
-pub(super) use counted;
+pub(crate) use counted;
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::connect::PeerUrl;
+use crate::config::peer::PeerUrl;
 
 /// Bytes to and from another member.
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -20,12 +20,13 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::batch::cut;
-use super::connect::{CLUSTER_KEY, MESSAGE_BYTES_MAX, SOURCE_KEY, TARGET_KEY};
-use super::transfer;
+use crate::config::peer::MESSAGE_BYTES_MAX;
 use crate::metrics::Traffic;
 use crate::raft::codec;
 use crate::raft::member::{Member, TOGETHER_MAX, Word};
+use crate::raft::transport::batch::cut;
+use crate::raft::transport::connect::{CLUSTER_KEY, SOURCE_KEY, TARGET_KEY};
+use crate::raft::transport::transfer;
 use crate::raft::types::{Callback, Command, LogId, MemberId, TypeConfig};
 
 /// Forwarded commands of one follower that may be in flight here; more wait in its stream.

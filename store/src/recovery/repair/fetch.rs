@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 use super::Refusal;
 use crate::offload::offload;
-use crate::peer::connect::Client;
-use crate::peer::transfer;
 use crate::raft::snapshot;
 use crate::raft::tables::Tables as _;
+use crate::raft::transport::connect::Client;
+use crate::raft::transport::transfer;
 use crate::raft::types::{LogId, MemberId};
 use crate::rocks::{Rocks, RocksOptions};
 

@@ -4,7 +4,6 @@
 //! meant for, so that a reused address or a foreign cluster is refused instead of obeyed.
 
 use std::collections::HashMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::dial::Dial;
 use super::metered::Metering;
+use crate::config::peer::MESSAGE_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::raft::identity::Identity;
 use crate::raft::types::{MemberId, Node};
@@ -36,8 +36,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// Log entries in flight to one follower; with a 10 ms round trip this sustains 400 MB/s.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// Far above the largest client request with its envelope; bounds what a broken peer can make this one allocate.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// Traffic of different urgency does not share a connection: a heartbeat must not queue behind a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -159,61 +157,4 @@ fn channel(urls: &[String], dialer: Arc<dyn Dial>) -> Channel {
             let connection = dialer.dial(Arc::clone(&urls));
             async move { connection.await.map(TokioIo::new) }
         }))
-}
-
-/// A member's URL, taken apart.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PeerUrl {
-    pub(crate) tls: bool,
-    pub(crate) host: String,
-    pub(crate) port: u16,
-}
-
-impl PeerUrl {
-    /// Accepts `http://host:port` and `https://host:port`, with nothing after.
-    pub(crate) fn parse(url: &str) -> io::Result<PeerUrl> {
-        let refuse =
-            |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("URL {url:?}: {why}"));
-        let uri: Uri = url.parse().map_err(|_| refuse("not a URL"))?;
-        let tls = match uri.scheme_str() {
-            Some("https") => true,
-            Some("http") => false,
-            _ => return Err(refuse("scheme must be http or https")),
-        };
-        if !matches!(uri.path(), "" | "/") {
-            return Err(refuse("must end after the port"));
-        }
-        let host = uri.host().ok_or_else(|| refuse("no host"))?;
-        let host = host
-            .trim_start_matches('[')
-            .trim_end_matches(']')
-            .to_owned();
-        let port = uri.port_u16().ok_or_else(|| refuse("no port"))?;
-        Ok(PeerUrl { tls, host, port })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn urls_are_taken_apart_or_refused() {
-        let url = PeerUrl::parse("https://10.0.0.1:2380").expect("valid");
-        assert_eq!(
-            url,
-            PeerUrl {
-                tls: true,
-                host: "10.0.0.1".to_owned(),
-                port: 2380
-            }
-        );
-        assert_eq!(
-            PeerUrl::parse("http://[::1]:80").expect("valid").host,
-            "::1"
-        );
-        for bad in ["10.0.0.1:2380", "ftp://a:1", "http://a", "http://a:1/x", ""] {
-            assert!(PeerUrl::parse(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use super::{Refusal, ask, fetch, ledger};
 use crate::config::Settings;
+use crate::disk::sync_dir;
 use crate::metrics::Metrics;
 use crate::offload::offload;
 use crate::raft::identity::Identity;
-use crate::raft::snapshot::sync_dir;
 use crate::raft::types::LogId;
 use crate::raft::wal::Wal;
 use crate::rocks::Rocks;

@@ -1,4 +1,4 @@
-//! Keeps the file that says where the other members are (`crate::repair::peers`) as the membership is.
+//! Keeps the file that says where the other members are (`crate::raft::known_peers`) as the membership is.
 //!
 //! Invariant: what is written is the membership of one moment; what is not written is tried again.
 
@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 
-use super::Member;
 use crate::offload::offload;
-use crate::repair::peers::{self, Peers};
+use crate::raft::known_peers::{self, Peers};
+use crate::raft::member::Member;
 
 /// How often it is looked at: members change seldom, and the file matters only to a later start.
 const LOOK: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub(crate) async fn note_peers(member: Arc<Member>, data_dir: PathBuf, shutdown:
             continue;
         }
         let (dir, peers) = (data_dir.clone(), now.clone());
-        match offload(move || peers::note(&dir, &peers)).await {
+        match offload(move || known_peers::note(&dir, &peers)).await {
             Ok(Ok(())) => noted = Some(now),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot write down where the other members are");

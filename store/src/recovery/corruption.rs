@@ -15,9 +15,9 @@ use corten_store_core::KvHash;
 use pb::raft_request::Command;
 use tokio::time::timeout;
 
-use super::{Member, REQUEST_TIMEOUT};
 use crate::offload::offload;
-use crate::peer::connect::Lane;
+use crate::raft::member::{Member, REQUEST_TIMEOUT};
+use crate::raft::transport::connect::Lane;
 use crate::raft::types::MemberId;
 use crate::replica::ProposeError;
 
@@ -120,7 +120,7 @@ impl Member {
             if *id == self.id() || Some(*id) == but {
                 continue;
             }
-            let mut client = self.parts.peers.client(*id, node, Lane::Control);
+            let mut client = self.peers().client(*id, node, Lane::Control);
             let request = pb::KvHashRequest { revision, index };
             match timeout(ANSWER_TIMEOUT, client.kv_hash(request)).await {
                 Ok(Ok(answer)) => {
@@ -235,11 +235,6 @@ impl Member {
             Ok(Err(error)) => Err(tonic::Status::unavailable(error.to_string())),
             Err(error) => Err(tonic::Status::internal(error.to_string())),
         }
-    }
-
-    /// Whether this member's data is known to be wrong: the others have found it to be, or its tables take nothing more.
-    pub(crate) fn is_corrupt(&self) -> bool {
-        self.applied().is_halted() || self.engine().store().is_corrupt(self.id().0)
     }
 }
 

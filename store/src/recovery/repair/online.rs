@@ -12,18 +12,18 @@ use corten_base::shutdown::Shutdown;
 use corten_proto::corten::store::v1 as pb;
 use tokio::time::{Instant, timeout};
 
-use super::{Member, REQUEST_TIMEOUT};
 use crate::config::{Repair, Settings};
 use crate::metrics::Metrics;
 use crate::offload::offload;
-use crate::peer::connect::{Client, Lane};
+use crate::raft::member::{Member, REQUEST_TIMEOUT};
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::tables::Tables as _;
+use crate::raft::transport::connect::{Client, Lane};
 use crate::raft::types::LogId;
 use crate::raft::wal::Wal;
-use crate::recover::replay;
-use crate::repair::fetch::{self, Fetched};
-use crate::repair::{Refusal, ledger};
+use crate::recovery::repair::fetch::{self, Fetched};
+use crate::recovery::repair::{Refusal, ledger};
+use crate::recovery::survivor::replay;
 use crate::rocks::{Rocks, RocksOptions};
 
 /// Between two looks at whether anything is wrong; they cost two loads.
@@ -63,7 +63,7 @@ pub(crate) async fn run_repairs(member: Arc<Member>, mender: Mender, shutdown: S
             () = shutdown.wait() => return,
             () = tokio::time::sleep(LOOK) => {}
         }
-        let damage = member.parts.jobs.tables().damage();
+        let damage = member.jobs().tables().damage();
         if damage.is_none() && !member.is_corrupt() {
             *member.unrepaired.lock() = None;
             continue;
@@ -194,8 +194,7 @@ impl Member {
         let aside = ledger::aside(dir, ledger::TABLES).map_err(Refusal::disk(dir))?;
         let wal = Arc::clone(&mender.wal);
         let swapped = self
-            .parts
-            .jobs
+            .jobs()
             .run(move |machine| machine.replace(aside, |at| bring_to(at, &fetched, &wal)));
         let swapped = swapped.await.and_then(|swapped| swapped);
         drop(held);
@@ -224,7 +223,7 @@ impl Member {
 
     fn to_leader(&self, lane: Lane) -> Result<Client, Refusal> {
         let (leader, node) = self.leader().ok_or(Refusal::NoLeader)?;
-        Ok(self.parts.peers.client(leader, &node, lane))
+        Ok(self.peers().client(leader, &node, lane))
     }
 }
 

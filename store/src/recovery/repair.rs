@@ -6,15 +6,16 @@
 //!   while it runs:   raft::member::mend swaps the tables without a restart
 //! ```
 //!
-//! Not the finding (checksums, `raft::member::corruption`) and not the leader's part (`raft::member::repair`). Invariant:
+//! Not the finding (checksums, `recovery::corruption`) and not the leader's part (`recovery::repair::leader`). Invariant:
 //! a member whose log was damaged never takes part under its old id; one whose tables were damaged never applies,
 //! leads or answers with tables that do not belong to its log. Each step may be repeated after a kill.
 
 pub(crate) mod ask;
 pub(crate) mod fetch;
+mod leader;
 pub(crate) mod ledger;
 pub(crate) mod log;
-pub(crate) mod mark;
+pub(crate) mod online;
 pub(crate) mod peers;
 pub(crate) mod tables;
 

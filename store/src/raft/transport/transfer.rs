@@ -18,9 +18,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::connect::Client;
+use crate::disk::sync_dir;
 use crate::offload::offload;
 use crate::raft::codec;
-use crate::raft::snapshot::{SnapshotDir, sync_dir};
+use crate::raft::snapshot::SnapshotDir;
 use crate::raft::types::{SnapshotMeta, TypeConfig, Vote};
 
 /// Small enough to keep heartbeats of the same process from waiting, large enough to keep a disk busy.

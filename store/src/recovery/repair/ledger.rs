@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use super::Refusal;
 use crate::config::{Repair, Settings};
-use crate::raft::snapshot::sync_dir;
+use crate::disk::sync_dir;
 
 /// Times of repairs, one a line, in seconds since 1970.
 const FILE: &str = "repairs";

@@ -7,5 +7,4 @@ pub(crate) mod batch;
 pub(crate) mod connect;
 pub(crate) mod dial;
 mod metered;
-pub(crate) mod service;
 pub(crate) mod transfer;
