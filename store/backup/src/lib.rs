@@ -23,17 +23,20 @@ mod seal;
 mod take;
 
 pub use file::{OpenError, open};
-#[doc(hidden)]
-pub use file::{pack_for_tests, seal_for_tests};
 pub use key::{Secret, SecretError};
 pub use manifest::{Manifest, ManifestError};
-#[doc(hidden)]
-pub use place::s3::read_for_tests as read_bucket_for_tests;
 pub use place::s3::{Credentials, S3, S3Error, S3Options};
-pub use place::{Place, PlaceError};
+pub use place::{Item, Place, PlaceError};
 pub use retention::{Kept, Retained, found, retain};
 pub use seal::SealError;
 pub use take::{
     Login, Source, SourceError, TakeError, TakeOptions, Taken, VerifyError, fetch, take, verify,
     verify_file,
 };
+
+/// Entry points for the fuzz targets of `corten-store`.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use crate::file::{pack_for_tests, seal_for_tests};
+    pub use crate::place::s3::response::{check_listing, error_line, file_name};
+}

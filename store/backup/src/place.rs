@@ -45,11 +45,11 @@ pub enum Place {
 
 /// A file in a place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Item {
-    pub(crate) name: String,
-    pub(crate) bytes: u64,
+pub struct Item {
+    pub name: String,
+    pub bytes: u64,
     /// By the clock of the place.
-    pub(crate) modified: Option<Timestamp>,
+    pub modified: Option<Timestamp>,
 }
 
 impl std::fmt::Display for Place {
@@ -63,7 +63,7 @@ impl std::fmt::Display for Place {
 
 impl Place {
     /// All files, of whatever name.
-    pub(crate) async fn list(&self) -> Result<Vec<Item>, PlaceError> {
+    pub async fn list(&self) -> Result<Vec<Item>, PlaceError> {
         match self {
             Self::Folder(dir) => folder::list(dir),
             Self::S3(s3) => Ok(s3.list().await?),
@@ -79,7 +79,7 @@ impl Place {
     }
 
     /// Gives a finished, synced file its name here. In a folder it is moved, so it must come from `building_dir`.
-    pub(crate) async fn put_file(&self, file: &Path, name: &str) -> Result<(), PlaceError> {
+    pub async fn put_file(&self, file: &Path, name: &str) -> Result<(), PlaceError> {
         match self {
             Self::Folder(dir) => folder::adopt(dir, file, name),
             Self::S3(s3) => {
@@ -90,7 +90,7 @@ impl Place {
     }
 
     /// Stores a small file.
-    pub(crate) async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), PlaceError> {
+    pub async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), PlaceError> {
         match self {
             Self::Folder(dir) => folder::put(dir, name, &content),
             Self::S3(s3) => {
@@ -101,7 +101,7 @@ impl Place {
     }
 
     /// Reads a small file.
-    pub(crate) async fn get(&self, name: &str, bytes_max: usize) -> Result<Vec<u8>, PlaceError> {
+    pub async fn get(&self, name: &str, bytes_max: usize) -> Result<Vec<u8>, PlaceError> {
         let name = name.to_owned();
         let reader = self.open(&name).await?;
         let read = move || {
@@ -122,7 +122,7 @@ impl Place {
     }
 
     /// A file as a stream, to be read on a blocking thread.
-    pub(crate) async fn open(&self, name: &str) -> Result<Box<dyn Read + Send>, PlaceError> {
+    pub async fn open(&self, name: &str) -> Result<Box<dyn Read + Send>, PlaceError> {
         match self {
             Self::Folder(dir) => Ok(Box::new(folder::open(dir, name)?)),
             Self::S3(s3) => Ok(Box::new(s3.open(name).await?)),
@@ -130,7 +130,7 @@ impl Place {
     }
 
     /// Removes a file; one that is not there is fine.
-    pub(crate) async fn remove(&self, name: &str) -> Result<(), PlaceError> {
+    pub async fn remove(&self, name: &str) -> Result<(), PlaceError> {
         match self {
             Self::Folder(dir) => folder::remove(dir, name),
             Self::S3(s3) => Ok(s3.remove(name).await?),

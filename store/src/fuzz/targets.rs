@@ -282,8 +282,9 @@ fn snapshots_of_etcd_itself() {
 
 #[test]
 fn packed_and_sealed_backups() {
-    let pack =
-        |secret: &Secret, content: &[u8]| corten_store_backup::pack_for_tests(secret, content);
+    let pack = |secret: &Secret, content: &[u8]| {
+        corten_store_backup::fuzzing::pack_for_tests(secret, content)
+    };
     let key = Secret::Key([5; 32]);
     let content = state::backup();
     let corpus = [
@@ -310,7 +311,7 @@ fn zstd_within_a_good_seal() {
     encoder.write_all(&state::backup()).expect("written");
     let corpus = [encoder.finish().expect("finished")];
     run("sealed zstd", &corpus, nothing, |bytes| {
-        let sealed = corten_store_backup::seal_for_tests(&key, bytes);
+        let sealed = corten_store_backup::fuzzing::seal_for_tests(&key, bytes);
         if let Ok(content) = corten_store_backup::open(&sealed[..], &key) {
             let _ = rows::inspect(content, None);
         }

@@ -32,7 +32,9 @@ const PAGE: usize = 3;
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) objects: BTreeMap<String, Bytes>,
-    uploads: BTreeMap<String, BTreeMap<u32, Bytes>>,
+    pub(crate) uploads: BTreeMap<String, BTreeMap<u32, Bytes>>,
+    /// Requests whose query contains the text get this status and body.
+    pub(crate) canned: Option<(&'static str, StatusCode, String)>,
     /// Answers 503 this many times.
     pub(crate) busy: u32,
     /// Flips a bit of large objects as they are stored.
@@ -168,8 +170,9 @@ impl Bucket {
             .map(|name| format!("{name}:{}\n", header(name)))
             .collect();
         let body_hash = hex::encode(digest::digest(&digest::SHA256, &body));
-        let mut pairs: Vec<_> = query.split('&').filter(|pair| !pair.is_empty()).collect();
-        pairs.sort_unstable();
+        let encode =
+            |(name, value): (&String, &String)| format!("{}={}", escape(name), escape(value));
+        let pairs: Vec<_> = parse_query(&query).iter().map(encode).collect();
         let canonical = format!(
             "{}\n{path}\n{}\n{lines}\n{names}\n{body_hash}",
             head.method,
@@ -208,11 +211,14 @@ impl Bucket {
             state.busy -= 1;
             return refuse(StatusCode::SERVICE_UNAVAILABLE, "SlowDown");
         }
-        let query: BTreeMap<String, String> = query
-            .split('&')
-            .filter_map(|pair| pair.split_once('='))
-            .map(|(name, value)| (unescape(name), unescape(value)))
-            .collect();
+        if let Some((part, status, body)) = &state.canned
+            && query.contains(part)
+        {
+            let mut response = text(body.clone());
+            *response.status_mut() = *status;
+            return response;
+        }
+        let query = parse_query(query);
         match (method.as_str(), query.get("uploadId")) {
             ("GET", _) if query.contains_key("list-type") => list(&state, &query),
             ("GET", _) => match state.objects.get(key) {
@@ -229,7 +235,8 @@ impl Bucket {
             }
             ("PUT", None) => {
                 state.put(key, body);
-                Response::default()
+                let response = Response::builder().header("etag", "\"tag\"");
+                response.body(Full::default()).expect("a response")
             }
             ("POST", None) => {
                 let upload = format!("up&load{}", state.uploads.len());
@@ -250,14 +257,13 @@ impl Bucket {
                 let parts = state.uploads.remove(upload).expect("begun");
                 let asked = String::from_utf8(body.to_vec()).expect("text");
                 for number in parts.keys() {
-                    let part = format!(
-                        "<PartNumber>{number}</PartNumber><ETag>&quot;tag{number}&quot;</ETag>"
-                    );
-                    assert!(asked.contains(&part), "{asked}");
+                    let part =
+                        format!("<ETag>\"tag{number}\"</ETag><PartNumber>{number}</PartNumber>");
+                    assert!(asked.replace("&quot;", "\"").contains(&part), "{asked}");
                 }
                 let whole: Vec<u8> = parts.into_values().flatten().collect();
                 state.put(key, whole.into());
-                text("<CompleteMultipartUploadResult/>".to_owned())
+                text("<R><ETag>tag</ETag></R>".to_owned())
             }
             _ => refuse(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
         }
@@ -314,6 +320,24 @@ fn refuse(status: StatusCode, code: &str) -> Response<Full<Bytes>> {
 fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
     let (_, rest) = text.split_once(before).expect("there");
     rest.split_once(after).expect("there").0
+}
+
+/// Decodes a query as S3 does, where `+` is a space.
+fn parse_query(query: &str) -> BTreeMap<String, String> {
+    let query = query.replace('+', " ");
+    let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+    pairs
+        .map(|(name, value)| (unescape(name), unescape(value)))
+        .collect()
+}
+
+/// Percent-encodes for the canonical request of signature version 4.
+fn escape(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
 }
 
 fn unescape(text: &str) -> String {

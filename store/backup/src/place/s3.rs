@@ -1,39 +1,48 @@
-//! Backups in a bucket of S3, or of anything that speaks its protocol.
+//! Backups in an S3-compatible bucket, through `object_store` (docs/decisions/0014).
 //!
-//! Only the six operations that backups need, over HTTP/1.1 with signature version 4; hence no client library, each of
-//! which brings a second HTTP stack and a second crypto provider. Invariant: everything sent carries the SHA-256 of its
-//! body within the signature, so what is stored is what was sent, or nothing.
+//! Invariant: the signature of each request covers the SHA-256 of its body, so an object is stored unchanged or not at all.
 
-mod http;
-mod multipart;
-mod page;
-mod sign;
-mod xml;
+mod credentials;
+pub(crate) mod response;
+mod transport;
 
+use std::error::Error;
 use std::fmt;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::time::Duration;
 
-use ::http::{Method, StatusCode};
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
-use http_body_util::BodyExt as _;
+use futures::StreamExt as _;
+use http::Uri;
+use jiff::Timestamp;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::path::Path as Key;
+use object_store::{BackoffConfig, MultipartUpload, ObjectStoreExt as _, RetryConfig};
+use tokio::io::AsyncReadExt as _;
 
 use super::{Item, Pipe};
-use http::{Ask, Endpoint};
-pub use page::read_for_tests;
-pub use sign::Credentials;
+pub use credentials::Credentials;
+use transport::Transport;
 
-/// Bodies up to this size go in one request, larger ones in parts of it: what is held in memory, and sent again when a
-/// request fails.
+/// Larger files are uploaded in parts of this size. One part is in memory at a time, and is what a retry sends again.
 const PART_BYTES: u64 = 16 << 20;
-/// A page of a list has at most 1,000 names of at most 1 KiB, escaped.
-const XML_BYTES_MAX: usize = 8 << 20;
-
-/// Ten million names: far beyond any prefix that backups share with others. A server that never says that its list has
-/// ended must not fill our memory.
+/// S3 accepts at most 10,000 parts per upload.
+const PARTS_MAX: u64 = 10_000;
+/// Pages of one listing, or ten million keys. A server that never finishes its listing must not exhaust memory.
 const PAGES_MAX: usize = 10_000;
+/// Five attempts per request. The overall limit leaves room for each of them to time out.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(200),
+        max_backoff: Duration::from_secs(10),
+        base: 2.0,
+    },
+    max_retries: 4,
+    retry_timeout: Duration::from_secs(5 * 60),
+};
 
 /// Why a bucket cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -53,40 +62,20 @@ pub enum S3Error {
     #[error("cannot use the credentials in {0}")]
     Credentials(PathBuf, #[source] io::Error),
     /// Certificates of authorities cannot be read.
-    #[error("cannot read the authorities that sign the endpoint's certificate ({0})")]
-    Authorities(String, #[source] io::Error),
-    /// The endpoint cannot be reached, or broke off.
-    #[error("{operation} at {host}")]
-    Transport {
+    #[error("cannot read the CA certificates for the endpoint ({0})")]
+    CaCertificates(String, #[source] io::Error),
+    /// A setting cannot be sent in an HTTP header.
+    #[error("the S3 {0} must be printable ASCII")]
+    Setting(&'static str),
+    /// A request failed, after any retries.
+    #[error("cannot {operation} {key:?}: {message}")]
+    Request {
         /// What was tried.
         operation: &'static str,
-        /// Where.
-        host: String,
-        /// What happened.
-        #[source]
-        source: io::Error,
-    },
-    /// It answered with a refusal.
-    #[error("{operation} {key:?}: the bucket answers {status} {code} {message}")]
-    Refused {
-        /// What was tried.
-        operation: &'static str,
-        /// With which key.
+        /// The object key or prefix.
         key: String,
-        /// HTTP status.
-        status: StatusCode,
-        /// S3's word for it.
-        code: String,
-        /// S3's explanation.
+        /// The chain of causes as one short line. Not a source, because it quotes untrusted text from the server.
         message: String,
-    },
-    /// Its answer cannot be understood.
-    #[error("{operation}: the answer of the bucket lacks {what}")]
-    Answer {
-        /// What was tried.
-        operation: &'static str,
-        /// What is not in it.
-        what: &'static str,
     },
     /// The local file cannot be read.
     #[error("cannot read {0}")]
@@ -104,15 +93,13 @@ pub struct S3Options {
     pub ca_file: Option<PathBuf>,
 }
 
-/// A bucket and a prefix in it.
+/// A bucket and a key prefix in it.
 #[derive(Clone)]
 pub struct S3 {
     bucket: String,
-    /// Empty, or ends with a slash.
+    /// Empty, or with a trailing slash.
     prefix: String,
-    endpoint: Arc<Endpoint>,
-    credentials: Credentials,
-    region: String,
+    client: AmazonS3,
 }
 
 impl fmt::Debug for S3 {
@@ -128,126 +115,118 @@ impl fmt::Display for S3 {
 }
 
 impl S3 {
-    /// From `s3://bucket/prefix`.
+    /// Creates a client for `s3://bucket/prefix`. Validates the settings and reads the CA certificates; sends nothing.
     pub fn new(
         address: &str,
         options: &S3Options,
         credentials: Credentials,
     ) -> Result<Self, S3Error> {
-        let bad = || S3Error::Address(address.to_owned());
-        let rest = address.strip_prefix("s3://").ok_or_else(bad)?;
+        let invalid = || S3Error::Address(address.to_owned());
+        let rest = address.strip_prefix("s3://").ok_or_else(invalid)?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        if bucket.is_empty() || bucket.contains(['?', '#', '@', ':']) {
-            return Err(bad());
-        }
-        let prefix = prefix.trim_matches('/');
-        let prefix = match prefix {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        let prefix = match prefix.trim_matches('/') {
             "" => String::new(),
             prefix => format!("{prefix}/"),
         };
+        if bucket.is_empty() || !bucket.chars().all(is_allowed) || Key::parse(&prefix).is_err() {
+            return Err(invalid());
+        }
+        credentials::check_header_text("region", &options.region)?;
+        let endpoint = endpoint(bucket, options)?;
+        let transport = Transport::new(&endpoint, options)?;
+        let client = AmazonS3Builder::new()
+            .with_bucket_name(bucket)
+            .with_region(&options.region)
+            .with_endpoint(endpoint)
+            .with_virtual_hosted_style_request(options.endpoint.is_none())
+            .with_credentials(credentials.into_provider()?)
+            // Not every S3-compatible server implements DeleteObjects.
+            .with_disable_bulk_delete(true)
+            .with_retry(RETRY)
+            .with_http_connector(transport)
+            .build()
+            .map_err(failed("create a client for", address))?;
         Ok(Self {
             bucket: bucket.to_owned(),
             prefix,
-            endpoint: Arc::new(Endpoint::new(bucket, options)?),
-            credentials,
-            region: options.region.clone(),
+            client,
         })
     }
 
-    fn key(&self, name: &str) -> String {
-        format!("{}{name}", self.prefix)
-    }
-
-    fn ask<'a>(&'a self, operation: &'static str, method: Method, key: &str) -> Ask<'a> {
-        let path = match (self.endpoint.in_path, key) {
-            (true, "") => format!("/{}", self.bucket),
-            (true, key) => format!("/{}/{key}", self.bucket),
-            (false, key) => format!("/{key}"),
-        };
-        Ask {
-            s3: self,
-            operation,
-            method,
-            key: key.to_owned(),
-            path,
-            query: Vec::new(),
-            body: Bytes::new(),
-        }
+    fn key(&self, name: &str) -> Result<Key, S3Error> {
+        // `Key::from` would percent-encode characters such as "ü" in the stored key.
+        Key::parse(format!("{}{name}", self.prefix)).map_err(failed("address", name))
     }
 
     pub(super) async fn list(&self) -> Result<Vec<Item>, S3Error> {
-        const OPERATION: &str = "list";
         let mut items = Vec::new();
-        let mut next: Option<String> = None;
+        let mut options = PaginatedListOptions {
+            delimiter: Some("/".into()),
+            ..PaginatedListOptions::default()
+        };
         for _ in 0..PAGES_MAX {
-            let mut ask = self.ask(OPERATION, Method::GET, "");
-            ask.query("list-type", "2");
-            ask.query("prefix", &self.prefix);
-            if let Some(next) = &next {
-                ask.query("continuation-token", next);
+            let page = self
+                .client
+                .list_paginated(Some(&self.prefix), options.clone());
+            let page = page.await.map_err(failed("list", &self.prefix))?;
+            items.extend(page.result.objects.iter().filter_map(|object| {
+                Some(Item {
+                    name: response::file_name(object.location.as_ref(), &self.prefix)?.to_owned(),
+                    bytes: object.size,
+                    modified: Timestamp::from_millisecond(object.last_modified.timestamp_millis())
+                        .ok(),
+                })
+            }));
+            match page.page_token.filter(|token| !token.is_empty()) {
+                None => return Ok(items),
+                token if token == options.page_token => break,
+                token => options.page_token = token,
             }
-            let answer = ask.text().await?;
-            let lacks = |what| S3Error::Answer {
-                operation: OPERATION,
-                what,
-            };
-            let page = page::read(&answer, &self.prefix).map_err(lacks)?;
-            items.extend(page.items);
-            let Some(token) = page.next else {
-                return Ok(items);
-            };
-            // A server that gives the same page for ever must not keep us for ever.
-            if next.as_ref() == Some(&token) {
-                return Err(lacks("another token for the next page"));
-            }
-            next = Some(token);
         }
-        Err(S3Error::Answer {
-            operation: OPERATION,
-            what: "an end: it has too many pages",
-        })
+        let endless = io::Error::other("the listing repeats a page or has too many pages");
+        Err(failed("list", &self.prefix)(endless))
     }
 
     pub(super) async fn put(&self, name: &str, body: Bytes) -> Result<(), S3Error> {
-        let mut ask = self.ask("put", Method::PUT, &self.key(name));
-        ask.body = body;
-        ask.done().await
+        let key = self.key(name)?;
+        let result = self.client.put(&key, body.into()).await;
+        result.map(drop).map_err(failed("put", key.as_ref()))
     }
 
     pub(super) async fn put_file(&self, file: &Path, name: &str) -> Result<(), S3Error> {
-        let failed = |error| S3Error::File(file.to_owned(), error);
-        let len = std::fs::metadata(file).map_err(failed)?.len();
-        if len > PART_BYTES {
-            return multipart::put(self, file, len, name).await;
+        let unreadable = |error| S3Error::File(file.to_owned(), error);
+        let len = tokio::fs::metadata(file).await.map_err(unreadable)?.len();
+        if len <= PART_BYTES {
+            let body = tokio::fs::read(file).await.map_err(unreadable)?;
+            return self.put(name, body.into()).await;
         }
-        let body = std::fs::read(file).map_err(failed)?;
-        self.put(name, body.into()).await
+        let key = self.key(name)?;
+        let upload = self.client.put_multipart(&key).await;
+        let mut upload = upload.map_err(failed("begin the upload of", key.as_ref()))?;
+        let result = upload_parts(upload.as_mut(), file, len, key.as_ref()).await;
+        if result.is_err()
+            && let Err(error) = upload.abort().await
+        {
+            let error = response::error_line(&error);
+            tracing::warn!(
+                error,
+                "cannot abort a multipart upload; its parts remain in the bucket"
+            );
+        }
+        result
     }
 
     pub(super) async fn open(&self, name: &str) -> Result<impl Read + Send + use<>, S3Error> {
-        let answer = self
-            .ask("get", Method::GET, &self.key(name))
-            .response()
-            .await?;
-        let (pieces, pipe) = Pipe::new();
-        let mut body = answer.into_body();
+        let key = self.key(name)?;
+        let object = self.client.get(&key).await;
+        let mut body = object.map_err(failed("get", key.as_ref()))?.into_stream();
+        let (sender, pipe) = Pipe::new();
         spawn("s3-get", TaskKind::Connection, async move {
-            while let Some(frame) = http::in_time(body.frame()).await.transpose() {
-                let piece = match frame {
-                    Ok(Ok(frame)) => frame.into_data().map_err(|_| ()),
-                    Ok(Err(error)) => {
-                        let _ = pieces.send(Err(io::Error::other(error))).await;
-                        return;
-                    }
-                    Err(error) => {
-                        let _ = pieces.send(Err(error)).await;
-                        return;
-                    }
-                };
-                // Trailers say nothing that is needed; a reader that is gone needs nothing more.
-                if let Ok(piece) = piece
-                    && pieces.send(Ok(piece)).await.is_err()
-                {
+            while let Some(chunk) = body.next().await {
+                let chunk = chunk.map_err(|error| io::Error::other(response::error_line(&error)));
+                let is_last = chunk.is_err();
+                if sender.send(chunk).await.is_err() || is_last {
                     return;
                 }
             }
@@ -256,8 +235,52 @@ impl S3 {
     }
 
     pub(super) async fn remove(&self, name: &str) -> Result<(), S3Error> {
-        self.ask("delete", Method::DELETE, &self.key(name))
-            .done()
-            .await
+        let key = self.key(name)?;
+        let result = self.client.delete(&key).await;
+        result.map_err(failed("delete", key.as_ref()))
+    }
+}
+
+/// The origin that requests go to: the configured endpoint, or Amazon's virtual host of the bucket.
+fn endpoint(bucket: &str, options: &S3Options) -> Result<String, S3Error> {
+    let amazon = || format!("https://{bucket}.s3.{}.amazonaws.com", options.region);
+    let text = options.endpoint.clone().unwrap_or_else(amazon);
+    reqwest::Url::parse(&text)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https"))
+        .filter(|url| url.path() == "/" && url.query().is_none())
+        .map(|url| url.origin().ascii_serialization())
+        .filter(|origin| origin.parse::<Uri>().is_ok())
+        .ok_or(S3Error::Endpoint(text))
+}
+
+/// Uploads the `len` bytes of a file one part after the other, and completes the upload.
+async fn upload_parts(
+    upload: &mut dyn MultipartUpload,
+    path: &Path,
+    len: u64,
+    key: &str,
+) -> Result<(), S3Error> {
+    let unreadable = |error| S3Error::File(path.to_owned(), error);
+    let mut file = tokio::fs::File::open(path).await.map_err(unreadable)?;
+    let part_bytes = PART_BYTES.max(len.div_ceil(PARTS_MAX));
+    for number in 0..len.div_ceil(part_bytes) {
+        let size = usize::try_from(part_bytes.min(len - number * part_bytes));
+        let mut part = vec![0; size.map_err(|error| unreadable(io::Error::other(error)))?];
+        file.read_exact(&mut part).await.map_err(unreadable)?;
+        let result = upload.put_part(part.into()).await;
+        result.map_err(failed("upload a part of", key))?;
+    }
+    let result = upload.complete().await;
+    result
+        .map(drop)
+        .map_err(failed("complete the upload of", key))
+}
+
+fn failed<E: Error>(operation: &'static str, key: &str) -> impl FnOnce(E) -> S3Error {
+    move |error| S3Error::Request {
+        operation,
+        key: key.to_owned(),
+        message: response::error_line(&error),
     }
 }

@@ -1,6 +1,6 @@
 //! What a bucket of S3 answers, which may be anybody's server.
 
-use corten_store_backup::read_bucket_for_tests as read;
+use corten_store_backup::fuzzing::{check_listing, error_line, file_name};
 
 use super::super::run;
 use super::nothing;
@@ -23,11 +23,15 @@ fn answers_of_a_bucket() {
     ]
     .concat();
     let corpus = [page.to_vec(), refusal.to_vec(), upload.to_vec(), long];
-    let (names, _) = read(&String::from_utf8_lossy(page), "p/");
-    assert_eq!(names.expect("a page"), ["corten-1.corten"]);
+    check_listing(&String::from_utf8_lossy(page)).expect("a page");
     run("answers of a bucket", &corpus, nothing, |bytes| {
-        let (names, words) = read(&String::from_utf8_lossy(bytes), "p/");
-        for name in names.into_iter().flatten() {
+        let text = String::from_utf8_lossy(bytes);
+        let _ = check_listing(&text);
+        let words = error_line(&std::io::Error::other(text.to_string()));
+        for name in text
+            .split(['<', '>'])
+            .filter_map(|key| file_name(key, "p/"))
+        {
             assert!(!name.is_empty() && !name.contains('/'), "{name:?}");
         }
         assert!(words.chars().count() <= WORDS_MAX, "{}", words.len());

@@ -1,0 +1,96 @@
+//! Static S3 credentials, from the environment or a file.
+//!
+//! Invariant: the secret key and the session token are never printed.
+
+use std::fmt;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use http::HeaderValue;
+use object_store::StaticCredentialProvider;
+use object_store::aws::{AwsCredential, AwsCredentialProvider};
+
+use super::S3Error;
+
+/// A key with its name.
+#[derive(Clone)]
+pub struct Credentials {
+    access_key: String,
+    secret_key: String,
+    session_token: Option<String>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "credentials of {}", self.access_key)
+    }
+}
+
+impl Credentials {
+    /// From their parts.
+    pub fn new(access_key: &str, secret_key: &str, session_token: Option<&str>) -> Self {
+        Self {
+            access_key: access_key.to_owned(),
+            secret_key: secret_key.to_owned(),
+            session_token: session_token.map(str::to_owned),
+        }
+    }
+
+    /// From the environment variables that all S3 tools use.
+    pub fn from_env() -> Result<Self, S3Error> {
+        let var = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        match (var("AWS_ACCESS_KEY_ID"), var("AWS_SECRET_ACCESS_KEY")) {
+            (Some(access), Some(secret)) => {
+                let token = var("AWS_SESSION_TOKEN");
+                Ok(Self::new(&access, &secret, token.as_deref()))
+            }
+            _ => Err(S3Error::NoCredentials),
+        }
+    }
+
+    /// From a file as `~/.aws/credentials`: the first section that has both.
+    pub fn from_file(path: &Path) -> Result<Self, S3Error> {
+        let failed = |error| S3Error::Credentials(path.to_owned(), error);
+        let text = std::fs::read_to_string(path).map_err(failed)?;
+        let value = |wanted: &str| {
+            text.lines().find_map(|line| {
+                let (name, value) = line.split_once('=')?;
+                (name.trim() == wanted).then(|| value.trim().to_owned())
+            })
+        };
+        match (value("aws_access_key_id"), value("aws_secret_access_key")) {
+            (Some(access), Some(secret)) => Ok(Self::new(
+                &access,
+                &secret,
+                value("aws_session_token").as_deref(),
+            )),
+            _ => {
+                let what = "it lacks aws_access_key_id or aws_secret_access_key";
+                Err(failed(io::Error::new(io::ErrorKind::InvalidData, what)))
+            }
+        }
+    }
+
+    /// Fails if the access key or the session token cannot be sent in an HTTP header.
+    pub(super) fn into_provider(self) -> Result<AwsCredentialProvider, S3Error> {
+        check_header_text("access key", &self.access_key)?;
+        check_header_text(
+            "session token",
+            self.session_token.as_deref().unwrap_or_default(),
+        )?;
+        Ok(Arc::new(StaticCredentialProvider::new(AwsCredential {
+            key_id: self.access_key,
+            secret_key: self.secret_key,
+            token: self.session_token,
+        })))
+    }
+}
+
+/// Checks a setting that becomes part of a request header.
+pub(super) fn check_header_text(setting: &'static str, text: &str) -> Result<(), S3Error> {
+    match text.is_ascii() && HeaderValue::from_str(text).is_ok() {
+        true => Ok(()),
+        false => Err(S3Error::Setting(setting)),
+    }
+}

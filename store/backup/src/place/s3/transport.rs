@@ -1,0 +1,144 @@
+//! The HTTP client below `object_store`: trusted CAs, timeouts, size limits, and which failures are retried.
+//!
+//! Invariant: requests go only to the configured endpoint, every wait has a timeout, and every buffered response has a
+//! size limit.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::Method;
+use http_body_util::{BodyExt as _, Limited};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::{S3Error, S3Options, response};
+
+/// Timeout for connecting and for each read. A whole download has none, since backups can be of any size.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Size limit of an XML response: a page has at most 1,000 keys of at most 1 KiB, escaped.
+const XML_BYTES_MAX: usize = 8 << 20;
+
+/// Sends the requests that `object_store` has signed.
+#[derive(Debug, Clone)]
+pub(super) struct Transport(reqwest::Client);
+
+impl Transport {
+    pub(super) fn new(endpoint: &str, options: &S3Options) -> Result<Self, S3Error> {
+        corten_base::tls::install_provider();
+        // Plain HTTP must work on a host without CA certificates.
+        let roots = match endpoint.starts_with("https:") {
+            true => roots(options)?,
+            false => rustls::RootCertStore::empty(),
+        };
+        let tls = rustls::ClientConfig::builder()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .http1_only()
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(TIMEOUT)
+            .read_timeout(TIMEOUT)
+            .build()
+            .map(Self)
+            .map_err(super::failed("create a client for", endpoint))
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_listing = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.contains("list-type="));
+        let is_download = request.method() == Method::GET && !is_listing;
+        let (head, body) = self.0.call(request).await.map_err(classify)?.into_parts();
+        let body = if !head.status.is_success() {
+            // The status decides about a retry even when the body is unreadable.
+            read_xml(body).await.unwrap_or_default().into()
+        } else if is_download {
+            body
+        } else {
+            let invalid = |why| HttpError::new_boxed(HttpErrorKind::Decode, why);
+            let body = read_xml(body).await.map_err(invalid)?;
+            let text = String::from_utf8_lossy(&body);
+            // CompleteMultipartUpload can return 200 and report a failure in the body.
+            if text.contains("<Error>") {
+                return Err(invalid(text.into_owned().into()));
+            }
+            if is_listing {
+                response::check_listing(&text).map_err(|why| invalid(why.into()))?;
+            }
+            body.into()
+        };
+        Ok(HttpResponse::from_parts(head, body))
+    }
+}
+
+async fn read_xml(body: HttpResponseBody) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
+    let body = Limited::new(body, XML_BYTES_MAX).collect();
+    Ok(tokio::time::timeout(TIMEOUT, body).await??.to_bytes())
+}
+
+/// Sets the kind by which `object_store` decides to retry. All our requests are safe to repeat, but an invalid
+/// certificate stays invalid.
+fn classify(error: HttpError) -> HttpError {
+    let kind = match is_invalid_certificate(&error) {
+        true => HttpErrorKind::Unknown,
+        false => HttpErrorKind::Request,
+    };
+    let cause = response::error_line(error.source().unwrap_or(&error));
+    HttpError::new_boxed(kind, cause.into())
+}
+
+fn is_invalid_certificate(error: &(dyn Error + 'static)) -> bool {
+    // `io::Error::source` skips the error that it wraps.
+    if let Some(inner) = error.downcast_ref().and_then(io::Error::get_ref) {
+        return is_invalid_certificate(inner);
+    }
+    matches!(
+        error.downcast_ref(),
+        Some(rustls::Error::InvalidCertificate(_))
+    ) || error.source().is_some_and(is_invalid_certificate)
+}
+
+/// The CAs of `ca_file` alone, or else those of the system.
+fn roots(options: &S3Options) -> Result<rustls::RootCertStore, S3Error> {
+    let mut roots = rustls::RootCertStore::empty();
+    let from = match &options.ca_file {
+        Some(path) => path.display().to_string(),
+        None => "the system's".to_owned(),
+    };
+    let failed = |error| S3Error::CaCertificates(from.clone(), error);
+    let certificates = match &options.ca_file {
+        Some(path) => {
+            let pem = std::fs::read(path).map_err(failed)?;
+            CertificateDer::pem_slice_iter(&pem)
+                .collect::<Result<Vec<_>, _>>()
+                .map_err(|error| failed(io::Error::other(error)))?
+        }
+        // Some that cannot be read do no harm: the one that is needed is missed by name.
+        None => rustls_native_certs::load_native_certs().certs,
+    };
+    roots.add_parsable_certificates(certificates);
+    if roots.is_empty() {
+        return Err(failed(io::Error::other("there is none")));
+    }
+    Ok(roots)
+}
