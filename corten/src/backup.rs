@@ -9,7 +9,9 @@ use anyhow::{Result, bail};
 use corten_base::admin::AdminServer;
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
-use corten_store_backup::{Manifest, Place, PlaceError, Retained, Source, TakeError, TakeOptions};
+use corten_store_backup::{
+    Location, LocationError, Manifest, Retained, Source, TakeError, TakeOptions,
+};
 use jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -28,7 +30,7 @@ pub struct Job {
     /// Members to take it from.
     pub source: Source,
     /// Where to.
-    pub place: Place,
+    pub location: Location,
     /// How.
     pub options: TakeOptions,
     /// How many good backups of the cluster stay; none: all.
@@ -52,7 +54,7 @@ pub enum Failure {
     NotMade(#[from] TakeError),
     /// There is one, and too many others.
     #[error("the backup {} was made and is good, but older ones could not be removed", .0.file)]
-    NotRetained(Box<Manifest>, #[source] PlaceError),
+    NotRetained(Box<Manifest>, #[source] LocationError),
 }
 
 /// What is told about runs.
@@ -116,7 +118,7 @@ pub async fn once(job: &Job, figures: &Figures) -> Result<Made, Failure> {
     let began = Instant::now();
     let taken = match Box::pin(corten_store_backup::take(
         &job.source,
-        &job.place,
+        &job.location,
         &job.options,
     ))
     .await
@@ -135,7 +137,7 @@ pub async fn once(job: &Job, figures: &Figures) -> Result<Made, Failure> {
     figures.bytes.set(number(manifest.stored_bytes));
     figures.revision.set(manifest.revision);
     let keep = job.keep.unwrap_or(usize::MAX);
-    match corten_store_backup::retain(&job.place, keep, &manifest, Timestamp::now()).await {
+    match corten_store_backup::retain(&job.location, keep, &manifest, Timestamp::now()).await {
         Ok(retained) => {
             figures.good.set(number(retained.good as u64));
             Ok(Made { manifest, retained })
@@ -191,7 +193,7 @@ pub async fn every(
 
 /// How long the newest good backup is good enough. A place that cannot be asked is asked by taking one.
 async fn until_due(job: &Job, period: Duration) -> Duration {
-    let Ok(found) = corten_store_backup::found(&job.place).await else {
+    let Ok(found) = corten_store_backup::list(&job.location).await else {
         return Duration::ZERO;
     };
     let newest = found.iter().find(|kept| kept.good);

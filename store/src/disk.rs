@@ -101,7 +101,7 @@ impl Disk for HostDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        crate::trickle::remove(path)
+        crate::gradual_delete::remove(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -161,7 +161,7 @@ impl DiskFile for HostFile {
 }
 
 /// Writes a small file of a folder, synced: whole, or as it was before.
-pub(crate) fn write_whole(dir: &Path, name: &str, data: &[u8]) -> io::Result<()> {
+pub(crate) fn write_atomically(dir: &Path, name: &str, data: &[u8]) -> io::Result<()> {
     let new = dir.join(format!("{name}.new"));
     let mut file = File::create(&new)?;
     io::Write::write_all(&mut file, data)?;

@@ -7,9 +7,9 @@
 //!
 //! `make test` runs a bounded number of cases from a fixed seed; `make fuzz` goes on from ever new seeds.
 
+mod allocations;
 mod mutate;
 mod targets;
-mod watch;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ fn run(name: &str, corpus: &[Vec<u8>], repair: impl Fn(&mut Vec<u8>), decode: im
         }
         let began = Instant::now();
         let (outcome, largest) =
-            watch::largest(|| catch_unwind(AssertUnwindSafe(|| decode(&input))));
+            allocations::largest(|| catch_unwind(AssertUnwindSafe(|| decode(&input))));
         let say = |what: &str| {
             let start = hex::encode(&input[..input.len().min(512)]);
             panic!(

@@ -29,13 +29,13 @@ use crate::snapshot::STORAGE_VERSION;
 pub(crate) use gateway::Gateway;
 
 /// The services with everything else that the client port answers.
-pub(crate) fn face(
+pub(crate) fn with_http_fallback(
     routes: Routes,
     replica: Arc<dyn Replica>,
     admin: AdminServer,
     message_bytes_max: usize,
 ) -> Routes {
-    let face = Face {
+    let with_http_fallback = HttpFallback {
         shared: Arc::new(Shared {
             gateway: Gateway::new(message_bytes_max),
             replica,
@@ -43,12 +43,16 @@ pub(crate) fn face(
         }),
         routes: routes.clone().prepare(),
     };
-    Routes::from(routes.into_axum_router().fallback_service(face))
+    Routes::from(
+        routes
+            .into_axum_router()
+            .fallback_service(with_http_fallback),
+    )
 }
 
 /// What is asked for when the path is no gRPC method.
 #[derive(Clone)]
-struct Face {
+struct HttpFallback {
     shared: Arc<Shared>,
     routes: Routes,
 }
@@ -59,7 +63,7 @@ struct Shared {
     admin: AdminServer,
 }
 
-impl<B> Service<Request<B>> for Face
+impl<B> Service<Request<B>> for HttpFallback
 where
     B: hyper::body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -73,13 +77,13 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let face = self.clone();
+        let with_http_fallback = self.clone();
         let request = request.map(Body::new);
-        Box::pin(async move { Ok(face.answer(request).await) })
+        Box::pin(async move { Ok(with_http_fallback.answer(request).await) })
     }
 }
 
-impl Face {
+impl HttpFallback {
     async fn answer(self, request: Request<Body>) -> Response<Body> {
         if is_grpc(&request) {
             return Status::unimplemented("").into_http();

@@ -7,6 +7,7 @@ mod config;
 mod disk;
 #[cfg(test)]
 mod fuzz;
+mod gradual_delete;
 mod http;
 pub mod memory;
 mod metrics;
@@ -21,7 +22,6 @@ pub mod services;
 #[cfg(test)]
 mod sim;
 mod snapshot;
-mod trickle;
 
 pub use config::{Config, Repair};
 pub use corten_store_core::Refounding;

@@ -14,8 +14,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use calls::Calls;
-use in_flight::UnderWay;
-use write_latency::Trail;
+use in_flight::InFlightIo;
+use write_latency::WriteLatency;
 
 /// Handles; clones share the figures.
 #[derive(Clone, Debug)]
@@ -23,9 +23,9 @@ pub(crate) struct Metrics {
     /// Seconds of each sync of the log.
     pub(crate) wal_fsync: Histogram,
     /// The write or sync of the log that is waited for now; shown by `server::metrics`.
-    pub(crate) wal_under_way: UnderWay,
+    pub(crate) wal_in_flight: InFlightIo,
     /// Where slow writes were.
-    pub(crate) trail: Trail,
+    pub(crate) write_latency: WriteLatency,
     /// Seconds of each write of applied entries to the state.
     pub(crate) backend_commit: Histogram,
     /// Seconds until a member answered a heartbeat.
@@ -79,8 +79,8 @@ impl Default for Metrics {
     fn default() -> Self {
         Self {
             wal_fsync: disk(),
-            wal_under_way: UnderWay::default(),
-            trail: Trail::default(),
+            wal_in_flight: InFlightIo::default(),
+            write_latency: WriteLatency::default(),
             backend_commit: disk(),
             peer_round_trip: Family::new_with_constructor(network),
             peer_sent: Family::default(),
@@ -120,7 +120,7 @@ impl Metrics {
     }
 
     pub(crate) fn register(&self, admin: &AdminServer) {
-        self.trail.register(admin);
+        self.write_latency.register(admin);
         admin.with_registry(|registry| {
             registry.register(
                 "etcd_disk_wal_fsync_duration_seconds",

@@ -14,7 +14,7 @@ pub(crate) fn current() -> i32 {
 }
 
 /// The calling thread goes first from now on.
-pub(crate) fn go_first() {
+pub(crate) fn raise_priority() {
     // Whoever runs the process may have put all of it further ahead.
     if current() > FIRST {
         set(FIRST);

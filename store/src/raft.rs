@@ -13,6 +13,7 @@
 //! purge.
 
 pub(crate) mod applied;
+pub(crate) mod batcher;
 pub(crate) mod codec;
 pub(crate) mod forward;
 pub(crate) mod identity;
@@ -22,10 +23,9 @@ pub(crate) mod machine;
 pub(crate) mod mark;
 pub(crate) mod member;
 pub(crate) mod network;
+pub(crate) mod quorum_pause;
 pub(crate) mod read;
 pub(crate) mod replica;
-pub(crate) mod rounds;
-pub(crate) mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
 pub(crate) mod tables;

@@ -6,7 +6,7 @@
 //! rename, and a folder that is not named is deleted once the one that is named was found.
 
 mod current;
-mod held;
+mod deferred_unlink;
 mod live;
 mod options;
 #[cfg(test)]

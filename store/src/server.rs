@@ -26,7 +26,7 @@ use crate::config::{Config, ConfigError, Listen, Settings};
 use crate::metrics::Metrics;
 use crate::raft::member::Member;
 use crate::raft::replica::RaftReplica;
-use listen::Bound;
+use listen::BoundSocket;
 use start::Started;
 use threads::Threads;
 
@@ -86,8 +86,8 @@ const IN_PROCESS_BUFFER: usize = 256 << 10;
 /// A member with its sockets bound, not yet at work.
 pub struct Store {
     settings: Settings,
-    clients: Vec<Bound>,
-    peers: Vec<Bound>,
+    clients: Vec<BoundSocket>,
+    peers: Vec<BoundSocket>,
     in_process: (mpsc::Sender<DuplexStream>, mpsc::Receiver<DuplexStream>),
     admin: AdminServer,
 }
@@ -137,7 +137,10 @@ impl Store {
 
     /// Addresses of the client port, as bound.
     pub fn client_addresses(&self) -> Vec<SocketAddr> {
-        self.clients.iter().filter_map(Bound::address).collect()
+        self.clients
+            .iter()
+            .filter_map(BoundSocket::address)
+            .collect()
     }
 
     /// Works until `shutdown`, or until the storage fails.
@@ -159,12 +162,12 @@ impl Store {
             })?;
             admin.serve(address, None, background.clone()).await?;
         }
-        let figures = Metrics::default();
-        figures.register(&admin);
-        let calls = figures.calls.clone();
+        let member_metrics = Metrics::default();
+        member_metrics.register(&admin);
+        let calls = member_metrics.calls.clone();
         // Peers first: members that found a cluster together need each other before any client can be served.
         let threads = Threads::start()?;
-        let starting = start::start(settings.clone(), peers, figures, background.clone());
+        let starting = start::start(settings.clone(), peers, member_metrics, background.clone());
         let started = match threads.run("start", starting).await {
             Ok(started) => started,
             Err(error) => {
@@ -172,19 +175,19 @@ impl Store {
                 return Err(error);
             }
         };
-        threads.go_first().await;
+        threads.raise_priority().await;
         metrics::register(&admin, &started.member);
         ready_when_led(&admin, &started.member);
         ready_when_the_disk_answers(&admin, &started.member, settings.election);
         recover(&started.member).await;
         let clients_stop = Shutdown::new();
         let replica = Arc::new(RaftReplica::new(Arc::clone(&started.member)));
-        let desk = desk(replica, &settings.config, admin.clone(), calls);
+        let router = router(replica, &settings.config, admin.clone(), calls);
         let tls = match &settings.client_tls {
             Some(tls) => Some(listen::client_tls(tls)?),
             None => None,
         };
-        let serving = listen::serve_clients(clients, in_process.1, tls, desk, &clients_stop)?;
+        let serving = listen::serve_clients(clients, in_process.1, tls, router, &clients_stop)?;
         tracing::info!(member = %started.member.id(), cluster = started.member.cluster_id(), "store is up");
         let result = tokio::select! {
             biased;
@@ -203,12 +206,12 @@ impl Store {
 }
 
 /// Who answers clients.
-fn desk(
+fn router(
     replica: Arc<RaftReplica>,
     config: &Config,
     admin: AdminServer,
     calls: crate::metrics::calls::Calls,
-) -> clients::Desk {
+) -> clients::Router {
     let options = crate::services::Options {
         request_bytes_max: config.max_request_bytes,
         txn_ops_max: config.max_txn_ops,
@@ -216,13 +219,14 @@ fn desk(
         bcrypt_cost: config.bcrypt_cost,
     };
     let services = crate::services::services(Arc::clone(&replica) as Arc<_>, options, calls);
-    let (routes, lane) = services;
-    let routes = crate::http::face(routes, replica, admin, options.message_bytes_max());
-    clients::Desk {
+    let (routes, fast_path) = services;
+    let routes =
+        crate::http::with_http_fallback(routes, replica, admin, options.message_bytes_max());
+    clients::Router {
         routes: routes.prepare(),
-        lane,
+        fast_path,
         streams_max: config.max_concurrent_streams,
-        facts: http::Extensions::new(),
+        extensions: http::Extensions::new(),
     }
 }
 

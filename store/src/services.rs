@@ -7,12 +7,12 @@ mod auth;
 mod cluster;
 mod context;
 mod election;
+pub(crate) mod fast_path;
 mod health;
 mod kv;
-pub(crate) mod lane;
 mod lease;
-mod line;
 mod lock;
+mod lock_queue;
 mod maintenance;
 mod passwords;
 mod quota;
@@ -37,7 +37,7 @@ use crate::metrics::calls::Calls;
 use crate::replica::{ProposeError, Replica};
 pub use access::Options;
 use context::Context;
-use lane::Lane;
+use fast_path::KvFastPath;
 pub(crate) use maintenance::ETCD_VERSION;
 
 /// All services of a replica, to be mounted on a server.
@@ -50,23 +50,23 @@ pub(crate) fn services(
     replica: Arc<dyn Replica>,
     options: Options,
     calls: Calls,
-) -> (Routes, Lane) {
+) -> (Routes, KvFastPath) {
     let message_bytes_max = options.message_bytes_max();
     let context = Context::new(replica, options, calls);
-    let lane = Lane::new(context.clone());
+    let fast_path = KvFastPath::new(context.clone());
     // What shows data or takes it. Status, alarms, members and backups go on: they are how one finds out.
-    let sound = Sound(context.clone());
+    let reject_if_corrupt = RejectIfCorrupt(context.clone());
     let kv = KvServer::new(kv::Kv(context.clone()))
         .max_decoding_message_size(message_bytes_max)
         .max_encoding_message_size(usize::MAX);
-    let kv = InterceptedService::new(kv, sound.clone());
+    let kv = InterceptedService::new(kv, reject_if_corrupt.clone());
     let watch = WatchServer::new(watch::Watch(context.clone()))
         .max_decoding_message_size(message_bytes_max)
         .max_encoding_message_size(usize::MAX);
-    let watch = InterceptedService::new(watch, sound.clone());
+    let watch = InterceptedService::new(watch, reject_if_corrupt.clone());
     let lease =
         LeaseServer::new(lease::Lease(context.clone())).max_encoding_message_size(usize::MAX);
-    let lease = InterceptedService::new(lease, sound);
+    let lease = InterceptedService::new(lease, reject_if_corrupt);
     let cluster = ClusterServer::new(cluster::Cluster(context.clone()));
     let maintenance = MaintenanceServer::new(maintenance::Maintenance(context.clone()));
     let routes = Routes::new(kv)
@@ -78,11 +78,11 @@ pub(crate) fn services(
         .add_service(LockServer::new(lock::Lock(context.clone())))
         .add_service(ElectionServer::new(election::Election(context.clone())))
         .add_service(HealthServer::new(health::Health(context)));
-    (routes, lane)
+    (routes, fast_path)
 }
 
 /// Refuses a call while this replica's data is known to be wrong.
-fn sound(context: &Context) -> Result<(), Status> {
+fn reject_if_corrupt(context: &Context) -> Result<(), Status> {
     match context.replica().is_corrupt() {
         true => Err(ProposeError::Corrupt.into()),
         false => Ok(()),
@@ -91,11 +91,11 @@ fn sound(context: &Context) -> Result<(), Status> {
 
 /// The same before a service.
 #[derive(Clone)]
-struct Sound(Context);
+struct RejectIfCorrupt(Context);
 
-impl Interceptor for Sound {
+impl Interceptor for RejectIfCorrupt {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        sound(&self.0)?;
+        reject_if_corrupt(&self.0)?;
         Ok(request)
     }
 }

@@ -14,7 +14,8 @@ use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 use corten_store::{Config, Recovery, Refounding};
 use corten_store_backup::{
-    Credentials, Kept, Login, Manifest, Place, S3, S3Options, Secret, Source, TakeOptions,
+    Credentials, Location, Login, Manifest, S3, S3Options, Secret, Source, StoredBackup,
+    TakeOptions,
 };
 
 /// What the name of a backup ends with.
@@ -66,9 +67,9 @@ struct BucketArgs {
 }
 
 impl BucketArgs {
-    fn place(&self, address: &str) -> Result<Place> {
+    fn location(&self, address: &str) -> Result<Location> {
         if !address.starts_with("s3://") {
-            return Ok(Place::Folder(PathBuf::from(address)));
+            return Ok(Location::Directory(PathBuf::from(address)));
         }
         let options = S3Options {
             endpoint: self.s3_endpoint.clone(),
@@ -79,7 +80,7 @@ impl BucketArgs {
             Some(path) => Credentials::from_file(path)?,
             None => Credentials::from_env()?,
         };
-        Ok(Place::S3(S3::new(address, &options, credentials)?))
+        Ok(Location::S3(S3::new(address, &options, credentials)?))
     }
 }
 
@@ -142,13 +143,13 @@ pub(super) struct Backup {
 
 impl Backup {
     pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
-        let place = self.bucket.place(&self.to)?;
+        let location = self.bucket.location(&self.to)?;
         if self.list {
-            return list(&place).await;
+            return list(&location).await;
         }
         let secret = self.secret.secret()?;
         if let Some(name) = &self.verify {
-            return verify(&place, name, &secret).await;
+            return verify(&location, name, &secret).await;
         }
         let login = match (&self.user, &self.password_file) {
             (Some(user), Some(path)) => Some(Login::from_file(user, path)?),
@@ -162,7 +163,7 @@ impl Backup {
                 key_file: self.key,
                 login,
             },
-            place,
+            location,
             options: TakeOptions {
                 secret,
                 scratch: self.scratch,
@@ -207,12 +208,12 @@ fn summary(manifest: &Manifest) -> String {
     )
 }
 
-async fn list(place: &Place) -> Result<()> {
-    let found = corten_store_backup::found(place).await?;
+async fn list(location: &Location) -> Result<()> {
+    let found = corten_store_backup::list(location).await?;
     println!(
         "TAKEN                    REVISION    KEYS       BYTES        CLUSTER           STATE  NAME"
     );
-    for Kept { manifest, good } in &found {
+    for StoredBackup { manifest, good } in &found {
         let state = if *good { "good" } else { "BROKEN" };
         println!(
             "{:<24} {:<11} {:<10} {:<12} {:<17} {state:<6} {}",
@@ -227,23 +228,23 @@ async fn list(place: &Place) -> Result<()> {
     if found.iter().any(|kept| kept.good) {
         Ok(())
     } else {
-        bail!("there is no good backup in {place}")
+        bail!("there is no good backup in {location}")
     }
 }
 
-async fn newest(place: &Place) -> Result<String> {
-    let found = corten_store_backup::found(place).await?;
+async fn newest(location: &Location) -> Result<String> {
+    let found = corten_store_backup::list(location).await?;
     let newest = found.into_iter().find(|kept| kept.good);
-    let newest = newest.with_context(|| format!("there is no good backup in {place}"))?;
+    let newest = newest.with_context(|| format!("there is no good backup in {location}"))?;
     Ok(newest.manifest.file)
 }
 
-async fn verify(place: &Place, name: &str, secret: &Secret) -> Result<()> {
+async fn verify(location: &Location, name: &str, secret: &Secret) -> Result<()> {
     let name = match name {
-        "newest" => newest(place).await?,
+        "newest" => newest(location).await?,
         name => name.to_owned(),
     };
-    let manifest = corten_store_backup::verify(place, &name, secret)
+    let manifest = corten_store_backup::verify(location, &name, secret)
         .await
         .with_context(|| format!("{name} is not good"))?;
     println!("{}", summary(&manifest));
@@ -298,19 +299,19 @@ impl Restore {
             bump_revision: self.begin.bump_revision.unwrap_or(0),
             mark_compacted: self.begin.mark_compacted,
         };
-        let (place, name) = self.find().await?;
-        let file = match &place {
-            Place::Folder(dir) => Fetched::Here(dir.join(&name)),
-            Place::S3(_) => {
+        let (location, name) = self.find().await?;
+        let file = match &location {
+            Location::Directory(dir) => Fetched::Here(dir.join(&name)),
+            Location::S3(_) => {
                 let mut path = config.data_dir.clone().into_os_string();
                 path.push(".download");
                 let fetched = Fetched::Temporary(path.into());
-                corten_store_backup::fetch(&place, &name, fetched.path()).await?;
+                corten_store_backup::fetch(&location, &name, fetched.path()).await?;
                 fetched
             }
         };
         if name.ends_with(SUFFIX) {
-            let found = corten_store_backup::found(&place).await?;
+            let found = corten_store_backup::list(&location).await?;
             match found.into_iter().find(|kept| kept.manifest.file == name) {
                 Some(kept) => {
                     corten_store_backup::verify_file(file.path(), &kept.manifest, &secret)
@@ -336,7 +337,7 @@ impl Restore {
     }
 
     /// The place and the name in it.
-    async fn find(&self) -> Result<(Place, String)> {
+    async fn find(&self) -> Result<(Location, String)> {
         let text = self.backup.as_str();
         let whole = if text.starts_with("s3://") {
             !text.ends_with(SUFFIX)
@@ -344,13 +345,13 @@ impl Restore {
             Path::new(text).is_dir()
         };
         if whole {
-            let place = self.bucket.place(text)?;
-            let name = newest(&place).await?;
-            return Ok((place, name));
+            let location = self.bucket.location(text)?;
+            let name = newest(&location).await?;
+            return Ok((location, name));
         }
         let (dir, name) = text.rsplit_once('/').unwrap_or((".", text));
         let dir = if dir.is_empty() { "/" } else { dir };
-        Ok((self.bucket.place(dir)?, name.to_owned()))
+        Ok((self.bucket.location(dir)?, name.to_owned()))
     }
 }
 

@@ -29,7 +29,7 @@ pub enum Secret {
 
 impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.kind().words())
+        f.write_str(self.kind().name())
     }
 }
 
@@ -59,7 +59,7 @@ impl SecretKind {
         }
     }
 
-    pub(crate) fn words(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::None => "nothing",
             Self::Key => "key file",

@@ -12,11 +12,11 @@
 //!                                               └── read back, HashKV ──┘         (the manifest, last)
 //! ```
 
+pub mod chunks;
 mod file;
 mod key;
+mod location;
 mod manifest;
-pub mod pieces;
-mod place;
 mod retention;
 pub mod rows;
 mod seal;
@@ -24,10 +24,10 @@ mod take;
 
 pub use file::{OpenError, open};
 pub use key::{Secret, SecretError};
+pub use location::s3::{Credentials, S3, S3Error, S3Options};
+pub use location::{Item, Location, LocationError};
 pub use manifest::{Manifest, ManifestError};
-pub use place::s3::{Credentials, S3, S3Error, S3Options};
-pub use place::{Item, Place, PlaceError};
-pub use retention::{Kept, Retained, found, retain};
+pub use retention::{Retained, StoredBackup, list, retain};
 pub use seal::SealError;
 pub use take::{
     Login, Source, SourceError, TakeError, TakeOptions, Taken, VerifyError, fetch, take, verify,
@@ -38,5 +38,5 @@ pub use take::{
 #[doc(hidden)]
 pub mod fuzzing {
     pub use crate::file::{pack_for_tests, seal_for_tests};
-    pub use crate::place::s3::response::{check_listing, error_line, file_name};
+    pub use crate::location::s3::response::{check_listing, error_line, file_name};
 }

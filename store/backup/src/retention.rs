@@ -5,15 +5,15 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::location::{Item, Location, LocationError};
 use super::manifest::{self, Manifest};
-use super::place::{Item, Place, PlaceError};
 
 /// What an interrupted run left is cleared after this long: no run takes as long.
-const LEFT_OVER: SignedDuration = SignedDuration::from_hours(24);
+const STALE_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
 /// A backup that was found in a place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
+pub struct StoredBackup {
     /// What it says of itself.
     pub manifest: Manifest,
     /// Whether its file is there in the right size. Reading all of it is `verify`.
@@ -32,19 +32,19 @@ pub struct Retained {
 }
 
 /// All backups of a place, newest first: by when they were taken, never by name.
-pub async fn found(place: &Place) -> Result<Vec<Kept>, PlaceError> {
-    let items = place.list().await?;
+pub async fn list(location: &Location) -> Result<Vec<StoredBackup>, LocationError> {
+    let items = location.list().await?;
     let mut kept = Vec::new();
     for item in &items {
         let Some(file) = manifest::file_of(&item.name) else {
             continue;
         };
-        let bytes = place.get(&item.name, manifest::BYTES_MAX).await?;
+        let bytes = location.get(&item.name, manifest::BYTES_MAX).await?;
         match Manifest::decode(&bytes) {
             Ok(manifest) if manifest.file == file => {
                 let is_it = |item: &&Item| item.name == file && item.bytes == manifest.stored_bytes;
                 let good = items.iter().any(|item| is_it(&item));
-                kept.push(Kept { manifest, good });
+                kept.push(StoredBackup { manifest, good });
             }
             Ok(_) => tracing::warn!(name = %item.name, "a manifest of another file is ignored"),
             Err(error) => tracing::warn!(name = %item.name, %error, "a manifest is ignored"),
@@ -56,24 +56,24 @@ pub async fn found(place: &Place) -> Result<Vec<Kept>, PlaceError> {
 
 /// Removes all but the newest `keep` good backups of the cluster that `newest`, just made, is of.
 pub async fn retain(
-    place: &Place,
+    location: &Location,
     keep: usize,
     newest: &Manifest,
     now: Timestamp,
-) -> Result<Retained, PlaceError> {
-    let kept = found(place).await?;
+) -> Result<Retained, LocationError> {
+    let kept = list(location).await?;
     let removed = superfluous(&kept, keep, newest);
     for name in &removed {
         // First what makes it a backup: a run that ends here leaves a file without manifest, cleared below in time.
-        place.remove(&manifest::name_of(name)).await?;
-        place.remove(name).await?;
+        location.remove(&manifest::name_of(name)).await?;
+        location.remove(name).await?;
     }
-    let items = place.list().await?;
-    let cleared = left_over(&items, now);
+    let items = location.list().await?;
+    let cleared = stale_files(&items, now);
     for name in &cleared {
-        place.remove(name).await?;
+        location.remove(name).await?;
     }
-    let ours = |kept: &&Kept| {
+    let ours = |kept: &&StoredBackup| {
         kept.good
             && kept.manifest.cluster_id == newest.cluster_id
             && !removed.contains(&kept.manifest.file)
@@ -89,7 +89,7 @@ fn newer(a: &Manifest, b: &Manifest) -> std::cmp::Ordering {
     (a.taken_at, a.revision, &a.file).cmp(&(b.taken_at, b.revision, &b.file))
 }
 
-fn superfluous(kept: &[Kept], keep: usize, newest: &Manifest) -> Vec<String> {
+fn superfluous(kept: &[StoredBackup], keep: usize, newest: &Manifest) -> Vec<String> {
     let mut good: Vec<&Manifest> = kept
         .iter()
         .filter(|kept| kept.good && kept.manifest.cluster_id == newest.cluster_id)
@@ -113,10 +113,10 @@ fn superfluous(kept: &[Kept], keep: usize, newest: &Manifest) -> Vec<String> {
 }
 
 /// Files of ours without a manifest, and temporary ones, that nobody works on any more.
-fn left_over(items: &[Item], now: Timestamp) -> Vec<String> {
+fn stale_files(items: &[Item], now: Timestamp) -> Vec<String> {
     let old = |item: &&Item| {
         item.modified
-            .is_some_and(|at| now.duration_since(at) > LEFT_OVER)
+            .is_some_and(|at| now.duration_since(at) > STALE_AFTER)
     };
     let orphan = |item: &&Item| {
         let name = manifest::name_of(&item.name);

@@ -14,7 +14,7 @@ use corten_store_core::backend::{self, Backend, BackendError, Batch, Keyspace};
 use corten_store_core::{Facts, Inspector, Revision};
 use sha2::{Digest as _, Sha256};
 
-use super::pieces::{BLOCK, CHUNK_BYTES, HASH_LEN, Pieces};
+use super::chunks::{BLOCK, CHUNK_BYTES, ChunkWriter, HASH_LEN};
 
 /// The field of a request for a snapshot that tells in which format it is wanted; without it, it is etcd's.
 pub const FIELD: &str = "corten-snapshot";
@@ -52,7 +52,7 @@ pub fn write(
     snapshot: &dyn backend::Read,
     mut sink: impl FnMut(Bytes) -> bool,
 ) -> Result<(), BackendError> {
-    let mut out = Pieces::new(&mut sink);
+    let mut out = ChunkWriter::new(&mut sink);
     out.put(MAGIC);
     let mut rows: u64 = 0;
     for (number, space) in (0_u8..).zip(Keyspace::ALL) {

@@ -240,7 +240,7 @@ impl<R: Read> Opener<R> {
             return Err(SealError::NotEncrypted);
         }
         if kind != secret.kind() {
-            return Err(SealError::NeedsKey(kind.words()));
+            return Err(SealError::NeedsKey(kind.name()));
         }
         if !kind.admits(iterations) {
             return Err(SealError::Rounds(iterations));
@@ -249,7 +249,7 @@ impl<R: Read> Opener<R> {
         if let Some(keys) = &keys
             && keys.check != rest[4 + SALT_BYTES..]
         {
-            return Err(SealError::WrongKey(kind.words()));
+            return Err(SealError::WrongKey(kind.name()));
         }
         Ok(Self {
             from,

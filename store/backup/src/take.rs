@@ -15,8 +15,8 @@ use jiff::Timestamp;
 
 use super::file::{Counted, OpenError, Packer, unpack};
 use super::key::Secret;
+use super::location::{Location, LocationError, Pipe};
 use super::manifest::{self, Manifest, ManifestError};
-use super::place::{Pipe, Place, PlaceError};
 use super::seal::ManifestKey;
 use crate::rows::{self, RestoreError};
 
@@ -68,7 +68,7 @@ pub enum TakeError {
     Compacted(i64),
     /// The place refused it.
     #[error(transparent)]
-    Place(#[from] PlaceError),
+    Location(#[from] LocationError),
 }
 
 /// Why a backup is not good.
@@ -76,7 +76,7 @@ pub enum TakeError {
 pub enum VerifyError {
     /// The place does not give it.
     #[error(transparent)]
-    Place(#[from] PlaceError),
+    Location(#[from] LocationError),
     /// It cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -103,12 +103,12 @@ struct Packed {
 /// Takes a backup from a member to a place, and checks it there.
 pub async fn take(
     source: &Source,
-    place: &Place,
+    location: &Location,
     options: &TakeOptions,
 ) -> Result<Taken, TakeError> {
     let mut last = 0;
     for _ in 0..TRIES {
-        match Box::pin(take_once(source, place, options)).await {
+        match Box::pin(take_once(source, location, options)).await {
             Err(TakeError::Compacted(revision)) => {
                 tracing::warn!(revision, "compacted meanwhile; the backup is taken anew");
                 last = revision;
@@ -121,7 +121,7 @@ pub async fn take(
 
 async fn take_once(
     source: &Source,
-    place: &Place,
+    location: &Location,
     options: &TakeOptions,
 ) -> Result<Taken, TakeError> {
     let taken_at = Timestamp::now();
@@ -129,12 +129,12 @@ async fn take_once(
     let status = member.status().await.map_err(SourceError::Member)?;
     let header = status.header.unwrap_or_default();
     let salt: u16 = rand::random();
-    let building = place.building_dir(&options.scratch).join(format!(
+    let building = location.building_dir(&options.scratch).join(format!(
         ".{}{:x}-{salt:04x}{PARTIAL}",
         manifest::FILE_PREFIX,
         header.cluster_id
     ));
-    let building = Building(building);
+    let building = PartialFile(building);
     let packed = receive(&member, &building.0, &options.secret).await?;
     let revision = packed.facts.revision.get();
     let hash = match member.hash_kv(revision).await {
@@ -161,7 +161,7 @@ async fn take_once(
         stored_bytes: packed.stored_bytes,
         stored_sha256: packed.stored_sha256,
         compression: "zstd".to_owned(),
-        encryption: options.secret.kind().words().to_owned(),
+        encryption: options.secret.kind().name().to_owned(),
         etcd_version: status.version,
         corten_version: options.corten_version.clone(),
         code: None,
@@ -169,44 +169,44 @@ async fn take_once(
     if let Some(key) = &packed.key {
         manifest.sign(key);
     }
-    store(place, &building.0, &manifest, &options.secret).await?;
+    store(location, &building.0, &manifest, &options.secret).await?;
     Ok(Taken { manifest })
 }
 
 /// Puts a packed file in its place, reads it back, and only then says that it is there.
 async fn store(
-    place: &Place,
+    location: &Location,
     building: &Path,
     manifest: &Manifest,
     secret: &Secret,
 ) -> Result<(), TakeError> {
-    if let Place::Folder(dir) = place {
+    if let Location::Directory(dir) = location {
         // Before it has a name: the rename changes nothing of what was read.
         let name = building.file_name().unwrap_or_default().to_string_lossy();
-        let reader = Place::Folder(dir.clone()).open(&name).await?;
+        let reader = Location::Directory(dir.clone()).open(&name).await?;
         let good = check(reader, manifest.clone(), secret.clone()).await;
         good.map_err(TakeError::Verify)?;
-        place.put_file(building, &manifest.file).await?;
+        location.put_file(building, &manifest.file).await?;
     } else {
-        place.put_file(building, &manifest.file).await?;
-        let good = match place.open(&manifest.file).await {
+        location.put_file(building, &manifest.file).await?;
+        let good = match location.open(&manifest.file).await {
             Ok(reader) => check(reader, manifest.clone(), secret.clone()).await,
             Err(error) => Err(error.into()),
         };
         if let Err(error) = good {
-            place.remove(&manifest.file).await?;
+            location.remove(&manifest.file).await?;
             return Err(TakeError::Verify(error));
         }
     }
     let name = manifest::name_of(&manifest.file);
-    place.put(&name, manifest.encode()).await?;
+    location.put(&name, manifest.encode()).await?;
     Ok(())
 }
 
 /// A file in the making, removed with whatever becomes of it; once renamed there is nothing to remove.
-struct Building(PathBuf);
+struct PartialFile(PathBuf);
 
-impl Drop for Building {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0)
             && error.kind() != io::ErrorKind::NotFound
@@ -222,20 +222,20 @@ async fn receive(
     secret: &Secret,
 ) -> Result<Packed, TakeError> {
     let mut stream = member.snapshot().await.map_err(SourceError::Member)?;
-    let (pieces, pipe) = Pipe::new();
+    let (chunks, pipe) = Pipe::new();
     let feeder = spawn("backup-receive", TaskKind::Connection, async move {
         loop {
             match stream.message().await {
-                Ok(Some(piece)) => {
+                Ok(Some(chunk)) => {
                     // The writer has failed; its own error is the one to report.
-                    if pieces.send(Ok(piece.blob)).await.is_err() {
+                    if chunks.send(Ok(chunk.blob)).await.is_err() {
                         return None;
                     }
                 }
                 Ok(None) => return None,
                 Err(status) => {
                     let broken = Err(io::Error::other(status.clone()));
-                    let _ = pieces.send(broken).await;
+                    let _ = chunks.send(broken).await;
                     return Some(status);
                 }
             }
@@ -259,7 +259,7 @@ fn pack(content: impl Read, path: &Path, secret: &Secret) -> Result<Packed, Take
         .open(path)
         .map_err(failed)?;
     let packer = Packer::begin(Counted::new(file), secret).map_err(failed)?;
-    let mut copy = Copy {
+    let mut copy = Tee {
         from: Counted::new(content),
         to: packer,
         failed: None,
@@ -282,13 +282,13 @@ fn pack(content: impl Read, path: &Path, secret: &Secret) -> Result<Packed, Take
 }
 
 /// Writes what is read through it, and tells failures of the two sides apart.
-struct Copy<R, W> {
+struct Tee<R, W> {
     from: R,
     to: W,
     failed: Option<io::Error>,
 }
 
-impl<R: Read, W: Write> Read for Copy<R, W> {
+impl<R: Read, W: Write> Read for Tee<R, W> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(buffer)?;
         if let Err(error) = self.to.write_all(&buffer[..count]) {
@@ -301,20 +301,24 @@ impl<R: Read, W: Write> Read for Copy<R, W> {
 }
 
 /// Reads a backup of a place from its first byte to its last, and holds it against its manifest.
-pub async fn verify(place: &Place, file: &str, secret: &Secret) -> Result<Manifest, VerifyError> {
-    let manifest = place
+pub async fn verify(
+    location: &Location,
+    file: &str,
+    secret: &Secret,
+) -> Result<Manifest, VerifyError> {
+    let manifest = location
         .get(&manifest::name_of(file), manifest::BYTES_MAX)
         .await?;
     let manifest = Manifest::decode(&manifest)?;
     Manifest::compare("name", &file.to_owned(), &manifest.file)?;
-    let reader = place.open(file).await?;
+    let reader = location.open(file).await?;
     check(reader, manifest.clone(), secret.clone()).await?;
     Ok(manifest)
 }
 
 /// Copies a backup to a local file, for a restore that reads it twice.
-pub async fn fetch(place: &Place, file: &str, to: &Path) -> Result<(), VerifyError> {
-    let mut reader = place.open(file).await?;
+pub async fn fetch(location: &Location, file: &str, to: &Path) -> Result<(), VerifyError> {
+    let mut reader = location.open(file).await?;
     let to = to.to_owned();
     let copy = move || -> io::Result<()> {
         let mut file = File::create(&to)?;

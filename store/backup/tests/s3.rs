@@ -18,17 +18,17 @@ use bucket::Bucket;
 #[tokio::test]
 async fn objects_directly_below_the_prefix_are_listed_read_and_removed() {
     let bucket = Bucket::start().await;
-    let place = bucket.place();
+    let location = bucket.location();
     for name in ["a", "b", "c/deeper", "d +", "e"] {
-        place.put(name, name.into()).await.unwrap();
+        location.put(name, name.into()).await.unwrap();
     }
     assert!(bucket.state.lock().objects.contains_key("some prefix/ü/a"));
     for key in ["some prefix/ü/", "other/f"] {
         bucket.state.lock().objects.insert(key.into(), "".into());
     }
-    assert_eq!(place.get("d +", 100).await.unwrap(), b"d +");
-    place.remove("b").await.unwrap();
-    let items = place.list().await.unwrap();
+    assert_eq!(location.get("d +", 100).await.unwrap(), b"d +");
+    location.remove("b").await.unwrap();
+    let items = location.list().await.unwrap();
     let listed: Vec<_> = items.iter().map(|item| (&*item.name, item.bytes)).collect();
     assert_eq!(listed, [("a", 1), ("d +", 3), ("e", 1)]);
     assert_eq!(
@@ -41,30 +41,30 @@ async fn objects_directly_below_the_prefix_are_listed_read_and_removed() {
 async fn a_request_is_attempted_five_times_unless_it_is_denied() {
     let bucket = Bucket::start().await;
     bucket.state.lock().busy = 6;
-    let error = bucket.place().put("a", vec![1]).await.unwrap_err();
+    let error = bucket.location().put("a", vec![1]).await.unwrap_err();
     assert!(error.to_string().contains("SlowDown"), "{error}");
     assert_eq!(bucket.state.lock().seen["PUT"], 5);
-    bucket.place().put("a", vec![1]).await.unwrap();
+    bucket.location().put("a", vec![1]).await.unwrap();
 
     bucket.state.lock().canned = Some(("", StatusCode::FORBIDDEN, String::new()));
-    bucket.place().list().await.unwrap_err();
+    bucket.location().list().await.unwrap_err();
     assert_eq!(bucket.state.lock().seen["GET"], 1);
 }
 
 #[tokio::test]
 async fn a_multipart_upload_is_completed_or_aborted() {
     let bucket = Bucket::start().await;
-    let place = bucket.place();
+    let location = bucket.location();
     let file = tempfile::NamedTempFile::new().unwrap();
     let content = b"seventeen bytes..".repeat(1 << 20);
     std::fs::write(&file, &content).unwrap();
-    place.put_file(file.path(), "large").await.unwrap();
+    location.put_file(file.path(), "large").await.unwrap();
     assert_eq!(bucket.state.lock().parts_seen, 2);
-    assert!(place.get("large", usize::MAX).await.unwrap() == content);
+    assert!(location.get("large", usize::MAX).await.unwrap() == content);
 
     let failure = "<Error><Code>InvalidPart</Code></Error>".to_owned();
     bucket.state.lock().canned = Some(("partNumber=1", StatusCode::OK, failure));
-    let error = place.put_file(file.path(), "failed").await.unwrap_err();
+    let error = location.put_file(file.path(), "failed").await.unwrap_err();
     assert!(error.to_string().contains("InvalidPart"), "{error}");
     let state = bucket.state.lock();
     assert_eq!((state.objects.len(), state.uploads.len()), (1, 0));
@@ -91,7 +91,7 @@ async fn an_incomplete_listing_is_an_error() {
     ];
     for (body, expected) in cases {
         bucket.state.lock().canned = Some(("", StatusCode::OK, body));
-        let error = bucket.place().list().await.unwrap_err().to_string();
+        let error = bucket.location().list().await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -100,7 +100,7 @@ async fn an_incomplete_listing_is_an_error() {
 async fn an_error_is_one_short_line_without_secrets() {
     let bucket = Bucket::start().await;
     let error = bucket
-        .place_with("wrong secret")
+        .location_with("wrong secret")
         .put("a", vec![1])
         .await
         .unwrap_err()
@@ -112,7 +112,7 @@ async fn an_error_is_one_short_line_without_secrets() {
 
     let body = format!("<Code>No\x1b[2J</Code>\n{}", "x".repeat(9999));
     bucket.state.lock().canned = Some(("", StatusCode::FORBIDDEN, body));
-    let error = bucket.place().list().await.unwrap_err().to_string();
+    let error = bucket.location().list().await.unwrap_err().to_string();
     assert!(
         error.contains("No [2J</Code> x") && error.len() < 1100,
         "{error}"
@@ -123,16 +123,19 @@ async fn an_error_is_one_short_line_without_secrets() {
 async fn an_invalid_certificate_fails_without_a_retry() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = Bucket::start_tls(&Authority::create("ours").unwrap(), dir.path()).await;
-    bucket.place().put("a", vec![1]).await.unwrap();
+    bucket.location().put("a", vec![1]).await.unwrap();
     let other = dir.path().join("other.crt");
     std::fs::write(&other, Authority::create("other").unwrap().cert_pem()).unwrap();
     let cases = [
-        (bucket.trusting(Some(other)).place(), "certificate"),
-        (bucket.place_by_name("localhost"), "certificate not valid"),
+        (bucket.trusting(Some(other)).location(), "certificate"),
+        (
+            bucket.location_by_name("localhost"),
+            "certificate not valid",
+        ),
     ];
-    let failures = || bucket.state.lock().refused_to_shake_hands;
-    for (count, (place, expected)) in (1..).zip(cases) {
-        let error = place.put("a", vec![1]).await.unwrap_err().to_string();
+    let failures = || bucket.state.lock().failed_handshakes;
+    for (count, (location, expected)) in (1..).zip(cases) {
+        let error = location.put("a", vec![1]).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         let counted = async {
             while failures() < count {

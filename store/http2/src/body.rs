@@ -12,14 +12,14 @@ use hyper::body::{Body, Frame};
 use parking_lot::Mutex;
 use tonic::Status;
 
-use super::bell::Rope;
+use super::ready_list::StreamWaker;
 
 /// The connection is told of so much at once.
-const UNTOLD_BYTES: usize = 128 << 10;
+const WINDOW_UPDATE_BYTES: usize = 128 << 10;
 
 /// The connection's end.
 #[derive(Debug)]
-pub(super) struct Intake(Arc<Shared>);
+pub(super) struct BodySender(Arc<Shared>);
 
 /// The reader's end.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(super) struct RequestBody(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    rope: Arc<Rope>,
+    stream_waker: Arc<StreamWaker>,
 }
 
 #[derive(Debug, Default)]
@@ -50,20 +50,20 @@ impl State {
     }
 }
 
-/// Both ends of a body whose stream `rope` wakes.
-pub(super) fn body(rope: &Arc<Rope>) -> (Intake, RequestBody) {
+/// Both ends of a body whose stream `stream_waker` wakes.
+pub(super) fn body(stream_waker: &Arc<StreamWaker>) -> (BodySender, RequestBody) {
     let shared = Arc::new(Shared {
         state: Mutex::default(),
-        rope: Arc::clone(rope),
+        stream_waker: Arc::clone(stream_waker),
     });
-    (Intake(Arc::clone(&shared)), RequestBody(shared))
+    (BodySender(Arc::clone(&shared)), RequestBody(shared))
 }
 
-impl Intake {
+impl BodySender {
     pub(super) fn push(&self, part: &[u8], ended: bool) {
         let mut state = self.0.state.lock();
         if state.unread {
-            self.0.rope.bell().add_read(part.len());
+            self.0.stream_waker.ready_list().add_read(part.len());
         } else {
             state.waiting.extend_from_slice(part);
         }
@@ -77,7 +77,7 @@ impl Intake {
 
     /// Whether the client could be told that something was read.
     pub(super) fn has_read(&self) -> bool {
-        self.0.state.lock().read >= UNTOLD_BYTES
+        self.0.state.lock().read >= WINDOW_UPDATE_BYTES
     }
 
     /// Bytes that were read since the last call.
@@ -87,11 +87,11 @@ impl Intake {
     }
 }
 
-impl Drop for Intake {
+impl Drop for BodySender {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.gone = !state.ended;
-        self.0.rope.bell().add_read(state.drain());
+        self.0.stream_waker.ready_list().add_read(state.drain());
         if let Some(reader) = state.reader.take() {
             drop(state);
             reader.wake();
@@ -111,11 +111,11 @@ impl Body for RequestBody {
         if !state.waiting.is_empty() {
             let part = state.waiting.split().freeze();
             state.read += part.len();
-            let tell = state.read >= UNTOLD_BYTES;
+            let update_due = state.read >= WINDOW_UPDATE_BYTES;
             drop(state);
-            self.0.rope.bell().add_read(part.len());
-            if tell {
-                self.0.rope.wake_by_ref();
+            self.0.stream_waker.ready_list().add_read(part.len());
+            if update_due {
+                self.0.stream_waker.wake_by_ref();
             }
             return Poll::Ready(Some(Ok(Frame::data(part))));
         }
@@ -141,6 +141,6 @@ impl Drop for RequestBody {
         // What nobody will read is as good as read.
         let mut state = self.0.state.lock();
         state.unread = true;
-        self.0.rope.bell().add_read(state.drain());
+        self.0.stream_waker.ready_list().add_read(state.drain());
     }
 }

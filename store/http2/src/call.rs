@@ -21,27 +21,27 @@ use tonic::body::Body;
 use tower::Service as _;
 use tracing::Instrument as _;
 
-use super::Desk;
-use super::bell::{Bell, Rope};
-use super::body::{self, Intake};
+use super::Router;
+use super::body::{self, BodySender};
 use super::deadline;
 use super::fast_path::{FastPath, PREFIX_BYTES, too_long};
 use super::frame::Code;
 use super::machine::{End, Machine, Request};
+use super::ready_list::{ReadyList, StreamWaker};
 
 /// A request that is being worked on.
 pub(super) struct Call<F: FastPath> {
-    rope: Arc<Rope>,
+    stream_waker: Arc<StreamWaker>,
     waker: Waker,
     work: Work<F::Method>,
     /// Where the rest of its body goes.
-    intake: Option<Intake>,
+    body_sender: Option<BodySender>,
 }
 
 enum Work<M> {
     /// The one message of a frequent call is still coming.
     Collecting(M, HeaderMap, Collected),
-    Answering(BoxFuture<'static, Result<Bytes, Status>>),
+    Responding(BoxFuture<'static, Result<Bytes, Status>>),
     /// Some service is to begin its answer; with a head alone when only that was asked for.
     Beginning(BoxFuture<'static, Response<Body>>, bool),
     Streaming(Body),
@@ -81,27 +81,32 @@ impl Collected {
 }
 
 impl<F: FastPath> Call<F> {
-    pub(super) fn begin(desk: &Desk<F>, rope: &Arc<Rope>, request: Request, ended: bool) -> Self {
+    pub(super) fn begin(
+        router: &Router<F>,
+        stream_waker: &Arc<StreamWaker>,
+        request: Request,
+        ended: bool,
+    ) -> Self {
         let frequent = F::method(&request.path)
             .filter(|_| request.method == Method::POST && is_grpc(&request.headers) && !ended);
-        let (work, intake) = match frequent {
+        let (work, body_sender) = match frequent {
             Some(call) => {
                 let work = Work::Collecting(call, request.headers, Collected::default());
                 (work, None)
             }
-            None => route(desk, rope, request, ended),
+            None => route(router, stream_waker, request, ended),
         };
         Self {
-            rope: Arc::clone(rope),
-            waker: Waker::from(Arc::clone(rope)),
+            stream_waker: Arc::clone(stream_waker),
+            waker: Waker::from(Arc::clone(stream_waker)),
             work,
-            intake,
+            body_sender,
         }
     }
 
     /// Whether what comes is read at once, and not when somebody asks for it.
     pub(super) fn collects(&self) -> bool {
-        self.intake.is_none()
+        self.body_sender.is_none()
     }
 
     /// Bytes of a message that is not whole yet.
@@ -113,22 +118,28 @@ impl<F: FastPath> Call<F> {
     }
 
     /// Takes more of the body. Whether there is something to do now.
-    pub(super) fn add(&mut self, desk: &Desk<F>, data: Bytes, ended: bool, bell: &Bell) -> bool {
-        if let Some(intake) = &self.intake {
+    pub(super) fn add(
+        &mut self,
+        router: &Router<F>,
+        data: Bytes,
+        ended: bool,
+        ready_list: &ReadyList,
+    ) -> bool {
+        if let Some(body_sender) = &self.body_sender {
             // Whoever reads it wakes this when there is an answer.
-            intake.push(&data, ended);
-            return intake.has_read();
+            body_sender.push(&data, ended);
+            return body_sender.has_read();
         }
-        bell.add_read(data.len());
+        ready_list.add_read(data.len());
         let Work::Collecting(call, headers, message) = &mut self.work else {
             return false;
         };
         message.add(data);
         let len = message.len();
-        let bytes_max = desk.lane.message_bytes_max();
+        let bytes_max = router.fast_path.message_bytes_max();
         if len > bytes_max + PREFIX_BYTES {
             let refused = too_long(len - PREFIX_BYTES, bytes_max);
-            self.work = Work::Answering(futures::future::ready(Err(refused)).boxed());
+            self.work = Work::Responding(futures::future::ready(Err(refused)).boxed());
             return true;
         }
         if !ended {
@@ -137,9 +148,9 @@ impl<F: FastPath> Call<F> {
         let span = trace::request("store", "POST", F::path(*call), headers);
         let limit = deadline::of(headers);
         let message = std::mem::take(message).whole();
-        let extensions = desk.facts.clone();
-        let answer = desk
-            .lane
+        let extensions = router.extensions.clone();
+        let answer = router
+            .fast_path
             .call(*call, std::mem::take(headers), extensions, message);
         let answer = match limit {
             Some(limit) => async move {
@@ -149,7 +160,7 @@ impl<F: FastPath> Call<F> {
             .boxed(),
             None => answer,
         };
-        self.work = Work::Answering(match span.is_disabled() {
+        self.work = Work::Responding(match span.is_disabled() {
             true => answer,
             false => answer.instrument(span).boxed(),
         });
@@ -158,16 +169,16 @@ impl<F: FastPath> Call<F> {
 
     /// Goes on as far as it goes. Ready: it is answered.
     pub(super) fn work(&mut self, stream: u32, machine: &mut Machine) -> Poll<()> {
-        self.rope.release();
-        if let Some(intake) = &self.intake {
-            machine.consumed_of(stream, intake.take_read());
+        self.stream_waker.release();
+        if let Some(body_sender) = &self.body_sender {
+            machine.consumed_of(stream, body_sender.take_read());
         }
         let waker = self.waker.clone();
         let mut context = Context::from_waker(&waker);
         loop {
             match &mut self.work {
                 Work::Collecting(..) => return Poll::Pending,
-                Work::Answering(answer) => {
+                Work::Responding(answer) => {
                     match ready!(answer.poll_unpin(&mut context)) {
                         Ok(message) => machine.answer(stream, message),
                         Err(status) => {
@@ -226,22 +237,22 @@ fn stream_body(
 
 /// Has a request answered by the routes.
 fn route<F: FastPath>(
-    desk: &Desk<F>,
-    rope: &Arc<Rope>,
+    router: &Router<F>,
+    stream_waker: &Arc<StreamWaker>,
     asked: Request,
     ended: bool,
-) -> (Work<F::Method>, Option<Intake>) {
+) -> (Work<F::Method>, Option<BodySender>) {
     let Ok(uri) = Uri::from_maybe_shared(asked.path) else {
         let mut refusal = Response::new(Body::empty());
         *refusal.status_mut() = StatusCode::BAD_REQUEST;
         let refusal = futures::future::ready(refusal).boxed();
         return (Work::Beginning(refusal, false), None);
     };
-    let (intake, body) = if ended {
+    let (body_sender, body) = if ended {
         (None, Body::empty())
     } else {
-        let (intake, body) = body::body(rope);
-        (Some(intake), Body::new(body))
+        let (body_sender, body) = body::body(stream_waker);
+        (Some(body_sender), Body::new(body))
     };
     let head_only = asked.method == Method::HEAD;
     let limit = deadline::of(&asked.headers).unwrap_or(Duration::MAX);
@@ -251,8 +262,8 @@ fn route<F: FastPath>(
     *request.uri_mut() = uri;
     *request.version_mut() = Version::HTTP_2;
     *request.headers_mut() = asked.headers;
-    *request.extensions_mut() = desk.facts.clone();
-    let answer = desk.routes.clone().call(request);
+    *request.extensions_mut() = router.extensions.clone();
+    let answer = router.routes.clone().call(request);
     let answer = async move {
         // For the head alone, as a stream may go on for ever.
         match timeout(limit, answer).await {
@@ -262,7 +273,7 @@ fn route<F: FastPath>(
         }
     };
     let answer = answer.instrument(span).boxed();
-    (Work::Beginning(answer, head_only), intake)
+    (Work::Beginning(answer, head_only), body_sender)
 }
 
 #[inline]

@@ -18,13 +18,13 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::poll_read_buf;
 
-use super::Desk;
-use super::alive::Alive;
-use super::bell::{Bell, Rope};
+use super::Router;
 use super::call::Call;
 use super::fast_path::FastPath;
 use super::frame::Code;
+use super::keepalive::KeepAlive;
 use super::machine::{Event, Limits, Machine};
+use super::ready_list::{ReadyList, StreamWaker};
 
 /// Read at once.
 const READ_BYTES: usize = 32 << 10;
@@ -40,11 +40,11 @@ pub(super) struct Connection<IO, F: FastPath> {
     calls: HashMap<u32, Call<F>>,
     /// Bytes in parts of messages.
     parts: usize,
-    bell: Arc<Bell>,
+    ready_list: Arc<ReadyList>,
     /// Streams that were woken; empty between two turns.
-    rung: Vec<u32>,
-    desk: Desk<F>,
-    alive: Alive,
+    ready_streams: Vec<u32>,
+    router: Router<F>,
+    keepalive: KeepAlive,
     stop: BoxFuture<'static, ()>,
     stage: Stage,
 }
@@ -53,24 +53,24 @@ pub(super) struct Connection<IO, F: FastPath> {
 enum Stage {
     Open,
     /// Answers what was begun, and ends.
-    Leaving,
+    Draining,
     /// Nothing more is heard; what is written is still sent.
     Ending,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
     /// `inbox` holds what has been read of it.
-    pub(super) fn new(io: IO, inbox: BytesMut, desk: Desk<F>, stop: Shutdown) -> Self {
+    pub(super) fn new(io: IO, inbox: BytesMut, router: Router<F>, stop: Shutdown) -> Self {
         Self {
             io,
             inbox,
-            machine: Machine::new(Limits::new(desk.streams_max)),
+            machine: Machine::new(Limits::new(router.streams_max)),
             calls: HashMap::new(),
             parts: 0,
-            bell: Arc::default(),
-            rung: Vec::new(),
-            desk,
-            alive: Alive::new(),
+            ready_list: Arc::default(),
+            ready_streams: Vec::new(),
+            router,
+            keepalive: KeepAlive::new(),
             stop: async move { stop.wait().await }.boxed(),
             stage: Stage::Open,
         }
@@ -78,33 +78,33 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
 
     /// Ready when the connection has ended.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.bell.listen(context.waker());
+        self.ready_list.register(context.waker());
         if self.stage == Stage::Open && self.stop.poll_unpin(context).is_ready() {
-            self.stage = Stage::Leaving;
-            self.machine.leave();
+            self.stage = Stage::Draining;
+            self.machine.go_away();
         }
-        self.alive.poll(context, &mut self.machine)?;
+        self.keepalive.poll(context, &mut self.machine)?;
         for _ in 0..TURNS {
-            let heard = self.hear(context)?;
-            let woken = self.answer_woken();
-            self.machine.consumed(self.bell.take_read());
+            let received = self.receive(context)?;
+            let woken = self.poll_woken();
+            self.machine.consumed(self.ready_list.take_read());
             self.machine.pump();
-            let fed = self.machine.fed();
-            for stream in &fed {
+            let unblocked = self.machine.unblocked();
+            for stream in &unblocked {
                 self.work(*stream);
             }
-            let held_up = !self.machine.listens();
+            let held_up = !self.machine.wants_read();
             let written = self.machine.out().poll_write(&mut self.io, context)?;
             if written.is_ready() {
                 let flushed = Pin::new(&mut self.io).poll_flush(context)?;
                 let done = self.stage == Stage::Ending
-                    || self.stage == Stage::Leaving && self.machine.is_done();
+                    || self.stage == Stage::Draining && self.machine.is_done();
                 if done && flushed.is_ready() {
                     return Pin::new(&mut self.io).poll_shutdown(context);
                 }
             }
             let more = written.is_ready() && (held_up || self.machine.has_more());
-            if !heard && !woken && fed.is_empty() && !more {
+            if !received && !woken && unblocked.is_empty() && !more {
                 return Poll::Pending;
             }
         }
@@ -118,10 +118,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
     }
 
     /// Reads once, and takes what has come apart. Whether anything came.
-    fn hear(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
-        let mut heard = self.take_apart();
-        if self.stage == Stage::Ending || !self.machine.listens() {
-            return Ok(heard);
+    fn receive(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
+        let mut received = self.decode_frames();
+        if self.stage == Stage::Ending || !self.machine.wants_read() {
+            return Ok(received);
         }
         self.inbox.reserve(READ_BYTES);
         match poll_read_buf(Pin::new(&mut self.io), context, &mut self.inbox) {
@@ -131,21 +131,21 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
                 self.stage = Stage::Ending;
             }
             Poll::Ready(Ok(_)) => {
-                self.alive.heard();
-                self.take_apart();
+                self.keepalive.received();
+                self.decode_frames();
                 // More may wait to be read.
-                heard = true;
+                received = true;
             }
             Poll::Ready(Err(error)) => return Err(error),
             Poll::Pending => {}
         }
-        Ok(heard)
+        Ok(received)
     }
 
     /// Whether there was anything.
-    fn take_apart(&mut self) -> bool {
-        let mut heard = false;
-        while self.stage != Stage::Ending && self.machine.listens() {
+    fn decode_frames(&mut self) -> bool {
+        let mut received = false;
+        while self.stage != Stage::Ending && self.machine.wants_read() {
             match self.machine.next(&mut self.inbox) {
                 Ok(Some(event)) => self.take(event),
                 Ok(None) => break,
@@ -156,9 +156,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
                     self.stage = Stage::Ending;
                 }
             }
-            heard = true;
+            received = true;
         }
-        heard
+        received
     }
 
     fn take(&mut self, event: Event) {
@@ -168,8 +168,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
                 request,
                 ended,
             } => {
-                let rope = Rope::new(stream, &self.bell);
-                let call = Call::begin(&self.desk, &rope, request, ended);
+                let stream_waker = StreamWaker::new(stream, &self.ready_list);
+                let call = Call::begin(&self.router, &stream_waker, request, ended);
                 self.calls.insert(stream, call);
                 self.work(stream);
             }
@@ -191,13 +191,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
     fn pass(&mut self, stream: u32, data: Bytes, ended: bool) {
         let Some(call) = self.calls.get_mut(&stream) else {
             // It was answered before all was said.
-            return self.bell.add_read(data.len());
+            return self.ready_list.add_read(data.len());
         };
         if call.collects() {
             self.machine.consumed_of(stream, data.len());
         }
         self.parts -= call.parts();
-        let has_work = call.add(&self.desk, data, ended, &self.bell);
+        let has_work = call.add(&self.router, data, ended, &self.ready_list);
         self.parts += call.parts();
         if self.parts > PARTS_BYTES_MAX {
             // Nothing was done for it: the client may try again.
@@ -208,14 +208,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         }
     }
 
-    fn answer_woken(&mut self) -> bool {
-        let mut rung = std::mem::take(&mut self.rung);
-        self.bell.rung(&mut rung);
-        let woken = !rung.is_empty();
-        for stream in rung.drain(..) {
+    fn poll_woken(&mut self) -> bool {
+        let mut ready_streams = std::mem::take(&mut self.ready_streams);
+        self.ready_list.ready_streams(&mut ready_streams);
+        let woken = !ready_streams.is_empty();
+        for stream in ready_streams.drain(..) {
             self.work(stream);
         }
-        self.rung = rung;
+        self.ready_streams = ready_streams;
         woken
     }
 

@@ -36,7 +36,7 @@ pub(super) struct Encoder {
     /// The client wants a smaller table than usual: it is given none.
     forgets: bool,
     /// It is yet to be told so.
-    must_tell: bool,
+    size_update_due: bool,
 }
 
 impl Encoder {
@@ -44,14 +44,14 @@ impl Encoder {
     pub(super) fn limit(&mut self, bytes: u32) {
         if (bytes as usize) < TABLE_BYTES && !self.forgets {
             self.forgets = true;
-            self.must_tell = true;
+            self.size_update_due = true;
             self.known.clear();
         }
     }
 
     /// Begins a block.
     fn begin(&mut self, block: &mut BytesMut) {
-        if std::mem::take(&mut self.must_tell) {
+        if std::mem::take(&mut self.size_update_due) {
             // A table of no size.
             block.put_u8(0x20);
         }

@@ -40,7 +40,7 @@ pub(super) enum Field {
 
 /// The block cannot be read, nor any that follows.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unreadable;
+pub(super) struct DecodeError;
 
 impl Field {
     fn new(name: &[u8], value: Bytes) -> Self {
@@ -132,7 +132,7 @@ impl Decoder {
         &mut self,
         block: &[u8],
         mut take: impl FnMut(Field),
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), DecodeError> {
         let mut rest = Reader(block);
         let mut begun = false;
         while let Some(first) = rest.0.first().copied() {
@@ -147,7 +147,7 @@ impl Decoder {
                     let size = rest.number(5)?;
                     // Only at the front, and never beyond what we allow.
                     if begun || size > TABLE_BYTES {
-                        return Err(Unreadable);
+                        return Err(DecodeError);
                     }
                     self.bytes_max = size;
                     self.evict(0);
@@ -160,21 +160,21 @@ impl Decoder {
         Ok(())
     }
 
-    fn entry(&self, index: usize) -> Result<Field, Unreadable> {
+    fn entry(&self, index: usize) -> Result<Field, DecodeError> {
         if let Some(place) = index.checked_sub(STATIC.len() + 1) {
-            return self.table.get(place).cloned().ok_or(Unreadable);
+            return self.table.get(place).cloned().ok_or(DecodeError);
         }
         let (name, value) = index
             .checked_sub(1)
             .and_then(|place| STATIC.get(place))
-            .ok_or(Unreadable)?;
+            .ok_or(DecodeError)?;
         Ok(Field::new(
             name.as_bytes(),
             Bytes::from_static(value.as_bytes()),
         ))
     }
 
-    fn literal(&self, rest: &mut Reader<'_>, prefix_bits: u32) -> Result<Field, Unreadable> {
+    fn literal(&self, rest: &mut Reader<'_>, prefix_bits: u32) -> Result<Field, DecodeError> {
         let index = rest.number(prefix_bits)?;
         if index == 0 {
             let name = rest.text()?;
@@ -183,7 +183,7 @@ impl Decoder {
         let value = rest.text()?;
         match index.checked_sub(STATIC.len() + 1) {
             None => Ok(Field::new(STATIC[index - 1].0.as_bytes(), value)),
-            Some(place) => Ok(self.table.get(place).ok_or(Unreadable)?.with(value)),
+            Some(place) => Ok(self.table.get(place).ok_or(DecodeError)?.with(value)),
         }
     }
 
@@ -211,14 +211,14 @@ impl Decoder {
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
-    fn byte(&mut self) -> Result<u8, Unreadable> {
-        let (first, rest) = self.0.split_first().ok_or(Unreadable)?;
+    fn byte(&mut self) -> Result<u8, DecodeError> {
+        let (first, rest) = self.0.split_first().ok_or(DecodeError)?;
         self.0 = rest;
         Ok(*first)
     }
 
     /// A number that begins in the low bits of the next byte.
-    fn number(&mut self, prefix_bits: u32) -> Result<usize, Unreadable> {
+    fn number(&mut self, prefix_bits: u32) -> Result<usize, DecodeError> {
         let max = (1_usize << prefix_bits) - 1;
         let mut number = usize::from(self.byte()?) & max;
         if number < max {
@@ -232,21 +232,21 @@ impl Reader<'_> {
                 return Ok(number);
             }
         }
-        Err(Unreadable)
+        Err(DecodeError)
     }
 
-    fn text(&mut self) -> Result<Bytes, Unreadable> {
-        let is_coded = self.0.first().ok_or(Unreadable)? & 0x80 != 0;
+    fn text(&mut self) -> Result<Bytes, DecodeError> {
+        let is_coded = self.0.first().ok_or(DecodeError)? & 0x80 != 0;
         let len = self.number(7)?;
-        let (text, rest) = self.0.split_at_checked(len).ok_or(Unreadable)?;
+        let (text, rest) = self.0.split_at_checked(len).ok_or(DecodeError)?;
         self.0 = rest;
         if len > TEXT_BYTES_MAX {
-            return Err(Unreadable);
+            return Err(DecodeError);
         }
         match is_coded {
             true => huffman::decode(text, TEXT_BYTES_MAX)
                 .map(Bytes::from)
-                .ok_or(Unreadable),
+                .ok_or(DecodeError),
             false => Ok(Bytes::copy_from_slice(text)),
         }
     }

@@ -10,8 +10,6 @@
 //!                                             └▶ routes             everything else
 //! ```
 
-mod alive;
-mod bell;
 mod body;
 mod call;
 mod connection;
@@ -21,8 +19,10 @@ mod fast_path;
 mod frame;
 mod hpack;
 mod huffman;
+mod keepalive;
 mod machine;
 mod outbox;
+mod ready_list;
 
 use std::future::poll_fn;
 use std::io;
@@ -43,19 +43,19 @@ const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Who answers the requests of a connection.
 #[derive(Clone)]
-pub struct Desk<F> {
+pub struct Router<F> {
     /// Serves every request that the fast path does not.
     pub routes: Routes,
     /// Serves the most frequent unary methods.
-    pub lane: F,
+    pub fast_path: F,
     /// Requests of one connection at a time.
     pub streams_max: u32,
     /// What is known of the client, for whoever answers it.
-    pub facts: Extensions,
+    pub extensions: Extensions,
 }
 
 /// Whether what a client has sent first is HTTP/2; none: that cannot be told yet.
-pub fn is_spoken(first: &[u8]) -> Option<bool> {
+pub fn has_preface(first: &[u8]) -> Option<bool> {
     let preface = frame::PREFACE;
     let here = first.len().min(preface.len());
     if first[..here] != preface[..here] {
@@ -68,13 +68,13 @@ pub fn is_spoken(first: &[u8]) -> Option<bool> {
 pub async fn serve<IO>(
     io: IO,
     read: BytesMut,
-    desk: Desk<impl FastPath>,
+    router: Router<impl FastPath>,
     stop: Shutdown,
 ) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut connection = Connection::new(io, read, desk, stop);
+    let mut connection = Connection::new(io, read, router, stop);
     // It has a measure of its own: the runtime's is for tasks that do one thing, and would run out within a turn of thousands.
     unconstrained(poll_fn(|context| connection.poll(context))).await?;
     let mut io = connection.into_io();
@@ -86,7 +86,7 @@ where
 
 /// For fuzzing: what is read of one connection's bytes, and what would be written for it, if every request were answered.
 #[doc(hidden)]
-pub fn answer_all(bytes: &[u8]) -> (usize, usize) {
+pub fn respond_to_all(bytes: &[u8]) -> (usize, usize) {
     let (mut machine, mut inbox, mut events) = (
         machine::Machine::new(machine::Limits::new(100)),
         BytesMut::from(bytes),

@@ -35,9 +35,9 @@ const PENDING_BYTES: usize = 64 << 10;
 /// Bytes ready to be written, before frames of further data are made, and before more is read from the client.
 const OUT_BYTES: usize = 256 << 10;
 /// Streams gone through that count as one more.
-const STREAMS_A_STRAIN: usize = 16;
+const STREAMS_PER_OVERHEAD: usize = 16;
 /// Streams that were ended before their clients had said all, and of which more may be on its way.
-const CUT_MAX: usize = 64;
+const RECENT_RESETS_MAX: usize = 64;
 /// Asks whether everything that was sent before we said that we leave has come.
 const LAST_PING: [u8; 8] = *b"leaving!";
 
@@ -49,7 +49,7 @@ pub(super) struct Limits {
     /// Frames of one header block.
     block_frames: usize,
     /// What a client may make us do for nothing, beyond the requests that were answered: each that it takes back counts as one.
-    strain: i64,
+    overhead: i64,
 }
 
 impl Limits {
@@ -59,7 +59,7 @@ impl Limits {
             streams,
             // All but the last are full when a client is in its right mind.
             block_frames: 16,
-            strain: 10_000,
+            overhead: 10_000,
         }
     }
 }
@@ -113,11 +113,11 @@ impl Failure {
 #[derive(Debug)]
 struct Stream {
     /// The client has said all.
-    heard: bool,
+    remote_closed: bool,
     /// What is left of the length that it has announced.
     announced: Option<u64>,
     /// What it may still send.
-    granted: i64,
+    receive_window: i64,
     /// What was read since it was last told so.
     consumed: u32,
     /// What it still takes.
@@ -129,7 +129,7 @@ struct Stream {
     /// In `Machine::waiting`.
     waits: bool,
     /// Somebody wants to know when little is pending.
-    hungry: bool,
+    wants_capacity: bool,
 }
 
 /// A header block that comes in several frames.
@@ -155,9 +155,9 @@ pub(super) struct Machine {
     newest: u32,
     block: Option<Block>,
     /// The client has said that it speaks HTTP/2, and how.
-    greeted: bool,
-    settled: bool,
-    granted: i64,
+    has_preface: bool,
+    has_settings: bool,
+    receive_window: i64,
     consumed: u32,
     window: i64,
     /// Of each new stream.
@@ -165,15 +165,15 @@ pub(super) struct Machine {
     content_max: usize,
     /// With something to send that only the connection holds back.
     waiting: VecDeque<u32>,
-    fed: Vec<u32>,
-    strain: i64,
+    unblocked: Vec<u32>,
+    overhead: i64,
     cut: VecDeque<u32>,
-    leaving: Leaving,
+    draining: Draining,
 }
 
 /// How far a connection is in being given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Leaving {
+enum Draining {
     No,
     /// The client is told to begin nothing more, and what it had begun by then may still come.
     Announced,
@@ -201,18 +201,18 @@ impl Machine {
             limits,
             newest: 0,
             block: None,
-            greeted: false,
-            settled: false,
-            granted: i64::from(CONNECTION_WINDOW),
+            has_preface: false,
+            has_settings: false,
+            receive_window: i64::from(CONNECTION_WINDOW),
             consumed: 0,
             window: frame::WINDOW,
             stream_window: frame::WINDOW,
             content_max: frame::CONTENT_BYTES_MAX,
             waiting: VecDeque::new(),
-            fed: Vec::new(),
-            strain: 0,
+            unblocked: Vec::new(),
+            overhead: 0,
             cut: VecDeque::new(),
-            leaving: Leaving::No,
+            draining: Draining::No,
         }
     }
 
@@ -224,39 +224,39 @@ impl Machine {
 
     /// Whether to read more: a client that does not take answers is not heard either.
     #[inline]
-    pub(super) fn listens(&self) -> bool {
+    pub(super) fn wants_read(&self) -> bool {
         self.out.len() < OUT_BYTES * 2
     }
 
     /// Says that nothing new is to be begun. What was begun is answered.
-    pub(super) fn leave(&mut self) {
-        if self.leaving == Leaving::No {
-            self.leaving = Leaving::Announced;
+    pub(super) fn go_away(&mut self) {
+        if self.draining == Draining::No {
+            self.draining = Draining::Announced;
             frame::put_goaway(self.out.tail(), i32::MAX.cast_unsigned(), Code::No, "");
             frame::put_ping(self.out.tail(), 0, LAST_PING);
         }
     }
 
     fn answered_ping(&mut self, content: [u8; 8]) {
-        if self.leaving == Leaving::Announced && content == LAST_PING {
-            self.leaving = Leaving::Gone;
+        if self.draining == Draining::Announced && content == LAST_PING {
+            self.draining = Draining::Gone;
             frame::put_goaway(self.out.tail(), self.newest, Code::No, "");
         }
     }
 
-    /// Nothing is left to be done here after `leave`.
+    /// Nothing is left to be done here after `go_away`.
     pub(super) fn is_done(&self) -> bool {
-        self.leaving == Leaving::Gone && self.streams.is_empty()
+        self.draining == Draining::Gone && self.streams.is_empty()
     }
 
     /// Time has passed.
     pub(super) fn relax(&mut self) {
-        self.strain /= 2;
+        self.overhead /= 2;
     }
 
     /// Says why the connection ends.
     pub(super) fn fail(&mut self, failure: Failure) {
-        self.leaving = Leaving::Gone;
+        self.draining = Draining::Gone;
         frame::put_goaway(self.out.tail(), self.newest, failure.code, failure.why);
     }
 
@@ -268,15 +268,15 @@ impl Machine {
     /// Ends a stream for a reason, and forgets it.
     pub(super) fn reset(&mut self, stream: u32, code: Code) {
         let open = self.streams.remove(&stream);
-        self.note_cut(stream, open.as_ref());
+        self.record_reset(stream, open.as_ref());
         frame::put_reset(self.out.tail(), stream, code);
     }
 
     /// Whether a stream that has ended was cut before its client had said all.
-    fn note_cut(&mut self, stream: u32, open: Option<&Stream>) -> bool {
-        let is_cut = open.is_some_and(|open| !open.heard);
+    fn record_reset(&mut self, stream: u32, open: Option<&Stream>) -> bool {
+        let is_cut = open.is_some_and(|open| !open.remote_closed);
         if is_cut {
-            self.cut.truncate(CUT_MAX - 1);
+            self.cut.truncate(RECENT_RESETS_MAX - 1);
             self.cut.push_front(stream);
         }
         is_cut

@@ -18,7 +18,7 @@ use corten_store_backup::rows;
 use corten_store_backup::{Manifest, Secret};
 use corten_store_core::Revision;
 use corten_store_core::backend::Backend as _;
-use corten_store_http2::answer_all;
+use corten_store_http2::respond_to_all;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
@@ -424,7 +424,7 @@ fn the_beginning_of_client_connections() {
     ]
     .concat()];
     run("http2", &corpus, nothing, |bytes| {
-        let (events, written) = answer_all(bytes);
+        let (events, written) = respond_to_all(bytes);
         // Each takes a frame, and is answered with a few short ones.
         assert!(events <= bytes.len() / 9, "{events} events");
         assert!(

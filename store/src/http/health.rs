@@ -43,7 +43,7 @@ fn values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
 /// `/health`, with `?serializable=true` for this member alone and `?exclude=NOSPACE` for alarms that do not count.
 pub(super) async fn health(replica: &dyn Replica, query: &str) -> Response<Body> {
     let serializable = values(query, "serializable").any(|value| value == "true");
-    let reason = match ill(replica, query, serializable).await {
+    let reason = match unhealthy(replica, query, serializable).await {
         Ok(()) => String::new(),
         Err(reason) => reason,
     };
@@ -57,7 +57,7 @@ pub(super) async fn health(replica: &dyn Replica, query: &str) -> Response<Body>
     json(status, body.to_string().into_bytes())
 }
 
-async fn ill(replica: &dyn Replica, query: &str, serializable: bool) -> Result<(), String> {
+async fn unhealthy(replica: &dyn Replica, query: &str, serializable: bool) -> Result<(), String> {
     let alarms = replica.engine().store().alarms();
     for alarm in alarms.map_err(|error| format!("RANGE ERROR:{error}"))? {
         let name = alarm.alarm().as_str_name();
@@ -83,22 +83,22 @@ pub(super) async fn checks(replica: &dyn Replica, path: &str, query: &str) -> Re
     let asked = all
         .iter()
         .filter(|name| only.is_none_or(|only| only == **name));
-    let mut told = String::new();
+    let mut report = String::new();
     let mut status = StatusCode::OK;
     for name in asked.filter(|name| !excluded(name)) {
         match check(replica, name).await {
-            Ok(()) => told.push_str(&format!("[+]{name} ok\n")),
+            Ok(()) => report.push_str(&format!("[+]{name} ok\n")),
             Err(reason) => {
-                told.push_str(&format!("[-]{name} failed: {reason}\n"));
+                report.push_str(&format!("[-]{name} failed: {reason}\n"));
                 status = StatusCode::SERVICE_UNAVAILABLE;
             }
         }
     }
     if status == StatusCode::OK {
         if values(query, "verbose").next().is_none() {
-            told.clear();
+            report.clear();
         }
-        told.push_str("ok\n");
+        report.push_str("ok\n");
     }
-    text(status, told)
+    text(status, report)
 }

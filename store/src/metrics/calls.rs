@@ -120,19 +120,19 @@ methods! {
 
 /// The figures of all calls. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Calls(Arc<Figures>);
+pub(crate) struct Calls(Arc<CallStats>);
 
 #[derive(Debug)]
-struct Figures {
-    methods: [OfMethod; METHODS.len()],
+struct CallStats {
+    methods: [MethodStats; METHODS.len()],
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
 }
 
-impl Default for Figures {
+impl Default for CallStats {
     fn default() -> Self {
         Self {
-            methods: array::from_fn(|_| OfMethod::default()),
+            methods: array::from_fn(|_| MethodStats::default()),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
         }
@@ -140,7 +140,7 @@ impl Default for Figures {
 }
 
 #[derive(Debug, Default)]
-struct OfMethod {
+struct MethodStats {
     started: AtomicU64,
     handled: [AtomicU64; CODES],
     /// Calls by how long they took: each in one bucket, those that took longer than all in the last.
@@ -178,13 +178,13 @@ impl Calls {
         &self,
         method: Method,
         answering: impl Future<Output = Result<Response<S>, Status>>,
-    ) -> Result<Response<Answers<S>>, Status> {
+    ) -> Result<Response<Responses<S>>, Status> {
         let mut running = Running::begin(Arc::clone(&self.0), method);
         let answer = answering.await;
         running.code = answer
             .as_ref()
             .map_or_else(Status::code, |_| Code::Cancelled);
-        let counted = |answers| Answers {
+        let counted = |answers| Responses {
             answers,
             calls: self.clone(),
             running,
@@ -204,18 +204,18 @@ impl Calls {
 
 /// A call under way. However it ends, it is counted then; a call that is dropped was cancelled.
 #[derive(Debug)]
-struct Running<F: Deref<Target = Figures>> {
-    figures: F,
+struct Running<F: Deref<Target = CallStats>> {
+    stats: F,
     method: Method,
     began: Instant,
     code: Code,
 }
 
-impl<F: Deref<Target = Figures>> Running<F> {
-    fn begin(figures: F, method: Method) -> Self {
-        add(&figures.methods[method as usize].started, 1);
+impl<F: Deref<Target = CallStats>> Running<F> {
+    fn begin(stats: F, method: Method) -> Self {
+        add(&stats.methods[method as usize].started, 1);
         Self {
-            figures,
+            stats,
             method,
             began: SystemClock.now(),
             code: Code::Cancelled,
@@ -223,10 +223,10 @@ impl<F: Deref<Target = Figures>> Running<F> {
     }
 }
 
-impl<F: Deref<Target = Figures>> Drop for Running<F> {
+impl<F: Deref<Target = CallStats>> Drop for Running<F> {
     fn drop(&mut self) {
         let took = SystemClock.now().saturating_duration_since(self.began);
-        let of_method = &self.figures.methods[self.method as usize];
+        let of_method = &self.stats.methods[self.method as usize];
         add(&of_method.handled[self.code as usize], 1);
         add(&of_method.took[bucket(took)], 1);
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
@@ -241,13 +241,13 @@ fn bucket(took: Duration) -> usize {
 
 /// The answers of a stream, counted.
 #[derive(Debug)]
-pub(crate) struct Answers<S> {
+pub(crate) struct Responses<S> {
     answers: S,
     calls: Calls,
-    running: Running<Arc<Figures>>,
+    running: Running<Arc<CallStats>>,
 }
 
-impl<S, A> Stream for Answers<S>
+impl<S, A> Stream for Responses<S>
 where
     S: Stream<Item = Result<A, Status>> + Unpin,
     A: Message,
@@ -288,7 +288,7 @@ macro_rules! counted {
                 self.0.calls().unary(method, asked, answering).await
             })*
             $($(
-            type $name = $crate::metrics::calls::Answers<$answers>;
+            type $name = $crate::metrics::calls::Responses<$answers>;
 
             async fn $stream(
                 &self,

@@ -13,7 +13,7 @@ const INERTIA: u32 = 8;
 
 /// Shared by the writer and those who watch it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct UnderWay(Arc<Mutex<State>>);
+pub(crate) struct InFlightIo(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -21,7 +21,7 @@ struct State {
     usual: Duration,
 }
 
-impl UnderWay {
+impl InFlightIo {
     pub(crate) fn begin(&self) {
         self.0.lock().since = Some(SystemClock.now());
     }

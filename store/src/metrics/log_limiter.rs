@@ -9,21 +9,21 @@ const EVERY: Duration = Duration::from_secs(10);
 
 /// One kind of line.
 #[derive(Debug, Default)]
-pub(crate) struct Seldom {
-    told: Option<Instant>,
-    untold: u32,
+pub(crate) struct LogLimiter {
+    last_logged: Option<Instant>,
+    suppressed: u32,
 }
 
-impl Seldom {
+impl LogLimiter {
     /// How many were not told since the last line, if one is due now. Otherwise this one is not told either.
     pub(crate) fn due(&mut self, now: Instant) -> Option<u32> {
-        let lately = |told| now.saturating_duration_since(told) < EVERY;
-        if self.told.is_some_and(lately) {
-            self.untold += 1;
+        let lately = |last_logged| now.saturating_duration_since(last_logged) < EVERY;
+        if self.last_logged.is_some_and(lately) {
+            self.suppressed += 1;
             return None;
         }
-        self.told = Some(now);
-        Some(std::mem::take(&mut self.untold))
+        self.last_logged = Some(now);
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn what_is_not_told_is_counted() {
         let now = SystemClock.now();
-        let mut line = Seldom::default();
+        let mut line = LogLimiter::default();
         assert_eq!(line.due(now), Some(0));
         assert_eq!(line.due(now), None);
         assert_eq!(line.due(now + EVERY / 2), None);

@@ -14,22 +14,22 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
-use super::log_limiter::Seldom;
+use super::log_limiter::LogLimiter;
 
 /// A write that takes longer is slow: where etcd begins to warn as well (its `--warning-apply-duration`).
 const SLOW: Duration = Duration::from_millis(100);
 /// Rounds that are remembered: some seconds of a busy member.
-const ROUNDS: usize = 4096;
+const BATCHES_MAX: usize = 4096;
 
 /// What the writer of the log, the tables' thread and those who wait share.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Trail(Arc<Shared>);
+pub(crate) struct WriteLatency(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    log: Mutex<Rounds>,
-    tables: Mutex<Rounds>,
-    line: Mutex<Seldom>,
+    log: Mutex<Batches>,
+    tables: Mutex<Batches>,
+    line: Mutex<LogLimiter>,
     slow: Counter,
     seconds: Family<Stage, Counter<f64, AtomicU64>>,
 }
@@ -39,7 +39,7 @@ type Stage = [(&'static str, &'static str); 1];
 
 /// Entries that were dealt with together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Round {
+struct Batch {
     /// Index of the last one.
     upto: u64,
     began: Instant,
@@ -48,32 +48,32 @@ struct Round {
 
 /// The last rounds, by index.
 #[derive(Debug, Default)]
-struct Rounds(VecDeque<Round>);
+struct Batches(VecDeque<Batch>);
 
-impl Rounds {
-    fn add(&mut self, round: Round) {
+impl Batches {
+    fn add(&mut self, batch: Batch) {
         match self.0.back() {
             // Nothing but votes.
-            Some(last) if last.upto == round.upto => return,
+            Some(last) if last.upto == batch.upto => return,
             // Entries were given up, and others have their places.
-            Some(last) if last.upto > round.upto => self.0.clear(),
+            Some(last) if last.upto > batch.upto => self.0.clear(),
             _ => {}
         }
-        if self.0.len() == ROUNDS {
+        if self.0.len() == BATCHES_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(round);
+        self.0.push_back(batch);
     }
 
-    fn of(&self, index: u64) -> Option<Round> {
-        let at = self.0.partition_point(|round| round.upto < index);
+    fn of(&self, index: u64) -> Option<Batch> {
+        let at = self.0.partition_point(|batch| batch.upto < index);
         // What was before the first one that is remembered may have been in any.
-        let is_known = at > 0 || self.0.len() < ROUNDS;
+        let is_known = at > 0 || self.0.len() < BATCHES_MAX;
         self.0.get(at).filter(|_| is_known).copied()
     }
 }
 
-impl Trail {
+impl WriteLatency {
     /// The log has written entries up to one of that index.
     pub(crate) fn logged(&self, upto: u64, began: Instant) {
         self.add(&self.0.log, upto, began);
@@ -84,10 +84,10 @@ impl Trail {
         self.add(&self.0.tables, upto, began);
     }
 
-    fn add(&self, rounds: &Mutex<Rounds>, upto: u64, began: Instant) {
+    fn add(&self, batches: &Mutex<Batches>, upto: u64, began: Instant) {
         let ended = SystemClock.now();
-        let round = Round { upto, began, ended };
-        rounds.lock().add(round);
+        let batch = Batch { upto, began, ended };
+        batches.lock().add(batch);
     }
 
     /// A write has come to its end for the caller, who had asked for it at `asked`.
@@ -144,8 +144,8 @@ impl Trail {
 /// longer than until the tables began.
 fn stages(
     asked: Instant,
-    log: Round,
-    tables: Round,
+    log: Batch,
+    tables: Batch,
     answered: Instant,
 ) -> [(&'static str, Duration); 5] {
     let mut ends = [log.began, log.ended, tables.began, tables.ended, answered];
@@ -165,8 +165,8 @@ fn stages(
 mod tests {
     use super::*;
 
-    fn round(upto: u64, zero: Instant, began: u64, ended: u64) -> Round {
-        Round {
+    fn batch(upto: u64, zero: Instant, began: u64, ended: u64) -> Batch {
+        Batch {
             upto,
             began: zero + Duration::from_millis(began),
             ended: zero + Duration::from_millis(ended),
@@ -176,8 +176,8 @@ mod tests {
     fn millis(asked: u64, log: (u64, u64), tables: (u64, u64), answered: u64) -> [u128; 5] {
         let zero = SystemClock.now();
         let at = |millis| zero + Duration::from_millis(millis);
-        let log = round(1, zero, log.0, log.1);
-        let tables = round(1, zero, tables.0, tables.1);
+        let log = batch(1, zero, log.0, log.1);
+        let tables = batch(1, zero, tables.0, tables.1);
         stages(at(asked), log, tables, at(answered)).map(|(_, took)| took.as_millis())
     }
 
@@ -195,26 +195,26 @@ mod tests {
     #[test]
     fn the_round_of_an_entry_is_found_while_it_is_remembered() {
         let zero = SystemClock.now();
-        let mut rounds = Rounds::default();
-        assert_eq!(rounds.of(1), None);
+        let mut batches = Batches::default();
+        assert_eq!(batches.of(1), None);
         for upto in [5, 9] {
-            rounds.add(round(upto, zero, upto, upto));
+            batches.add(batch(upto, zero, upto, upto));
         }
         // A vote was written.
-        rounds.add(round(9, zero, 100, 100));
-        let upto = |rounds: &Rounds, index| rounds.of(index).map(|round| round.upto);
-        assert_eq!(upto(&rounds, 5), Some(5));
-        assert_eq!(upto(&rounds, 6), Some(9));
-        assert_eq!(rounds.of(9), Some(round(9, zero, 9, 9)));
-        assert_eq!(upto(&rounds, 10), None);
+        batches.add(batch(9, zero, 100, 100));
+        let upto = |batches: &Batches, index| batches.of(index).map(|batch| batch.upto);
+        assert_eq!(upto(&batches, 5), Some(5));
+        assert_eq!(upto(&batches, 6), Some(9));
+        assert_eq!(batches.of(9), Some(batch(9, zero, 9, 9)));
+        assert_eq!(upto(&batches, 10), None);
         // Entries from 7 on were given up.
-        rounds.add(round(8, zero, 200, 200));
-        assert_eq!(upto(&rounds, 9), None);
-        for index in 0..ROUNDS as u64 {
-            rounds.add(round(10 + index, zero, 0, 0));
+        batches.add(batch(8, zero, 200, 200));
+        assert_eq!(upto(&batches, 9), None);
+        for index in 0..BATCHES_MAX as u64 {
+            batches.add(batch(10 + index, zero, 0, 0));
         }
-        assert_eq!(rounds.0.len(), ROUNDS);
-        assert_eq!(upto(&rounds, 10), None, "it may have been earlier");
-        assert_eq!(upto(&rounds, 11), Some(11));
+        assert_eq!(batches.0.len(), BATCHES_MAX);
+        assert_eq!(upto(&batches, 10), None, "it may have been earlier");
+        assert_eq!(upto(&batches, 11), Some(11));
     }
 }

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::types::{MemberId, Node};
 use crate::raft::transport::batch::cut;
-use crate::raft::transport::connect::{Client, Lane, Peers};
+use crate::raft::transport::connect::{Client, PeerChannel, Peers};
 
 /// Commands that go into one message when they are ready together.
 const BATCH: usize = 256;
@@ -89,7 +89,7 @@ impl Forwarder {
             pending: Mutex::default(),
             started: AtomicBool::new(false),
         });
-        let client = self.peers.client(leader, node, Lane::Forward);
+        let client = self.peers.client(leader, node, PeerChannel::Forward);
         // A replaced session drains by itself: its queue closes with its last caller.
         spawn(
             "forward",

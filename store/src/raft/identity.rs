@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 use super::types::{MemberId, Node};
 use crate::config::{ClusterState, Settings};
-use crate::disk::write_whole;
+use crate::disk::write_atomically;
 
 const FORMAT: u32 = 1;
 const FILE: &str = "identity";
@@ -186,7 +186,7 @@ pub(crate) fn save(dir: &Path, identity: Identity, name: &str) -> io::Result<()>
     };
     let mut data = message.encode_to_vec();
     data.extend_from_slice(&crc32c::crc32c(&data).to_le_bytes());
-    write_whole(dir, FILE, &data)
+    write_atomically(dir, FILE, &data)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use crate::disk::write_whole;
+use crate::disk::write_atomically;
 
 /// Peer URLs of the other members, a member a line.
 const FILE: &str = "peers";
@@ -22,7 +22,7 @@ pub(crate) fn note(dir: &Path, peers: &Peers) -> io::Result<()> {
     }
     let line = |urls: &Vec<String>| urls.join(" ") + "\n";
     let text: String = peers.iter().map(line).collect();
-    write_whole(dir, FILE, text.as_bytes())
+    write_atomically(dir, FILE, text.as_bytes())
 }
 
 /// What the file says; nothing when it cannot be read.

@@ -5,7 +5,7 @@
 //! batch is visible and its events are with the watches.
 //!
 //! Tables that turn out to be damaged while something is applied are left as they are: the entries that come are passed over, and
-//! applied from the log once other tables are there (`member::mend`).
+//! applied from the log once other tables are there (`member::repair_self`).
 
 use std::io;
 use std::path::PathBuf;
@@ -111,7 +111,7 @@ impl Machine {
             return Ok(());
         };
         if self.halted.is_some() {
-            self.pass_over(entries, last);
+            self.skip_entries(entries, last);
             return Ok(());
         }
         let began = SystemClock.now();
@@ -120,7 +120,7 @@ impl Machine {
             Err(why) if mark::of_io(&why).is_some() => {
                 tracing::error!(%why, "damaged tables take no more entries");
                 self.applied.halt();
-                self.pass_over(entries, last);
+                self.skip_entries(entries, last);
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -130,7 +130,7 @@ impl Machine {
         }
         self.engine.publish(done.changes);
         // Before anybody is woken: a follower's clients ask for it at once.
-        self.metrics.trail.applied(last.index, began);
+        self.metrics.write_latency.applied(last.index, began);
         self.applied.advance(last.index);
         for ((_, responder), reply) in entries.into_iter().zip(done.replies) {
             if let Some(responder) = responder {
@@ -181,7 +181,7 @@ impl Machine {
     }
 
     /// Leaves entries to the log. Whoever waits for one hears that nothing is known of it.
-    fn pass_over(&mut self, entries: Vec<EntryResponder<TypeConfig>>, last: LogId) {
+    fn skip_entries(&mut self, entries: Vec<EntryResponder<TypeConfig>>, last: LogId) {
         self.halted = Some(last);
         for (entry, responder) in entries {
             if let EntryPayload::Membership(value) = entry.payload {

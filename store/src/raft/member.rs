@@ -30,11 +30,11 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::applied::AppliedIndex;
+use super::batcher::Batcher;
 use super::forward::{Answer, Attempt, Forwarder, Session};
 use super::identity::Identity;
+use super::quorum_pause::QuorumPause;
 use super::read::{ReadError, ReadGate};
-use super::rounds::Rounds;
-use super::silence::Silence;
 use super::state_machine::{Jobs, StateMachine};
 use super::types::{Callback, Command, MemberId, Node, TypeConfig};
 use crate::metrics::Metrics;
@@ -42,14 +42,14 @@ use crate::raft::transport::connect::Peers;
 use crate::replica::{Engine, ProposeError};
 
 pub(crate) use compactor::run_compactor;
-pub(crate) use confirm::Word;
+pub(crate) use confirm::FollowerVote;
 pub(crate) use disk::watch_disk;
 pub(crate) use leases::run_lessor;
 pub(crate) use level::raise_level;
 pub(crate) use membership::{LEARNERS_MAX, promote_learners};
 pub(crate) use publish::publish_self;
 pub(crate) use quota::run_quota;
-pub(crate) use renewals::TOGETHER_MAX;
+pub(crate) use renewals::RENEWAL_BATCH_MAX;
 pub(crate) use status::count_leaders;
 
 /// openraft with our types.
@@ -74,9 +74,9 @@ pub(crate) struct Parts {
     pub(crate) quota_bytes: u64,
     pub(crate) disk_reserve: u64,
     /// A leader that no quorum has answered for this long leads nobody.
-    pub(crate) quorum_patience: Duration,
+    pub(crate) quorum_timeout: Duration,
     /// Kept while no quorum answers this leader.
-    pub(crate) silence: Silence,
+    pub(crate) quorum_pause: QuorumPause,
     pub(crate) metrics: Metrics,
 }
 
@@ -88,10 +88,10 @@ pub(crate) struct Member {
     proposals: Semaphore,
     /// Membership changes go one at a time: openraft refuses a second one, and callers would only retry.
     pub(crate) changes: tokio::sync::Mutex<()>,
-    counting: leases::Counting,
-    renewals: Rounds<renewals::Waiting>,
+    counting: leases::LessorState,
+    renewals: Batcher<renewals::Waiting>,
     /// As leader: whom this member helps to repair itself, since when.
-    pub(crate) helped: Mutex<Option<(MemberId, Instant)>>,
+    pub(crate) repairing: Mutex<Option<(MemberId, Instant)>>,
     /// Why this member is damaged and not repaired.
     pub(crate) unrepaired: Mutex<Option<String>>,
 }
@@ -113,9 +113,9 @@ impl Member {
             gate,
             proposals: Semaphore::new(PROPOSALS_MAX),
             changes: tokio::sync::Mutex::new(()),
-            counting: leases::Counting::default(),
+            counting: leases::LessorState::default(),
             renewals: renewals::start(this.clone()),
-            helped: Mutex::new(None),
+            repairing: Mutex::new(None),
             unrepaired: Mutex::new(None),
             parts,
         })
@@ -133,8 +133,8 @@ impl Member {
         &self.parts.raft
     }
 
-    pub(crate) fn silence(&self) -> &Silence {
-        &self.parts.silence
+    pub(crate) fn quorum_pause(&self) -> &QuorumPause {
+        &self.parts.quorum_pause
     }
 
     /// Whether this member's data is known to be wrong: the others have found it to be, or its tables take nothing more.
@@ -197,7 +197,7 @@ impl Member {
     }
 
     async fn try_propose(&self, request: &pb::RaftRequest) -> Result<pb::RaftReply, ProposeError> {
-        let _place = self
+        let _permit = self
             .proposals
             .try_acquire()
             .map_err(|_| ProposeError::TooManyRequests)?;
@@ -217,7 +217,7 @@ impl Member {
                     let here = timeout_at(deadline, self.parts.applied.reached(index)).await;
                     return match here {
                         Ok(Ok(())) => {
-                            self.parts.metrics.trail.answered(index, asked);
+                            self.parts.metrics.write_latency.answered(index, asked);
                             Ok(reply)
                         }
                         Ok(Err(_)) => Err(ProposeError::Stopped),

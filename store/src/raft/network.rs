@@ -22,11 +22,11 @@ use openraft::{OptionalSend, RaftNetworkFactory};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::codec;
-use super::silence::Silence;
+use super::quorum_pause::QuorumPause;
 use super::snapshot::SnapshotDir;
 use super::types::{MemberId, Node, TypeConfig, Vote};
 use crate::metrics::Metrics;
-use crate::raft::transport::connect::{Client, Lane, Peers};
+use crate::raft::transport::connect::{Client, PeerChannel, Peers};
 use crate::raft::transport::transfer;
 
 /// Answers to small calls; beyond this the member is as good as gone for this election.
@@ -38,24 +38,24 @@ type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 pub(crate) struct NetworkFactory {
     peers: Arc<Peers>,
     metrics: Metrics,
-    silence: Silence,
+    quorum_pause: QuorumPause,
 }
 
 impl NetworkFactory {
-    pub(crate) fn new(peers: Arc<Peers>, metrics: Metrics, silence: Silence) -> Self {
+    pub(crate) fn new(peers: Arc<Peers>, metrics: Metrics, quorum_pause: QuorumPause) -> Self {
         Self {
             peers,
             metrics,
-            silence,
+            quorum_pause,
         }
     }
 
-    fn link(&self, target: MemberId, node: &Node, lane: Lane) -> Link {
+    fn link(&self, target: MemberId, node: &Node, peer_channel: PeerChannel) -> Link {
         Link {
-            client: self.peers.client(target, node, lane),
-            lane,
+            client: self.peers.client(target, node, peer_channel),
+            peer_channel,
             round_trips: self.metrics.round_trips_to(&target),
-            silence: self.silence.clone(),
+            quorum_pause: self.quorum_pause.clone(),
         }
     }
 }
@@ -64,24 +64,24 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Link;
 
     async fn new_client(&mut self, target: MemberId, node: &Node) -> Link {
-        self.link(target, node, Lane::Log)
+        self.link(target, node, PeerChannel::Log)
     }
 
     async fn new_heartbeat_client(&mut self, target: MemberId, node: &Node) -> Link {
-        self.link(target, node, Lane::Control)
+        self.link(target, node, PeerChannel::Control)
     }
 
     async fn new_snapshot_client(&mut self, target: MemberId, node: &Node) -> Link {
-        self.link(target, node, Lane::Bulk)
+        self.link(target, node, PeerChannel::Bulk)
     }
 }
 
 /// One lane to one member.
 pub(crate) struct Link {
     client: Client,
-    lane: Lane,
+    peer_channel: PeerChannel,
     round_trips: Histogram,
-    silence: Silence,
+    quorum_pause: QuorumPause,
 }
 
 impl NetBackoff<TypeConfig> for Link {
@@ -99,9 +99,9 @@ impl NetStreamAppend<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        if self.lane == Lane::Control {
+        if self.peer_channel == PeerChannel::Control {
             // A heartbeat is one message: a call of its own is cheaper than a stream of its own.
-            let beat = Beat {
+            let beat = Heartbeat {
                 client: self.client.clone(),
                 input,
                 option,
@@ -117,13 +117,14 @@ impl NetStreamAppend<TypeConfig> for Link {
                 let nothing: BoxStream<'s, _> = Box::pin(futures::stream::empty());
                 return Ok(nothing);
             };
-            if self.silence.is_kept() {
+            if self.quorum_pause.is_active() {
                 let reason = "no quorum answers, so that the others must be left to elect another";
                 return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
             }
-            let silence = self.silence.clone();
+            let quorum_pause = self.quorum_pause.clone();
             let requests = futures::stream::once(std::future::ready(first)).chain(input);
-            let requests = requests.take_while(move |_| std::future::ready(!silence.is_kept()));
+            let requests =
+                requests.take_while(move |_| std::future::ready(!quorum_pause.is_active()));
             let requests = requests.map(|request| codec::append_request_to_pb(&request));
             let response = call(&option, self.client.append(requests)).await?;
             let results = response.map(|message| match message {
@@ -137,14 +138,14 @@ impl NetStreamAppend<TypeConfig> for Link {
 }
 
 /// What a heartbeat needs, and the next one after it.
-struct Beat<S> {
+struct Heartbeat<S> {
     client: Client,
     input: S,
     option: RPCOption,
     round_trips: Histogram,
 }
 
-fn heartbeats<S>(beat: Beat<S>) -> BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>
+fn heartbeats<S>(beat: Heartbeat<S>) -> BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::applied::AppliedIndex;
-use super::rounds::{NotTaken, Rounds};
+use super::batcher::{Batcher, SubmitError};
 
 /// Why a read cannot be linearizable now.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -37,7 +37,7 @@ pub(crate) trait ReadIndex: Send + Sync + 'static {
 /// Gate for readers; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ReadGate {
-    rounds: Rounds<Reader>,
+    rounds: Batcher<Reader>,
 }
 
 type Reader = oneshot::Sender<Result<(), ReadError>>;
@@ -46,13 +46,13 @@ impl ReadGate {
     /// Starts the gate. `applied` is the index this member has applied.
     pub(crate) fn start(source: impl ReadIndex, applied: AppliedIndex, timeout: Duration) -> Self {
         let source = Arc::new(source);
-        let round = move |readers: Vec<Reader>, place| {
+        let round = move |readers: Vec<Reader>, permit| {
             let (source, applied) = (Arc::clone(&source), applied.clone());
             async move {
                 let result = tokio::time::timeout(timeout, async {
                     let index = source.read_index().await?;
                     // The next round need not wait for this member to catch up.
-                    drop(place);
+                    drop(permit);
                     let reached = applied.reached(index).await;
                     reached.map_err(|_| ReadError::Stopped)
                 });
@@ -64,16 +64,16 @@ impl ReadGate {
             }
         };
         Self {
-            rounds: Rounds::start("read-gate", usize::MAX, round),
+            rounds: Batcher::start("read-gate", usize::MAX, round),
         }
     }
 
     /// Returns when a read of local state is linearizable.
     pub(crate) async fn pass(&self) -> Result<(), ReadError> {
         let (answer, answered) = oneshot::channel();
-        self.rounds.enter(answer).map_err(|error| match error {
-            NotTaken::Full => ReadError::Busy,
-            NotTaken::Stopped => ReadError::Stopped,
+        self.rounds.submit(answer).map_err(|error| match error {
+            SubmitError::Full => ReadError::Busy,
+            SubmitError::Stopped => ReadError::Stopped,
         })?;
         answered.await.unwrap_or(Err(ReadError::Stopped))
     }

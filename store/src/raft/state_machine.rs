@@ -52,7 +52,7 @@ impl Applier {
         let thread = std::thread::Builder::new()
             .name("apply".to_owned())
             .spawn(move || {
-                priority::go_first();
+                priority::raise_priority();
                 while let Ok(Job::Run(job)) = queue.recv() {
                     job(&mut machine);
                 }

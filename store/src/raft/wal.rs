@@ -14,13 +14,13 @@
 //!
 //! Invariant: after a failed write or sync nothing is ever reported durable again; the process must restart.
 
-mod ending;
 mod flusher;
 mod record;
 mod recover;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
+mod torn_tail;
 
 use std::io;
 use std::ops::Range;
@@ -37,8 +37,8 @@ use super::codec;
 use super::types::{Entry, LogId, Vote};
 use crate::disk::{Disk, DiskFile, HostDisk};
 use crate::metrics::Metrics;
-use crate::metrics::in_flight::UnderWay;
-use crate::metrics::write_latency::Trail;
+use crate::metrics::in_flight::InFlightIo;
+use crate::metrics::write_latency::WriteLatency;
 use crate::priority;
 pub(crate) use flusher::Flusher;
 use state::{Fetched, Location, State};
@@ -58,9 +58,9 @@ pub(crate) struct WalOptions {
     /// Gets the seconds of each sync.
     pub(crate) sync_seconds: Histogram,
     /// Is told while the disk is waited for.
-    pub(crate) under_way: UnderWay,
+    pub(crate) in_flight: InFlightIo,
     /// Is told when entries were written.
-    pub(crate) trail: Trail,
+    pub(crate) write_latency: WriteLatency,
 }
 
 impl WalOptions {
@@ -71,8 +71,8 @@ impl WalOptions {
             segment_bytes: 64 << 20,
             cache_bytes: 16 << 20,
             sync_seconds: Metrics::default().wal_fsync,
-            under_way: UnderWay::default(),
-            trail: Trail::default(),
+            in_flight: InFlightIo::default(),
+            write_latency: WriteLatency::default(),
         }
     }
 }
@@ -136,7 +136,7 @@ impl Wal {
         let thread = std::thread::Builder::new()
             .name("wal-flush".to_owned())
             .spawn(move || {
-                priority::go_first();
+                priority::raise_priority();
                 flusher.run();
             })
             .map_err(|source| WalError::Io { dir, source })?;
@@ -246,7 +246,7 @@ impl Wal {
     pub(crate) fn purge(&self, upto: LogId) -> io::Result<()> {
         let mut state = self.shared.state.lock();
         state.check()?;
-        if state.puts_off(upto) {
+        if state.defers_purge(upto) {
             return Ok(());
         }
         state.purge(upto, &self.shared.options);
@@ -256,9 +256,9 @@ impl Wal {
     }
 
     /// Keeps the entries that there are for somebody who needs them, until what is given here is dropped. One at a time.
-    pub(crate) fn hold(self: &Arc<Self>) -> Held {
+    pub(crate) fn hold(self: &Arc<Self>) -> PurgeGuard {
         self.shared.state.lock().hold();
-        Held(Arc::clone(self))
+        PurgeGuard(Arc::clone(self))
     }
 
     /// What `read` gives, if no file is needed for it.
@@ -311,11 +311,11 @@ impl Drop for Wal {
 }
 
 /// Entries are kept, whatever is purged meanwhile, as long as this lives.
-pub(crate) struct Held(Arc<Wal>);
+pub(crate) struct PurgeGuard(Arc<Wal>);
 
-impl Drop for Held {
+impl Drop for PurgeGuard {
     fn drop(&mut self) {
-        let put_off = self.0.shared.state.lock().let_go();
+        let put_off = self.0.shared.state.lock().release_hold();
         if let Some(upto) = put_off
             && let Err(error) = self.0.purge(upto)
         {

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::offload::offload;
 use crate::raft::member::{Member, REQUEST_TIMEOUT};
-use crate::raft::transport::connect::Lane;
+use crate::raft::transport::connect::PeerChannel;
 use crate::raft::types::MemberId;
 use crate::replica::ProposeError;
 
@@ -120,7 +120,7 @@ impl Member {
             if *id == self.id() || Some(*id) == but {
                 continue;
             }
-            let mut client = self.peers().client(*id, node, Lane::Control);
+            let mut client = self.peers().client(*id, node, PeerChannel::Control);
             let request = pb::KvHashRequest { revision, index };
             match timeout(ANSWER_TIMEOUT, client.kv_hash(request)).await {
                 Ok(Ok(answer)) => {
@@ -138,7 +138,7 @@ impl Member {
 
     /// As leader: whether another member may have this one's tables. It reads all of them, and compares the keys with those
     /// of the others: a copy of a wrong key would make it the majority's.
-    pub(super) async fn vouch(&self, to: MemberId) -> Result<(), String> {
+    pub(super) async fn verify_as_source(&self, to: MemberId) -> Result<(), String> {
         let store = self.engine().store().clone();
         let read = offload(move || store.hash()).await;
         if !matches!(read, Ok(Ok(_))) {
@@ -147,7 +147,7 @@ impl Member {
         let hashes = self.hashes(Some(to)).await;
         let (revision, hashes) = hashes.ok_or("the leader has no hash")?;
         let others = self.membership().nodes().count() > 2;
-        match judged_source(&hashes, self.id()) {
+        match classify_source(&hashes, self.id()) {
             Source::Sound => Ok(()),
             Source::Alone if !others => Ok(()),
             Source::Alone => {
@@ -251,7 +251,7 @@ enum Source {
     Wrong,
 }
 
-fn judged_source(hashes: &BTreeMap<MemberId, u32>, source: MemberId) -> Source {
+fn classify_source(hashes: &BTreeMap<MemberId, u32>, source: MemberId) -> Source {
     match majority(hashes) {
         _ if hashes.len() < 2 => Source::Alone,
         Some(right) if hashes.get(&source) == Some(&right) => Source::Sound,
@@ -264,27 +264,27 @@ fn judged_source(hashes: &BTreeMap<MemberId, u32>, source: MemberId) -> Source {
 mod tests {
     use super::*;
 
-    fn judged(hashes: &[u32]) -> Vec<u64> {
+    fn suspect_ids(hashes: &[u32]) -> Vec<u64> {
         let hashes = (1..).map(MemberId).zip(hashes.iter().copied()).collect();
         suspects(&hashes).iter().map(|id| id.0).collect()
     }
 
     #[test]
     fn who_differs_from_the_majority_is_suspected() {
-        assert!(judged(&[7, 7, 7]).is_empty());
-        assert_eq!(judged(&[7, 8, 7]), [2]);
-        assert_eq!(judged(&[8, 7, 7, 7, 9]), [1, 5]);
-        assert!(judged(&[7]).is_empty());
+        assert!(suspect_ids(&[7, 7, 7]).is_empty());
+        assert_eq!(suspect_ids(&[7, 8, 7]), [2]);
+        assert_eq!(suspect_ids(&[8, 7, 7, 7, 9]), [1, 5]);
+        assert!(suspect_ids(&[7]).is_empty());
         // Two against each other, or everybody else away: nobody can tell.
-        assert!(judged(&[7, 8]).is_empty());
-        assert!(judged(&[7, 8, 9]).is_empty());
+        assert!(suspect_ids(&[7, 8]).is_empty());
+        assert!(suspect_ids(&[7, 8, 9]).is_empty());
     }
 
     #[test]
     fn nobody_is_copied_who_differs() {
         let of = |hashes: &[u32]| {
             let hashes = (1..).map(MemberId).zip(hashes.iter().copied()).collect();
-            judged_source(&hashes, MemberId(1))
+            classify_source(&hashes, MemberId(1))
         };
         assert_eq!(of(&[7, 7]), Source::Sound);
         assert_eq!(of(&[7, 7, 7, 8]), Source::Sound);

@@ -10,11 +10,11 @@
 //! a member whose log was damaged never takes part under its old id; one whose tables were damaged never applies,
 //! leads or answers with tables that do not belong to its log. Each step may be repeated after a kill.
 
-pub(crate) mod ask;
 pub(crate) mod fetch;
 mod leader;
 pub(crate) mod ledger;
 pub(crate) mod log;
+pub(crate) mod negotiate;
 pub(crate) mod online;
 pub(crate) mod peers;
 pub(crate) mod tables;

@@ -3,7 +3,7 @@
 //! Not a way around a quorum that is merely away, and not restoring a backup. Invariant: the survivor's folder is not
 //! changed but set aside, and the new cluster has another id, so that members of the old one that come back are refused.
 
-mod ask;
+mod probe;
 pub(crate) mod replay;
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::raft::types::{LogId, MemberId, Node, StoredMembership};
 use crate::raft::wal::{Wal, WalError, WalOptions};
 use crate::recovery::restore::{self, RestoreError, Restored};
 use crate::rocks::{Rocks, RocksOptions};
-use ask::{Answer, Answers};
+use probe::{Answer, Answers};
 
 /// What the operator says.
 #[derive(Debug, Clone, Default)]
@@ -257,7 +257,7 @@ pub async fn recover(config: &Config, recovery: &Recovery) -> Result<Recovered, 
     let survivor = Survivor::open(&settings)?;
     let node = survivor.node(survivor.identity.member);
     let node = node.ok_or(RecoverError::NotAMember)?.clone();
-    let answers = ask::all(&settings, survivor.identity.cluster, survivor.others()).await;
+    let answers = probe::all(&settings, survivor.identity.cluster, survivor.others()).await;
     let objections = objections(&survivor, &answers, recovery);
     let overrule = recovery.accept_data_loss && objections.iter().all(Refusal::is_about_data);
     if !objections.is_empty() && !overrule {

@@ -31,7 +31,7 @@ struct Counter {
     /// Signed, since a recount and what happens meanwhile may cross.
     used: AtomicI64,
     /// Admitted and not yet applied.
-    under_way: AtomicI64,
+    in_flight: AtomicI64,
     refused: AtomicU64,
 }
 
@@ -74,7 +74,7 @@ pub struct Reservation<'a>(Vec<(&'a Counter, i64)>);
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         for (counter, bytes) in &self.0 {
-            counter.under_way.fetch_sub(*bytes, Ordering::Relaxed);
+            counter.in_flight.fetch_sub(*bytes, Ordering::Relaxed);
         }
     }
 }
@@ -93,7 +93,7 @@ impl Usage {
         let counter = |quota| Counter {
             quota,
             used: AtomicI64::new(0),
-            under_way: AtomicI64::new(0),
+            in_flight: AtomicI64::new(0),
             refused: AtomicU64::new(0),
         };
         let usage = Self {
@@ -217,12 +217,12 @@ impl Counter {
     fn fits(&self, bytes: i64) -> bool {
         let limit = i64::try_from(self.quota.limit).unwrap_or(i64::MAX);
         let used = self.used.load(Ordering::Relaxed);
-        let under_way = self.under_way.load(Ordering::Relaxed);
-        used.saturating_add(under_way).saturating_add(bytes) <= limit
+        let in_flight = self.in_flight.load(Ordering::Relaxed);
+        used.saturating_add(in_flight).saturating_add(bytes) <= limit
     }
 
     fn hold<'a>(&'a self, bytes: i64, held: &mut Reservation<'a>) {
-        self.under_way.fetch_add(bytes, Ordering::Relaxed);
+        self.in_flight.fetch_add(bytes, Ordering::Relaxed);
         held.0.push((self, bytes));
     }
 

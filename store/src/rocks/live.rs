@@ -15,7 +15,7 @@ use rocksdb::{
     ColumnFamily, DB, DBRawIterator, FlushOptions, ReadOptions, Snapshot, WriteBatch, WriteOptions,
 };
 
-use super::held::Held;
+use super::deferred_unlink::DeferredUnlink;
 use super::options::{RocksOptions, key_part};
 use crate::raft::mark;
 use crate::raft::tables::Backlog;
@@ -31,7 +31,7 @@ pub(super) struct Live {
     /// What the engine found wrong with its files.
     damage: OnceLock<String>,
     /// Lets go when this is dropped: after the folder was deleted.
-    _tables: Held,
+    _tables: DeferredUnlink,
 }
 
 impl Live {
@@ -60,7 +60,7 @@ impl Live {
             retired: AtomicBool::new(false),
             aside: OnceLock::new(),
             damage,
-            _tables: Held::begin(path),
+            _tables: DeferredUnlink::begin(path),
         })
     }
 
@@ -148,7 +148,7 @@ impl Live {
     }
 
     /// A figure of the engine for each keyspace. What cannot be read counts as nothing: figures are for people and quotas.
-    fn figures(&self, name: &'static str) -> impl Iterator<Item = u64> {
+    fn property_values(&self, name: &'static str) -> impl Iterator<Item = u64> {
         Keyspace::ALL.into_iter().map(move |space| {
             self.db
                 .property_int_value_cf(self.family(space), name)
@@ -159,7 +159,7 @@ impl Live {
     }
 
     pub(super) fn size(&self) -> Size {
-        let sum = |name| self.figures(name).sum::<u64>();
+        let sum = |name| self.property_values(name).sum::<u64>();
         let memory = sum("rocksdb.cur-size-all-mem-tables");
         Size {
             allocated: sum("rocksdb.total-sst-files-size") + memory,
@@ -169,11 +169,11 @@ impl Live {
 
     pub(super) fn backlog(&self) -> Backlog {
         // The last two are of the whole database, whichever keyspace is asked.
-        let most = |name| self.figures(name).max().unwrap_or(0);
+        let most = |name| self.property_values(name).max().unwrap_or(0);
         Backlog {
             unmerged: most("rocksdb.num-files-at-level0"),
             bytes: self
-                .figures("rocksdb.estimate-pending-compaction-bytes")
+                .property_values("rocksdb.estimate-pending-compaction-bytes")
                 .sum(),
             writes_held_to: most("rocksdb.actual-delayed-write-rate"),
             writes_stopped: most("rocksdb.is-write-stopped") != 0,

@@ -18,33 +18,33 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 use tower::Service as _;
 
-use crate::services::lane::Lane;
+use crate::services::fast_path::KvFastPath;
 
 /// Routes client requests to the services of this member.
-pub(super) type Desk = http2::Desk<Lane>;
+pub(super) type Router = http2::Router<KvFastPath>;
 
 /// Whoever connects and says nothing is not waited for.
-const FIRST_WORD: Duration = Duration::from_secs(30);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Enough for the first request, most often.
 const FIRST_BYTES: usize = 1024;
 
 /// Cuts what is left when the task that accepts is dropped.
-struct Cut(Shutdown);
+struct CloseOnDrop(Shutdown);
 
-impl Drop for Cut {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.trigger();
     }
 }
 
 /// Serves whoever comes in, until `stop`; then waits until all are answered.
-pub(super) async fn serve<I, IO>(incoming: I, desk: Desk, stop: Shutdown)
+pub(super) async fn serve<I, IO>(incoming: I, router: Router, stop: Shutdown)
 where
     I: Stream<Item = io::Result<IO>> + Send + 'static,
     IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
     let connections = TaskTracker::new();
-    let cut = Cut(Shutdown::new());
+    let cut = CloseOnDrop(Shutdown::new());
     let mut incoming = std::pin::pin!(incoming);
     loop {
         let next = tokio::select! {
@@ -62,12 +62,12 @@ where
             }
             None => break,
         };
-        let (desk, stop, end) = (desk.clone(), stop.clone(), cut.0.clone());
+        let (router, stop, end) = (router.clone(), stop.clone(), cut.0.clone());
         let serving = async move {
             tokio::select! {
                 biased;
                 () = end.wait() => {}
-                ended = serve_one(io, desk, stop) => if let Err(error) = ended {
+                ended = serve_one(io, router, stop) => if let Err(error) = ended {
                     tracing::debug!(%error, "a client's connection broke off");
                 },
             }
@@ -79,32 +79,32 @@ where
     connections.wait().await;
 }
 
-async fn serve_one<IO>(mut io: IO, mut desk: Desk, stop: Shutdown) -> io::Result<()>
+async fn serve_one<IO>(mut io: IO, mut router: Router, stop: Shutdown) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    desk.facts.insert(io.connect_info());
+    router.extensions.insert(io.connect_info());
     let mut first = BytesMut::with_capacity(FIRST_BYTES);
     let is_http2 = loop {
         let read = tokio::select! {
             biased;
             () = stop.wait() => return Ok(()),
-            read = timeout(FIRST_WORD, io.read_buf(&mut first)) => read??,
+            read = timeout(FIRST_BYTE_TIMEOUT, io.read_buf(&mut first)) => read??,
         };
         if read == 0 {
             return Ok(());
         }
-        if let Some(is_http2) = http2::is_spoken(&first) {
+        if let Some(is_http2) = http2::has_preface(&first) {
             break is_http2;
         }
     };
     match is_http2 {
-        true => http2::serve(io, first, desk, stop).await,
-        false => serve_http1(io, first, desk, stop).await,
+        true => http2::serve(io, first, router, stop).await,
+        false => serve_http1(io, first, router, stop).await,
     }
 }
 
-async fn serve_http1<IO>(io: IO, first: BytesMut, desk: Desk, stop: Shutdown) -> io::Result<()>
+async fn serve_http1<IO>(io: IO, first: BytesMut, router: Router, stop: Shutdown) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -112,8 +112,8 @@ where
     let reading = io::Cursor::new(first.freeze()).chain(reading);
     let io = TokioIo::new(tokio::io::join(reading, writing));
     let service = hyper::service::service_fn(move |mut request: http::Request<_>| {
-        request.extensions_mut().extend(desk.facts.clone());
-        desk.routes.clone().call(request)
+        request.extensions_mut().extend(router.extensions.clone());
+        router.routes.clone().call(request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

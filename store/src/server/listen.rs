@@ -21,7 +21,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::{Connected, TcpIncoming};
 
-use super::clients::Desk;
+use super::clients::Router;
 use super::{Serving, StoreError, clients};
 use crate::config::{Listen, ServerFiles};
 
@@ -34,15 +34,15 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
 /// Who is answered on a socket, and by whom.
 #[derive(Clone)]
-pub(crate) enum Wire {
+pub(crate) enum Protocol {
     /// gRPC, and HTTP/1.1 or HTTP/2 for health, metrics and the JSON gateway.
-    Clients(Desk),
+    Clients(Router),
     /// gRPC alone.
     Members(Routes),
 }
 
 /// A bound socket.
-pub(super) enum Bound {
+pub(super) enum BoundSocket {
     Tcp {
         listener: TcpListener,
         tls: bool,
@@ -53,22 +53,22 @@ pub(super) enum Bound {
     },
 }
 
-impl Bound {
+impl BoundSocket {
     pub(super) fn address(&self) -> Option<SocketAddr> {
         match self {
-            Bound::Tcp { listener, .. } => listener.local_addr().ok(),
-            Bound::Unix { .. } => None,
+            BoundSocket::Tcp { listener, .. } => listener.local_addr().ok(),
+            BoundSocket::Unix { .. } => None,
         }
     }
 }
 
-pub(super) fn bind(listen: &Listen) -> Result<Bound, StoreError> {
+pub(super) fn bind(listen: &Listen) -> Result<BoundSocket, StoreError> {
     let bound = match listen {
-        Listen::Tcp { tls, host, port } => bind_tcp(host, *port).map(|listener| Bound::Tcp {
+        Listen::Tcp { tls, host, port } => bind_tcp(host, *port).map(|listener| BoundSocket::Tcp {
             listener,
             tls: *tls,
         }),
-        Listen::Unix(path) => bind_unix(path).map(|listener| Bound::Unix {
+        Listen::Unix(path) => bind_unix(path).map(|listener| BoundSocket::Unix {
             listener,
             path: path.clone(),
         }),
@@ -105,13 +105,13 @@ pub(super) fn client_tls(files: &ServerFiles) -> Result<Arc<rustls::ServerConfig
 
 /// Serves clients on all sockets and on in-process connections.
 pub(super) fn serve_clients(
-    bound: Vec<Bound>,
+    bound: Vec<BoundSocket>,
     in_process: mpsc::Receiver<DuplexStream>,
     tls: Option<Arc<rustls::ServerConfig>>,
-    desk: Desk,
+    router: Router,
     stop: &Shutdown,
 ) -> Result<Serving, StoreError> {
-    let wire = Wire::Clients(desk);
+    let wire = Protocol::Clients(router);
     let mut serving = Serving(Vec::new());
     let connections = ReceiverStream::new(in_process).map(Ok::<_, io::Error>);
     serving.spawn(
@@ -127,21 +127,21 @@ pub(super) fn serve_clients(
 /// Serves one socket.
 pub(super) fn serve_bound(
     serving: &mut Serving,
-    bound: Bound,
+    bound: BoundSocket,
     tls: Option<Arc<rustls::ServerConfig>>,
-    wire: &Wire,
+    wire: &Protocol,
     stop: &Shutdown,
 ) -> Result<(), StoreError> {
     let (wire, stop) = (wire.clone(), stop.clone());
     match bound {
-        Bound::Tcp {
+        BoundSocket::Tcp {
             listener,
             tls: false,
         } => {
             let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
             serving.spawn("serve-tcp", serve(incoming, wire, stop));
         }
-        Bound::Tcp {
+        BoundSocket::Tcp {
             listener,
             tls: true,
         } => {
@@ -149,7 +149,7 @@ pub(super) fn serve_bound(
             let listener = TlsListener::start(listener, config, stop.clone())?;
             serving.spawn("serve-tls", serve(tls_incoming(listener), wire, stop));
         }
-        Bound::Unix { listener, path } => {
+        BoundSocket::Unix { listener, path } => {
             serving.spawn("serve-unix", async move {
                 serve(UnixListenerStream::new(listener), wire, stop).await;
                 // The next start removes it if this does not.
@@ -178,14 +178,14 @@ fn tls_incoming(listener: TlsListener) -> TlsIncoming {
 }
 
 /// Serves whoever comes in, until `stop`.
-pub(crate) async fn serve<I, IO>(incoming: I, wire: Wire, stop: Shutdown)
+pub(crate) async fn serve<I, IO>(incoming: I, wire: Protocol, stop: Shutdown)
 where
     I: Stream<Item = io::Result<IO>> + Send + 'static,
     IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
     match wire {
-        Wire::Clients(desk) => clients::serve(incoming, desk, stop).await,
-        Wire::Members(routes) => serve_members(incoming, routes, stop).await,
+        Protocol::Clients(router) => clients::serve(incoming, router, stop).await,
+        Protocol::Members(routes) => serve_members(incoming, routes, stop).await,
     }
 }
 

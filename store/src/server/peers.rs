@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::config::peer::MESSAGE_BYTES_MAX;
 use crate::metrics::Traffic;
 use crate::raft::codec;
-use crate::raft::member::{Member, TOGETHER_MAX, Word};
+use crate::raft::member::{FollowerVote, Member, RENEWAL_BATCH_MAX};
 use crate::raft::transport::batch::cut;
 use crate::raft::transport::connect::{CLUSTER_KEY, SOURCE_KEY, TARGET_KEY};
 use crate::raft::transport::transfer;
@@ -251,11 +251,11 @@ impl Peer for PeerService {
         let question = request.into_inner();
         let index = match &question.vote {
             Some(vote) => {
-                let word = Word {
+                let follower_vote = FollowerVote {
                     member: MemberId(question.member),
                     vote: codec::vote(vote),
                 };
-                member.confirm_leadership_with(&word).await
+                member.confirm_leadership_with(&follower_vote).await
             }
             None => member.confirm_leadership().await,
         };
@@ -271,7 +271,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::LeaseKeepAliveResponse>, Status> {
         let member = self.check(&request)?;
         let pb::LeaseKeepAliveRequest { id, more } = request.into_inner();
-        if more.len() >= TOGETHER_MAX {
+        if more.len() >= RENEWAL_BATCH_MAX {
             return Err(Status::invalid_argument("too many leases in one call"));
         }
         let ids: Vec<LeaseId> = std::iter::once(id).chain(more).map(LeaseId).collect();

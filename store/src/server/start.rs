@@ -18,7 +18,7 @@ use openraft::SnapshotPolicy;
 use openraft::errors::{InitializeError, RaftError};
 use tonic::service::Routes;
 
-use super::listen::{self, Bound, Wire};
+use super::listen::{self, BoundSocket, Protocol};
 use super::{Serving, StoreError};
 use crate::config::{ClusterState, Settings};
 use crate::metrics::Metrics;
@@ -28,7 +28,7 @@ use crate::raft::log_store::LogStore;
 use crate::raft::machine::Machine;
 use crate::raft::member::{self, Member, Parts, Raft};
 use crate::raft::network::NetworkFactory;
-use crate::raft::silence::{self, Silence};
+use crate::raft::quorum_pause::{self, QuorumPause};
 use crate::raft::snapshot;
 use crate::raft::state_machine::{Applier, ApplyThread, Jobs, StateMachine};
 use crate::raft::tables::Tables;
@@ -36,8 +36,8 @@ use crate::raft::transport::connect::Peers;
 use crate::raft::transport::dial::{Dial, HostNetwork};
 use crate::raft::wal::Wal;
 use crate::recovery::corruption::run_comparisons;
-use crate::recovery::repair::online::{Mender, run_repairs};
-use crate::recovery::repair::peers::note_peers;
+use crate::recovery::repair::online::{Repairer, run_repairs};
+use crate::recovery::repair::peers::persist_peers;
 use crate::replica::Engine;
 use crate::server::peers::{Opened, PeerService};
 
@@ -55,7 +55,7 @@ pub(super) struct Started {
 /// Everything that is spawned from here on runs where this does.
 pub(super) async fn start(
     settings: Settings,
-    peer_sockets: Vec<Bound>,
+    peer_sockets: Vec<BoundSocket>,
     metrics: Metrics,
     background: Shutdown,
 ) -> Result<Started, StoreError> {
@@ -69,7 +69,7 @@ pub(super) async fn start(
         None => None,
     };
     let opened = Opened::default();
-    let wire = Wire::Members(Routes::new(PeerService::server(Arc::clone(&opened))));
+    let wire = Protocol::Members(Routes::new(PeerService::server(Arc::clone(&opened))));
     let mut peers = Serving(Vec::new());
     for bound in peer_sockets {
         listen::serve_bound(&mut peers, bound, peer_tls.clone(), &wire, background)?;
@@ -85,7 +85,7 @@ pub(super) async fn start(
     };
     spawn_background(settings, &member, Arc::clone(&wal), metrics, background);
     let dir = settings.config.data_dir.clone();
-    let peers_noted = note_peers(Arc::clone(&member), dir, background.clone());
+    let peers_noted = persist_peers(Arc::clone(&member), dir, background.clone());
     spawn("note-peers", TaskKind::Background, peers_noted);
     Ok(Started {
         member,
@@ -112,7 +112,7 @@ async fn begin(
     // A member that came later, or came back under a new id, founds nothing.
     let founds = identity == identity::founding(settings);
     if settings.config.initial_cluster_state == ClusterState::New && founds {
-        found(settings, &begun.0).await?;
+        bootstrap(settings, &begun.0).await?;
     }
     Ok(begun)
 }
@@ -217,8 +217,8 @@ pub(crate) async fn agree(
             .validate()
             .map_err(|error| StoreError::Consensus(error.to_string()))?,
     );
-    let silence = Silence::default();
-    let network = NetworkFactory::new(Arc::clone(&peers), metrics.clone(), silence.clone());
+    let quorum_pause = QuorumPause::default();
+    let network = NetworkFactory::new(Arc::clone(&peers), metrics.clone(), quorum_pause.clone());
     let raft = Raft::new(identity.member, config, network, log, handles.machine)
         .await
         .map_err(|error| StoreError::Consensus(error.to_string()))?;
@@ -233,8 +233,8 @@ pub(crate) async fn agree(
         quota_bytes: settings.config.quota_backend_bytes,
         disk_reserve: settings.config.disk_reserve_bytes,
         // Twice what it takes to notice, and to elect another.
-        quorum_patience: 4 * settings.election,
-        silence,
+        quorum_timeout: 4 * settings.election,
+        quorum_pause,
         metrics: metrics.clone(),
     }))
 }
@@ -249,7 +249,7 @@ fn raft_config(settings: &Settings) -> openraft::Config {
         election_timeout_min: election / 2,
         election_timeout_max: election,
         enable_pre_vote: Some(true),
-        quorum_loss_probe_interval: Some(millis(silence::phase(settings.election))),
+        quorum_loss_probe_interval: Some(millis(quorum_pause::phase(settings.election))),
         // A restarted leader must be elected anew: the commit position on disk lags (it is never synced for its own
         // sake), so a restored leader would serve reads from before writes that it had acknowledged.
         enable_leader_restore: Some(false),
@@ -269,7 +269,7 @@ fn raft_config(settings: &Settings) -> openraft::Config {
 }
 
 /// Founds the cluster, unless that has been done. Every founding member does, with the same members.
-pub(crate) async fn found(settings: &Settings, member: &Arc<Member>) -> Result<(), StoreError> {
+pub(crate) async fn bootstrap(settings: &Settings, member: &Arc<Member>) -> Result<(), StoreError> {
     match member
         .raft()
         .initialize(identity::founding_members(settings))
@@ -300,13 +300,13 @@ pub(crate) fn spawn_background(
         TaskKind::Critical,
         member::promote_learners(Arc::clone(member), stop.clone()),
     );
-    let silence = silence::keep(
+    let quorum_pause = quorum_pause::run(
         Arc::clone(member),
-        member.silence().clone(),
+        member.quorum_pause().clone(),
         settings.election,
         stop.clone(),
     );
-    spawn("silence", TaskKind::Critical, silence);
+    spawn("silence", TaskKind::Critical, quorum_pause);
     let every = settings.corruption_check;
     spawn(
         "compare-members",
@@ -344,11 +344,11 @@ pub(crate) fn spawn_background(
     spawn("watch-disk", TaskKind::Critical, disk);
     let raising = member::raise_level(Arc::clone(member), stop.clone());
     spawn("raise-level", TaskKind::Critical, raising);
-    let mender = Mender::new(settings.clone(), Arc::clone(&wal), metrics.clone());
+    let repairer = Repairer::new(settings.clone(), Arc::clone(&wal), metrics.clone());
     spawn(
         "repair",
         TaskKind::Background,
-        run_repairs(Arc::clone(member), mender, stop.clone()),
+        run_repairs(Arc::clone(member), repairer, stop.clone()),
     );
     let limit = settings.config.snapshot_log_bytes;
     spawn(

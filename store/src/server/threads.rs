@@ -31,9 +31,9 @@ impl Threads {
 
     /// Lets the thread run before others when processors are scarce. Called once the tables are open: whoever merges them was started
     /// by then, with the priority of all others.
-    pub(super) async fn go_first(&self) {
+    pub(super) async fn raise_priority(&self) {
         let first = async {
-            priority::go_first();
+            priority::raise_priority();
             Ok(())
         };
         if let Err(error) = self.run("priority", first).await {

@@ -56,7 +56,7 @@ impl Default for Options {
 
 /// Who asks, found out before: the sender of a call that goes on for longer than a token is good.
 #[derive(Clone)]
-struct Known(String);
+struct Authenticated(String);
 
 impl Options {
     /// What a gRPC message may be: more than a request, so that one just too large gets etcd's text.
@@ -87,7 +87,9 @@ impl Origin {
     }
 
     fn known(&self) -> Option<&str> {
-        self.extensions.get::<Known>().map(|known| known.0.as_str())
+        self.extensions
+            .get::<Authenticated>()
+            .map(|known| known.0.as_str())
     }
 
     fn token(&self) -> Option<&str> {
@@ -97,7 +99,7 @@ impl Origin {
     }
 
     /// Cheap, and no promise that the name is known.
-    fn names_somebody(&self) -> bool {
+    fn has_credentials(&self) -> bool {
         let over_tcp = || self.extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
         self.known().is_some()
             || self.token().is_some()
@@ -116,12 +118,12 @@ impl Origin {
 
 /// Who asks; nobody while auth is off.
 #[derive(Debug, Default)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) user: String,
     revision: u64,
 }
 
-impl Asker {
+impl Requester {
     pub(super) fn caller(&self) -> Caller<'_> {
         Caller {
             user: &self.user,
@@ -144,10 +146,10 @@ impl Context {
         if !self.store().auth_enabled() {
             return Ok(Permit(None));
         }
-        Box::pin(self.judge(origin, check)).await
+        Box::pin(self.authorize(origin, check)).await
     }
 
-    async fn judge(
+    async fn authorize(
         &self,
         origin: &Origin,
         check: impl Fn(&Store, &Auth, Caller<'_>) -> Result<(), Error> + Send + Sync,
@@ -155,9 +157,9 @@ impl Context {
         let mut left = ATTEMPTS;
         loop {
             left -= 1;
-            let asker = self.asker(origin).await?;
+            let requester = self.requester(origin).await?;
             let auth = self.store().auth();
-            match check(self.store(), &auth, asker.caller()) {
+            match check(self.store(), &auth, requester.caller()) {
                 Ok(()) => return Ok(Permit(auth.is_enabled().then_some(auth.revision()))),
                 Err(Error::AuthOldRevision) if left > 0 => {}
                 Err(error) => return Err(refused(error)),
@@ -182,7 +184,7 @@ impl Context {
     }
 
     /// Passes whoever has said who it is.
-    pub(super) async fn permit_known(&self, origin: &Origin) -> Result<(), Status> {
+    pub(super) async fn permit_authenticated(&self, origin: &Origin) -> Result<(), Status> {
         let permit = self.permit(origin, |_, auth, caller| auth.check_known(caller));
         permit.await.map(drop)
     }
@@ -196,7 +198,7 @@ impl Context {
         if self.store().auth_enabled() {
             return Box::pin(self.propose_marked(origin, command)).await;
         }
-        if !origin.names_somebody() {
+        if !origin.has_credentials() {
             return self.propose(command).await;
         }
         match self.propose(command.clone()).await {
@@ -222,10 +224,10 @@ impl Context {
         let mut left = ATTEMPTS;
         loop {
             left -= 1;
-            let asker = self.asker(origin).await?;
+            let requester = self.requester(origin).await?;
             let request = RaftRequest {
-                user: asker.user,
-                auth_revision: asker.revision,
+                user: requester.user,
+                auth_revision: requester.revision,
                 command: Some(command.clone()),
                 ..Default::default()
             };
@@ -239,20 +241,20 @@ impl Context {
 
     /// Finds out who asks once and for all, for a call that may wait: what it may do is still judged at each step.
     pub(super) async fn identify(&self, mut origin: Origin) -> Result<Origin, Status> {
-        let user = self.asker(&origin).await?.user;
+        let user = self.requester(&origin).await?.user;
         if !user.is_empty() {
-            origin.extensions.insert(Known(user));
+            origin.extensions.insert(Authenticated(user));
         }
         Ok(origin)
     }
 
     /// Finds out who asks: by token, or else by certificate.
-    pub(super) async fn asker(&self, origin: &Origin) -> Result<Asker, Status> {
+    pub(super) async fn requester(&self, origin: &Origin) -> Result<Requester, Status> {
         let auth = self.store().auth();
         if !auth.is_enabled() {
-            return Ok(Asker::default());
+            return Ok(Requester::default());
         }
-        let named = |user: String, auth: &Auth| Asker {
+        let named = |user: String, auth: &Auth| Requester {
             user,
             revision: auth.revision(),
         };
@@ -261,7 +263,7 @@ impl Context {
         }
         let Some(token) = origin.token() else {
             let name = origin.common_name();
-            return Ok(name.map_or_else(Asker::default, |name| named(name, &auth)));
+            return Ok(name.map_or_else(Requester::default, |name| named(name, &auth)));
         };
         if let Some(user) = tokens::check(&auth, token, now()) {
             return Ok(named(user, &auth));
@@ -270,7 +272,7 @@ impl Context {
         let auth = self.store().auth();
         match tokens::check(&auth, token, now()) {
             Some(user) => Ok(named(user, &auth)),
-            None if !auth.is_enabled() => Ok(Asker::default()),
+            None if !auth.is_enabled() => Ok(Requester::default()),
             None => Err(refused(Error::InvalidAuthToken)),
         }
     }
@@ -291,7 +293,7 @@ impl Context {
         self.passwords().verify(password, hash).await?;
         // Of the state that the password was compared with: if it has changed meanwhile, the token is void from the start.
         let ttl = self.options().token_ttl;
-        tokens::give(&auth, name, now(), ttl).ok_or_else(|| refused(Error::AuthFailed))
+        tokens::issue(&auth, name, now(), ttl).ok_or_else(|| refused(Error::AuthFailed))
     }
 }
 

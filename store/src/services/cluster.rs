@@ -85,7 +85,7 @@ impl Cluster {
         if request.linearizable {
             self.0.read_barrier().await?;
         }
-        self.0.permit_known(&origin).await?;
+        self.0.permit_authenticated(&origin).await?;
         let members = self.0.replica().members();
         Ok(Response::new(MemberListResponse {
             header: self.0.header_now(),

@@ -210,15 +210,15 @@ fn over_quota(error: OverQuota) -> Status {
 }
 
 /// Between two lines about tables that cannot be read: every read of a client may meet them.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tells an operator what only the client would hear otherwise.
-fn tell(error: &Error) {
-    static TOLD: Mutex<Option<Instant>> = Mutex::new(None);
+fn log_error(error: &Error) {
+    static LAST_LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
     let now = SystemClock.now();
-    let mut told = TOLD.lock();
-    if told.is_none_or(|at| now.saturating_duration_since(at) >= TELL_EVERY) {
-        *told = Some(now);
+    let mut last_logged = LAST_LOGGED.lock();
+    if last_logged.is_none_or(|at| now.saturating_duration_since(at) >= LOG_INTERVAL) {
+        *last_logged = Some(now);
         tracing::error!(%error, "cannot answer a client");
     }
 }
@@ -226,7 +226,7 @@ fn tell(error: &Error) {
 /// The status of a refusal by the core.
 pub(super) fn refused(error: Error) -> Status {
     if matches!(error, Error::Backend(_)) {
-        tell(&error);
+        log_error(&error);
     }
     Status::new(Code::from_i32(error.code()), error.to_string())
 }

@@ -20,11 +20,11 @@ use tonic::{Request, Response, Status};
 
 use super::access::Origin;
 use super::context::Context;
-use super::line::{Caller, News, Place, Wish, all, below};
+use super::lock_queue::{Caller, KeyWatch, QueueEntry, QueueRequest, all, below};
 use crate::metrics::calls::counted;
 
 /// Answers that wait for the client's window; what waits longer is with the hub.
-const ANSWERS_MAX: usize = 8;
+const RESPONSES_MAX: usize = 8;
 
 pub(super) struct Election(pub(super) Context);
 
@@ -49,12 +49,15 @@ impl Election {
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
         let (origin, request) = Origin::split(request);
-        let wish = Wish {
+        let queue_request = QueueRequest {
             name: request.name.clone(),
             lease: request.lease,
             value: Some(request.value),
         };
-        let held = Caller::new(&self.0, origin).await?.stand(wish).await?;
+        let held = Caller::new(&self.0, origin)
+            .await?
+            .acquire(queue_request)
+            .await?;
         let leader = LeaderKey {
             name: request.name,
             key: held.place.key,
@@ -74,7 +77,7 @@ impl Election {
         let (origin, request) = Origin::split(request);
         let place = place(request.leader)?;
         let caller = Caller::new(&self.0, origin).await?;
-        let header = caller.say(&place, request.value).await?.header;
+        let header = caller.set_value(&place, request.value).await?.header;
         Ok(Response::new(ProclaimResponse { header }))
     }
 
@@ -94,7 +97,7 @@ impl Election {
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Leaders>, Status> {
         let (origin, request) = Origin::split(request);
-        let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
+        let (answers, receiver) = mpsc::channel(RESPONSES_MAX);
         let observer = Observer {
             caller: Caller::new(&self.0, origin).await?,
             prefix: below(&request.name),
@@ -117,9 +120,9 @@ impl Election {
     }
 }
 
-fn place(leader: Option<LeaderKey>) -> Result<Place, Status> {
+fn place(leader: Option<LeaderKey>) -> Result<QueueEntry, Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
-    Ok(Place {
+    Ok(QueueEntry {
         key: leader.key,
         created: leader.rev,
         lease: leader.lease,
@@ -139,14 +142,14 @@ impl Observer {
             biased;
             () = self.answers.closed() => return,
             // Dropped only with the stream.
-            ended = self.tell() => ended,
+            ended = self.notify() => ended,
         };
         // The client may have gone as well.
         let _ = self.answers.send(Err(status)).await;
     }
 
     /// Tells the present leader, what it says later, and its successors. Some that lead for a moment may be left out.
-    async fn tell(&self) -> Result<Infallible, Status> {
+    async fn notify(&self) -> Result<Infallible, Status> {
         let mut last = None;
         loop {
             let (header, leader) = self.caller.head(&self.prefix).await?;
@@ -166,14 +169,14 @@ impl Observer {
                 self.send(at, leader.clone()).await?;
                 last = Some(leader);
             }
-            self.tell_until_gone(&news, &mut last).await?;
+            self.notify_until_deleted(&news, &mut last).await?;
         }
     }
 
     /// Tells what a leader says until its key is deleted, or has changed more often than is remembered.
-    async fn tell_until_gone(
+    async fn notify_until_deleted(
         &self,
-        news: &News,
+        news: &KeyWatch,
         last: &mut Option<KeyValue>,
     ) -> Result<(), Status> {
         loop {

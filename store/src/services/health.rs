@@ -19,18 +19,18 @@ use crate::replica::health;
 /// The only name that is known, as in etcd: the server as a whole.
 const ALL: &str = "";
 /// Between two looks for a client that watches. Of a quorum that is lost nothing tells but a read that fails.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Health(pub(super) Context);
 
-type Answers = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
+type Responses = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
 counted! {
     Health as health_server::Health {
         check(HealthCheckRequest) -> HealthCheckResponse = HealthCheck;
     }
     streams {
-        watch(HealthCheckRequest) -> WatchStream: Answers = HealthWatch;
+        watch(HealthCheckRequest) -> WatchStream: Responses = HealthWatch;
     }
 }
 
@@ -42,26 +42,26 @@ impl Health {
         if request.get_ref().service != ALL {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(answer(look(&self.0).await)))
+        Ok(Response::new(answer(serving_status(&self.0).await)))
     }
 
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Answers>, Status> {
+    ) -> Result<Response<Responses>, Status> {
         if request.get_ref().service != ALL {
             // It might come to be known: the protocol keeps such streams open.
             let unknown = stream::once(async { Ok(answer(ServingStatus::ServiceUnknown)) });
             return Ok(Response::new(Box::pin(unknown.chain(stream::pending()))));
         }
-        let looks = tokio::time::interval(LOOK_EVERY);
-        let state = (self.0.clone(), looks, None);
-        let changes = stream::unfold(state, |(context, mut looks, told)| async move {
+        let ticks = tokio::time::interval(POLL_INTERVAL);
+        let state = (self.0.clone(), ticks, None);
+        let changes = stream::unfold(state, |(context, mut ticks, reported)| async move {
             loop {
-                looks.tick().await;
-                let now = look(&context).await;
-                if told != Some(now) {
-                    return Some((Ok(answer(now)), (context, looks, Some(now))));
+                ticks.tick().await;
+                let now = serving_status(&context).await;
+                if reported != Some(now) {
+                    return Some((Ok(answer(now)), (context, ticks, Some(now))));
                 }
             }
         });
@@ -69,7 +69,7 @@ impl Health {
     }
 }
 
-async fn look(context: &Context) -> ServingStatus {
+async fn serving_status(context: &Context) -> ServingStatus {
     match health::ready(context.replica()).await {
         Ok(()) => ServingStatus::Serving,
         Err(reason) => {

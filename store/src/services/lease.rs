@@ -24,7 +24,7 @@ use crate::metrics::calls::counted;
 /// The shortest time to live that is granted: etcd's, at its default election timeout.
 const TTL_MIN: i64 = 2;
 /// Renewals answered but not yet taken by the client.
-const ANSWERS_MAX: usize = 16;
+const RESPONSES_MAX: usize = 16;
 /// The time to live told of a lease that does not exist.
 const TTL_UNKNOWN: i64 = -1;
 
@@ -99,7 +99,7 @@ impl Lease {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Renewals>, Status> {
-        let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
+        let (answers, receiver) = mpsc::channel(RESPONSES_MAX);
         let (origin, requests) = Origin::split(request);
         spawn(
             "lease-keep-alive",

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::access::Origin;
 use super::context::Context;
-use super::line::{Caller, Wish};
+use super::lock_queue::{Caller, QueueRequest};
 use crate::metrics::calls::counted;
 
 pub(super) struct Lock(pub(super) Context);
@@ -24,12 +24,15 @@ counted! {
 impl Lock {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let (origin, request) = Origin::split(request);
-        let wish = Wish {
+        let queue_request = QueueRequest {
             name: request.name,
             lease: request.lease,
             value: None,
         };
-        let held = Caller::new(&self.0, origin).await?.stand(wish).await?;
+        let held = Caller::new(&self.0, origin)
+            .await?
+            .acquire(queue_request)
+            .await?;
         Ok(Response::new(LockResponse {
             header: held.header,
             key: held.place.key,

@@ -13,7 +13,7 @@ use corten_proto::etcd::etcdserverpb::{
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse, alarm_request::AlarmAction, maintenance_server,
 };
-use corten_store_backup::pieces::{HASH_LEN, Pieces};
+use corten_store_backup::chunks::{ChunkWriter, HASH_LEN};
 use corten_store_backup::rows;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,12 +29,12 @@ use crate::snapshot::etcd::export::{Export, ExportError};
 /// before it uses progress requests.
 pub(crate) const ETCD_VERSION: &str = "3.6.5";
 /// Pieces of a backup read ahead of the client.
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;
 
 pub(super) struct Maintenance(pub(super) Context);
 
 /// A backup, piece by piece.
-type Answers = ReceiverStream<Result<SnapshotResponse, Status>>;
+type Responses = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 counted! {
     Maintenance as maintenance_server::Maintenance {
@@ -47,7 +47,7 @@ counted! {
         downgrade(DowngradeRequest) -> DowngradeResponse = Downgrade;
     }
     streams {
-        snapshot(SnapshotRequest) -> SnapshotStream: Answers = Snapshot;
+        snapshot(SnapshotRequest) -> SnapshotStream: Responses = Snapshot;
     }
 }
 
@@ -58,7 +58,7 @@ impl Maintenance {
     ) -> Result<Response<AlarmResponse>, Status> {
         let (origin, request) = Origin::split(request);
         if request.action() == AlarmAction::Get {
-            self.0.permit_known(&origin).await?;
+            self.0.permit_authenticated(&origin).await?;
             let alarms = self.0.store().alarms().map_err(refused)?;
             return Ok(Response::new(AlarmResponse {
                 header: self.0.header_now(),
@@ -80,7 +80,7 @@ impl Maintenance {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         let (origin, _) = Origin::split(request);
-        self.0.permit_known(&origin).await?;
+        self.0.permit_authenticated(&origin).await?;
         let status = self.0.replica().status();
         let size = self.0.store().size();
         let bytes = |size: u64| i64::try_from(size).unwrap_or(i64::MAX);
@@ -155,11 +155,11 @@ impl Maintenance {
     async fn snapshot(
         &self,
         request: Request<SnapshotRequest>,
-    ) -> Result<Response<Answers>, Status> {
+    ) -> Result<Response<Responses>, Status> {
         let rows = wants_rows(&request);
         let (origin, _) = Origin::split(request);
         self.0.permit_root(&origin).await?;
-        let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+        let (pieces, receiver) = mpsc::channel(CHUNKS_MAX);
         let context = self.0.clone();
         let writing = tokio::task::spawn_blocking(move || stream_backup(&context, rows, &pieces));
         spawn("backup", TaskKind::Background, async move {
@@ -245,7 +245,7 @@ fn stream(
     }
     let export = Export::prepare(snapshot.as_ref(), || !pieces.is_closed())?;
     let mut sink = sink(export.len() + HASH_LEN as u64);
-    let mut to = Pieces::new(&mut sink);
+    let mut to = ChunkWriter::new(&mut sink);
     export.write(&mut to)?;
     to.finish();
     Ok(())

@@ -10,7 +10,7 @@ use tonic::Status;
 use super::context::refused;
 
 /// Hashes under way at once; more wait.
-const AT_ONCE: usize = 2;
+const CONCURRENCY_MAX: usize = 2;
 
 /// Makes and compares hashes.
 pub(super) struct Passwords {
@@ -20,7 +20,7 @@ pub(super) struct Passwords {
 
 impl Passwords {
     pub(super) fn new(cost: u32) -> Self {
-        let turns = Semaphore::new(AT_ONCE);
+        let turns = Semaphore::new(CONCURRENCY_MAX);
         Self { cost, turns }
     }
 

@@ -22,7 +22,7 @@ const HEAD: usize = 1 + 8 + 8;
 const SEAL: usize = 32;
 
 /// A token for a user that has just proved who it is; none if it is not there any more.
-pub(crate) fn give(auth: &Auth, user: &str, now: i64, ttl: Duration) -> Option<String> {
+pub(crate) fn issue(auth: &Auth, user: &str, now: i64, ttl: Duration) -> Option<String> {
     let ttl = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
     let since = auth.user(user)?.since;
     let mut token = Vec::with_capacity(HEAD + user.len() + SEAL);
@@ -133,7 +133,7 @@ mod tests {
         }
 
         fn token(&self, now: i64) -> String {
-            give(&self.store.auth(), "ada", now, TTL).expect("ada is there")
+            issue(&self.store.auth(), "ada", now, TTL).expect("ada is there")
         }
 
         fn owner(&self, token: &str, now: i64) -> Option<String> {

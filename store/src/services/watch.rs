@@ -22,7 +22,7 @@ use crate::metrics::calls::counted;
 use crate::replica::watches::Subscription;
 
 /// Answers that wait for the client's window. Small: what waits longer belongs in the hub, which is bounded.
-const ANSWERS_MAX: usize = 8;
+const RESPONSES_MAX: usize = 8;
 /// About the bytes taken from the hub at once.
 const POLL_BYTES_MAX: usize = 1024 * 1024;
 /// How often idle watchers that asked for it are told the revision. Upstream's API server relies on about this.
@@ -39,13 +39,13 @@ const REQUIRE_LEADER: &str = "hasleader";
 pub(super) struct Watch(pub(super) Context);
 
 /// What a stream tells.
-type Answers = ReceiverStream<Result<WatchResponse, Status>>;
+type Responses = ReceiverStream<Result<WatchResponse, Status>>;
 
 counted! {
     Watch as watch_server::Watch {
     }
     streams {
-        watch(Streaming<WatchRequest>) -> WatchStream: Answers = Watch;
+        watch(Streaming<WatchRequest>) -> WatchStream: Responses = Watch;
     }
 }
 
@@ -53,7 +53,7 @@ impl Watch {
     async fn watch(
         &self,
         request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Answers>, Status> {
+    ) -> Result<Response<Responses>, Status> {
         let requires_leader = request
             .metadata()
             .get(REQUIRE_LEADER)
@@ -61,7 +61,7 @@ impl Watch {
         if requires_leader {
             self.0.require_leader()?;
         }
-        let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
+        let (answers, receiver) = mpsc::channel(RESPONSES_MAX);
         let (origin, requests) = Origin::split(request);
         let stream = Stream {
             context: self.0.clone(),

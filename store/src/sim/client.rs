@@ -20,7 +20,7 @@ use super::host::Served;
 
 /// A request.
 #[derive(Debug, Clone)]
-pub(super) enum Ask {
+pub(super) enum KvRequest {
     Put {
         key: String,
         value: String,
@@ -44,7 +44,7 @@ pub(super) enum Ask {
 
 /// What was answered.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Told {
+pub(super) enum Outcome {
     Put {
         revision: i64,
     },
@@ -70,9 +70,9 @@ pub(super) enum Told {
 #[derive(Debug, Clone)]
 pub(super) struct Operation {
     pub(super) client: usize,
-    pub(super) ask: Ask,
+    pub(super) ask: KvRequest,
     pub(super) begin: Duration,
-    pub(super) told: Option<(Duration, Told)>,
+    pub(super) outcome: Option<(Duration, Outcome)>,
 }
 
 /// What a watcher was shown: one revision's change.
@@ -86,10 +86,10 @@ pub(super) struct Change {
 
 /// What comes out of the hosts.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum HostEvent {
     Answer {
         operation: usize,
-        told: Told,
+        outcome: Outcome,
     },
     Shown {
         watcher: usize,
@@ -113,28 +113,28 @@ pub(super) enum News {
 }
 
 /// Where news is put, in the order it happens.
-pub(super) type Inbox = Arc<Mutex<Vec<News>>>;
+pub(super) type Inbox = Arc<Mutex<Vec<HostEvent>>>;
 
 /// Asks a member; the answer comes as news.
-pub(super) fn ask(served: &Served, operation: usize, ask: Ask, inbox: Inbox) {
+pub(super) fn ask(served: &Served, operation: usize, ask: KvRequest, inbox: Inbox) {
     let routes = served.routes.clone();
     spawn("client", TaskKind::Background, async move {
-        let told = perform(KvClient::new(routes), ask).await;
-        let told = told.unwrap_or_else(|status| Told::Failed(status.message().to_owned()));
-        inbox.lock().push(News::Answer { operation, told });
+        let outcome = perform(KvClient::new(routes), ask).await;
+        let outcome = outcome.unwrap_or_else(|status| Outcome::Failed(status.message().to_owned()));
+        inbox.lock().push(HostEvent::Answer { operation, outcome });
     });
 }
 
-async fn perform(mut kv: KvClient<Routes>, ask: Ask) -> Result<Told, tonic::Status> {
+async fn perform(mut kv: KvClient<Routes>, ask: KvRequest) -> Result<Outcome, tonic::Status> {
     let revision = |header: Option<etcd::ResponseHeader>| header.map_or(0, |it| it.revision);
     match ask {
-        Ask::Put { key, value } => {
+        KvRequest::Put { key, value } => {
             let answer = kv.put(put(key, value)).await?.into_inner();
-            Ok(Told::Put {
+            Ok(Outcome::Put {
                 revision: revision(answer.header),
             })
         }
-        Ask::Get { key } => {
+        KvRequest::Get { key } => {
             let request = etcd::RangeRequest {
                 key: key.into(),
                 ..Default::default()
@@ -144,12 +144,12 @@ async fn perform(mut kv: KvClient<Routes>, ask: Ask) -> Result<Told, tonic::Stat
                 .kvs
                 .first()
                 .map(|kv| (kv.mod_revision, text(&kv.value)));
-            Ok(Told::Got {
+            Ok(Outcome::Got {
                 revision: revision(answer.header),
                 found,
             })
         }
-        Ask::Swap { key, seen, value } => {
+        KvRequest::Swap { key, seen, value } => {
             let compare = etcd::Compare {
                 result: etcd::compare::CompareResult::Equal as i32,
                 target: etcd::compare::CompareTarget::Mod as i32,
@@ -166,29 +166,29 @@ async fn perform(mut kv: KvClient<Routes>, ask: Ask) -> Result<Told, tonic::Stat
                 failure: Vec::new(),
             };
             let answer = kv.txn(request).await?.into_inner();
-            Ok(Told::Swapped {
+            Ok(Outcome::Swapped {
                 revision: revision(answer.header),
                 done: answer.succeeded,
             })
         }
-        Ask::Delete { key } => {
+        KvRequest::Delete { key } => {
             let request = etcd::DeleteRangeRequest {
                 key: key.into(),
                 ..Default::default()
             };
             let answer = kv.delete_range(request).await?.into_inner();
-            Ok(Told::Deleted {
+            Ok(Outcome::Deleted {
                 revision: revision(answer.header),
                 any: answer.deleted > 0,
             })
         }
-        Ask::Compact { revision } => {
+        KvRequest::Compact { revision } => {
             let request = etcd::CompactionRequest {
                 revision,
                 physical: false,
             };
             kv.compact(request).await?;
-            Ok(Told::Compacted)
+            Ok(Outcome::Compacted)
         }
     }
 }
@@ -213,7 +213,9 @@ pub(super) fn watch(served: &Served, watcher: usize, life: u32, from: i64, inbox
             Ok(why) => why,
             Err(status) => status.to_string(),
         };
-        inbox.lock().push(News::WatchEnded { watcher, life, why });
+        inbox
+            .lock()
+            .push(HostEvent::WatchEnded { watcher, life, why });
     });
 }
 
@@ -254,7 +256,7 @@ async fn follow(
         });
         let changes: Vec<Change> = changes.collect();
         if !changes.is_empty() {
-            inbox.lock().push(News::Shown {
+            inbox.lock().push(HostEvent::Shown {
                 watcher,
                 life,
                 changes,

@@ -16,7 +16,7 @@ pub(super) enum Act {
     Boot(HostId),
     Resume(HostId),
     LetGo(HostId, HostId),
-    Calm,
+    RestoreLatency,
     FreeDisk(HostId),
     QuickDisk(HostId),
 }
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// Ends everything that was broken.
-    pub(super) fn make_good(&mut self) {
+    pub(super) fn heal_all(&mut self) {
         self.breaking = false;
         self.ambush = None;
         self.net.heal();
@@ -64,7 +64,7 @@ impl World {
             Act::Boot(host) => self.boot(host),
             Act::Resume(host) => self.hosts[host].paused = false,
             Act::LetGo(from, to) => self.net.hold(from, to, false),
-            Act::Calm => self.net.slow(Duration::from_millis(8)),
+            Act::RestoreLatency => self.net.slow(Duration::from_millis(8)),
             Act::FreeDisk(host) => self.hosts[host].disk.fault(|faults| faults.full = false),
             Act::QuickDisk(host) => self.hosts[host].disk_pace = 1,
         }
@@ -88,7 +88,7 @@ impl World {
         let others: Vec<HostId> = others.copied().collect();
         let other = others[self.rng.random_range(0..others.len())];
         match self.rng.random_range(0..100) {
-            0..=5 => self.lay_ambush(host, other),
+            0..=5 => self.arm_trigger(host, other),
             6..=14 => {
                 self.note(format!("cut a connection of {host} and {other}"));
                 self.net.cut_one(host, other);
@@ -114,13 +114,13 @@ impl World {
                     self.crash(host, true, "power lost everywhere");
                 }
             }
-            67..=76 => self.light_fuse(host),
+            67..=76 => self.arm_disk_crash(host),
             77..=80 => {
                 self.note("slow network".to_owned());
                 let slowest = self.millis(20, 400);
                 self.net.slow(slowest);
                 let time = self.millis(200, 2000);
-                self.later(time, Act::Calm);
+                self.later(time, Act::RestoreLatency);
             }
             81..=85 => {
                 self.note(format!("slow disk of {host}"));
@@ -176,7 +176,7 @@ impl World {
 
     /// An election, and a host that loses power as soon as it has a new term; it is back before the election is over, while
     /// two hosts do not hear each other.
-    fn lay_ambush(&mut self, host: HostId, other: HostId) {
+    fn arm_trigger(&mut self, host: HostId, other: HostId) {
         let terms = self.active().into_iter().map(|id| self.term(id));
         let newest = terms.max().unwrap_or_default();
         self.note(format!("ambush on {host} after term {newest}"));
@@ -193,7 +193,7 @@ impl World {
     }
 
     /// Springs the ambush, if there is one on this host and it is time.
-    pub(super) fn spring_ambush(&mut self, id: HostId) {
+    pub(super) fn fire_trigger(&mut self, id: HostId) {
         let Some((host, term)) = self.ambush else {
             return;
         };
@@ -233,7 +233,7 @@ impl World {
     }
 
     /// The host will stop in the middle of what it does to its disk: a write, a snapshot, a compaction, a start.
-    fn light_fuse(&mut self, host: HostId) {
+    fn arm_disk_crash(&mut self, host: HostId) {
         let steps = self.rng.random_range(0..60);
         self.note(format!("{host} stops at operation {steps}"));
         self.hosts[host]

@@ -12,7 +12,7 @@ use rand::Rng;
 use tokio_stream::once;
 use tonic::service::Routes;
 
-use super::client::{Ask, Inbox, News, Operation, Told};
+use super::client::{HostEvent, Inbox, KvRequest, Operation, Outcome};
 use super::host::Served;
 use super::invariants::leases::key;
 use super::world::World;
@@ -20,7 +20,7 @@ use super::world::World;
 /// Holders in every run.
 pub(super) const HOLDERS: usize = 5;
 /// Who has no answer after this goes on without.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Seconds that leases are granted for: from the shortest that there is.
 const TTL: std::ops::RangeInclusive<i64> = 2..=6;
 /// Renewals of one lease.
@@ -88,7 +88,7 @@ impl World {
     pub(super) fn hold_leases(&mut self) {
         for number in 0..self.holders.len() {
             let holder = &mut self.holders[number];
-            if matches!(holder.waiting, Some((began, ..)) if self.now > began + PATIENCE) {
+            if matches!(holder.waiting, Some((began, ..)) if self.now > began + TIMEOUT) {
                 holder.waiting = None;
             }
             if !self.breaking || holder.waiting.is_some() || self.now < holder.next {
@@ -175,12 +175,12 @@ impl World {
     fn hung(&mut self, lease: i64, value: u64, began: Duration, revision: i64) {
         self.operations.push(Operation {
             client: usize::MAX,
-            ask: Ask::Put {
+            ask: KvRequest::Put {
                 key: key(lease),
                 value: value_of(value),
             },
             begin: began,
-            told: Some((self.now, Told::Put { revision })),
+            outcome: Some((self.now, Outcome::Put { revision })),
         });
     }
 }
@@ -195,7 +195,7 @@ fn ask(served: &Served, holder: (usize, u64), request: Request, inbox: Inbox) {
     spawn("holder", TaskKind::Background, async move {
         let answer = perform(routes, request).await;
         let answer = answer.unwrap_or_else(|status| Answer::Failed(status.message().to_owned()));
-        inbox.lock().push(News::Held { holder, answer });
+        inbox.lock().push(HostEvent::Held { holder, answer });
     });
 }
 

@@ -22,7 +22,7 @@ use tonic::service::Routes;
 use super::disk::SimDisk;
 use super::net::{Endpoint, HostId, Net};
 use super::os;
-use super::tables::{Platter, SimTables};
+use super::tables::{SimTables, StoredTables};
 use crate::config::Settings;
 use crate::metrics::Metrics;
 use crate::raft::identity::Identity;
@@ -51,7 +51,7 @@ pub(super) struct Host {
     pub(super) settings: Settings,
     pub(super) identity: Identity,
     pub(super) disk: SimDisk,
-    pub(super) platter: Arc<Mutex<Platter>>,
+    pub(super) platter: Arc<Mutex<StoredTables>>,
     pub(super) rng: StdRng,
     pub(super) net: Net,
     pub(super) process: Option<Process>,
@@ -77,7 +77,7 @@ pub(super) struct Process {
     flusher: Flusher,
     pub(super) served: Arc<OnceLock<Served>>,
     failed: Arc<Mutex<Option<String>>>,
-    pulse: Arc<Pulse>,
+    pulse: Arc<IdleDetector>,
     runtime: Runtime,
 }
 
@@ -91,7 +91,7 @@ impl Host {
     /// Starts the member.
     pub(super) fn boot(&mut self) -> Result<(), StoreError> {
         self.set_time();
-        let pulse = Arc::new(Pulse::default());
+        let pulse = Arc::new(IdleDetector::default());
         let beat = Arc::clone(&pulse);
         let runtime = Builder::new_current_thread()
             .enable_time()
@@ -250,7 +250,11 @@ async fn live(life: Life) -> Result<(), StoreError> {
     spawn(
         "serve-peers",
         TaskKind::Critical,
-        listen::serve(life.incoming, listen::Wire::Members(routes), stop.clone()),
+        listen::serve(
+            life.incoming,
+            listen::Protocol::Members(routes),
+            stop.clone(),
+        ),
     );
     let log = LogStore::new(Arc::clone(&life.wal));
     let member = start::agree(
@@ -265,7 +269,7 @@ async fn live(life: Life) -> Result<(), StoreError> {
     // Nobody else sets it.
     let _ = opened.set(Arc::clone(&member));
     if life.settings.config.initial_cluster_state == crate::config::ClusterState::New {
-        start::found(&life.settings, &member).await?;
+        start::bootstrap(&life.settings, &member).await?;
     }
     start::spawn_background(&life.settings, &member, life.wal, &life.metrics, &stop);
     recover(&member).await;
@@ -278,12 +282,12 @@ async fn live(life: Life) -> Result<(), StoreError> {
 
 /// Tells when a runtime has nothing to do.
 #[derive(Default)]
-struct Pulse {
+struct IdleDetector {
     parks: AtomicU32,
     waiting: Mutex<Option<Waker>>,
 }
 
-impl Pulse {
+impl IdleDetector {
     fn parked(&self) {
         self.parks.fetch_add(1, Ordering::Relaxed);
         if let Some(waker) = self.waiting.lock().take() {

@@ -11,7 +11,7 @@ use etcd::cluster_client::ClusterClient;
 use rand::Rng;
 use tonic::service::Routes;
 
-use super::client::{Inbox, News};
+use super::client::{HostEvent, Inbox};
 use super::host::Served;
 use super::net::HostId;
 use super::world::World;
@@ -158,7 +158,7 @@ fn ask(served: &Served, number: u64, request: Request, inbox: Inbox) {
     let routes = served.routes.clone();
     spawn("operator", TaskKind::Background, async move {
         let members = perform(ClusterClient::new(routes), request).await.ok();
-        inbox.lock().push(News::Members { number, members });
+        inbox.lock().push(HostEvent::Members { number, members });
     });
 }
 

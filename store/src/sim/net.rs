@@ -53,7 +53,7 @@ struct State {
 struct Pipe {
     from: HostId,
     to: HostId,
-    under_way: VecDeque<(Duration, Vec<u8>)>,
+    in_flight: VecDeque<(Duration, Vec<u8>)>,
     bytes: usize,
     arrived: VecDeque<u8>,
     last: Duration,
@@ -209,7 +209,7 @@ impl State {
         for id in [pair * 2, pair * 2 + 1] {
             if let Some(pipe) = self.pipes.get_mut(&id) {
                 pipe.broken = true;
-                pipe.under_way.clear();
+                pipe.in_flight.clear();
                 pipe.reader.take().into_iter().for_each(Waker::wake);
                 pipe.writer.take().into_iter().for_each(Waker::wake);
             }
@@ -225,13 +225,13 @@ impl State {
                 continue;
             }
             let mut news = 0;
-            while pipe.under_way.front().is_some_and(|(at, _)| *at <= now) {
-                let (_, data) = pipe.under_way.pop_front().expect("there is a front");
+            while pipe.in_flight.front().is_some_and(|(at, _)| *at <= now) {
+                let (_, data) = pipe.in_flight.pop_front().expect("there is a front");
                 news += data.len();
                 pipe.bytes -= data.len();
                 pipe.arrived.extend(data);
             }
-            if pipe.under_way.is_empty() && pipe.ends.is_some_and(|at| at <= now) && !pipe.ended {
+            if pipe.in_flight.is_empty() && pipe.ends.is_some_and(|at| at <= now) && !pipe.ended {
                 pipe.ended = true;
                 wake.extend(pipe.reader.take());
             }
@@ -292,7 +292,7 @@ impl Pipe {
         Self {
             from,
             to,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             bytes: 0,
             arrived: VecDeque::new(),
             last: Duration::ZERO,
@@ -409,7 +409,7 @@ impl AsyncWrite for Endpoint {
         let at = pipe.last.max(now + latency);
         pipe.last = at;
         pipe.bytes += buf.len();
-        pipe.under_way.push_back((at, buf.to_vec()));
+        pipe.in_flight.push_back((at, buf.to_vec()));
         Poll::Ready(Ok(buf.len()))
     }
 

@@ -27,12 +27,12 @@ type Rows = BTreeMap<(Keyspace, Bytes), Bytes>;
 
 /// What is on the disk, and what would follow.
 #[derive(Default)]
-pub(super) struct Platter {
+pub(super) struct StoredTables {
     flushed: Rows,
     written: Vec<Batch>,
 }
 
-impl Platter {
+impl StoredTables {
     /// Decides how much of what was not flushed is there after all. Gives what is.
     pub(super) fn crash(&mut self, rng: &mut StdRng) {
         let keep = rng.random_range(0..=self.written.len());
@@ -60,13 +60,13 @@ fn apply(rows: &mut Rows, batch: &Batch) {
 /// The tables as a running member has them.
 pub(super) struct SimTables {
     memory: MemoryBackend,
-    platter: Arc<Mutex<Platter>>,
+    platter: Arc<Mutex<StoredTables>>,
     disk: SimDisk,
 }
 
 impl SimTables {
     /// Opens what is on the disk.
-    pub(super) fn open(platter: Arc<Mutex<Platter>>, disk: SimDisk) -> Result<Self> {
+    pub(super) fn open(platter: Arc<Mutex<StoredTables>>, disk: SimDisk) -> Result<Self> {
         let memory = MemoryBackend::new();
         {
             let mut platter = platter.lock();

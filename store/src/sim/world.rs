@@ -2,7 +2,7 @@
 //!
 //! Invariant: within a step everything happens in a fixed order, decided by the seed alone.
 
-mod ending;
+mod final_checks;
 mod traffic;
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::client::{Inbox, Operation, Told};
+use super::client::{Inbox, Operation, Outcome};
 use super::disk::SimDisk;
 use super::faults::Act;
 use super::holders::{HOLDERS, Holder};
@@ -237,14 +237,14 @@ impl World {
             self.step();
         }
         self.note("all is made good".to_owned());
-        self.make_good();
+        self.heal_all();
         self.recover();
         if self.violation.is_none()
-            && let Err(why) = self.judge()
+            && let Err(why) = self.verify()
         {
             self.violation(why);
         }
-        let answered = |operation: &&Operation| matches!(&operation.told, Some((_, told)) if !matches!(told, Told::Failed(_)));
+        let answered = |operation: &&Operation| matches!(&operation.outcome, Some((_, outcome)) if !matches!(outcome, Outcome::Failed(_)));
         Report {
             verdict: self.violation.take().map_or(Ok(()), Err),
             answered: self.operations.iter().filter(answered).count(),
@@ -312,7 +312,7 @@ impl World {
             self.hosts[id].pass(TICK);
             self.hosts[id].tick();
             self.hear();
-            self.look_after(id);
+            self.supervise(id);
         }
         if self.now >= self.next_compare {
             self.next_compare = self.now + COMPARE_EVERY;
@@ -332,7 +332,7 @@ impl World {
     }
 
     /// After a host had its turn: has it stopped, does it lead?
-    fn look_after(&mut self, id: HostId) {
+    fn supervise(&mut self, id: HostId) {
         if self.hosts[id].disk.is_dead() {
             self.crash(id, true, "at the operation that was chosen");
             return;
@@ -345,7 +345,7 @@ impl World {
             }
             return;
         }
-        self.spring_ambush(id);
+        self.fire_trigger(id);
         let term = self.hosts[id].enter(|served| served.member.leading_term());
         if let Some(Some(term)) = term
             && let Err(why) = self.leaders.see(term, id)

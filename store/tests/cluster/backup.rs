@@ -7,7 +7,7 @@ use corten_base::pki::Authority;
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::{Refounding, restore};
 use corten_store_backup::{
-    Credentials, Login, Manifest, Place, S3, S3Options, Secret, Source, TakeError, TakeOptions,
+    Credentials, Location, Login, Manifest, S3, S3Options, Secret, Source, TakeError, TakeOptions,
     VerifyError,
 };
 use jiff::Timestamp;
@@ -80,9 +80,9 @@ async fn a_sealed_backup_is_verified_and_becomes_clusters_of_one_three_and_five(
     let last = put(old.member(0), "k/last", b"v").await;
     let expected = keys(old.member(0), "k/").await;
     let dir = tempfile::tempdir().expect("temp dir");
-    let place = Place::Folder(dir.path().to_owned());
+    let location = Location::Directory(dir.path().to_owned());
     let secret = Secret::Key([7; 32]);
-    let taken = corten_store_backup::take(&source, &place, &options(secret.clone(), dir.path()))
+    let taken = corten_store_backup::take(&source, &location, &options(secret.clone(), dir.path()))
         .await
         .expect("taken");
     let manifest = taken.manifest;
@@ -95,7 +95,7 @@ async fn a_sealed_backup_is_verified_and_becomes_clusters_of_one_three_and_five(
         [manifest.file.clone(), format!("{}.json", manifest.file)],
         "nothing temporary is left"
     );
-    let again = corten_store_backup::verify(&place, &manifest.file, &secret).await;
+    let again = corten_store_backup::verify(&location, &manifest.file, &secret).await;
     assert_eq!(again.expect("good"), manifest);
     put(old.member(0), "k/late", b"after the backup").await;
     old.stop_all().await;
@@ -131,24 +131,24 @@ async fn a_cluster_with_users_asks_for_a_password() {
     put(old.member(0), "k", b"v").await;
     super::users::enable(old.member(0)).await;
     let dir = tempfile::tempdir().expect("temp dir");
-    let place = Place::Folder(dir.path().to_owned());
+    let location = Location::Directory(dir.path().to_owned());
     let options = options(Secret::None, dir.path());
     let mut source = Source {
         endpoints: vec![url],
         ..Source::default()
     };
-    let nobody = corten_store_backup::take(&source, &place, &options).await;
+    let nobody = corten_store_backup::take(&source, &location, &options).await;
     let nobody = words(nobody.expect_err("refused"));
     assert!(nobody.contains("user name is empty"), "{nobody}");
     let file = dir.path().join("password");
     std::fs::write(&file, "wrong\n").expect("written");
     source.login = Some(Login::from_file("root", &file).expect("read"));
-    let wrong = corten_store_backup::take(&source, &place, &options).await;
+    let wrong = corten_store_backup::take(&source, &location, &options).await;
     let wrong = words(wrong.expect_err("refused"));
     assert!(wrong.contains("invalid user ID or password"), "{wrong}");
     std::fs::write(&file, "pw of root\n").expect("written");
     source.login = Some(Login::from_file("root", &file).expect("read"));
-    let taken = corten_store_backup::take(&source, &place, &options).await;
+    let taken = corten_store_backup::take(&source, &location, &options).await;
     assert_eq!(taken.expect("taken").manifest.keys, 1);
     old.stop_all().await;
 }
@@ -158,9 +158,9 @@ async fn what_is_wrong_with_a_backup_is_said_and_nothing_is_restored_from_it() {
     let (mut old, source) = start(1).await;
     put(old.member(0), "k", b"v").await;
     let dir = tempfile::tempdir().expect("temp dir");
-    let place = Place::Folder(dir.path().to_owned());
+    let location = Location::Directory(dir.path().to_owned());
     let secret = Secret::passphrase(b"a passphrase of some length".to_vec()).expect("long enough");
-    let taken = corten_store_backup::take(&source, &place, &options(secret.clone(), dir.path()))
+    let taken = corten_store_backup::take(&source, &location, &options(secret.clone(), dir.path()))
         .await
         .expect("taken");
     old.stop_all().await;
@@ -173,7 +173,7 @@ async fn what_is_wrong_with_a_backup_is_said_and_nothing_is_restored_from_it() {
         let restored = restore(&target.configs[0], &file, secret, Refounding::default());
         let restored = words(restored.expect_err("refused"));
         assert!(!target.data_dir(0).exists(), "{restored}");
-        let verified = corten_store_backup::verify(&place, &name, secret).await;
+        let verified = corten_store_backup::verify(&location, &name, secret).await;
         (restored, words(verified.expect_err("refused")))
     };
     let wrong = Secret::passphrase(b"another passphrase altogether".to_vec()).expect("long");
@@ -205,7 +205,7 @@ async fn what_is_wrong_with_a_backup_is_said_and_nothing_is_restored_from_it() {
     let mut forged = taken.manifest.clone();
     forged.taken_at = Timestamp::now() + Duration::from_secs(3600);
     std::fs::write(dir.path().join(format!("{name}.json")), forged.encode()).expect("written");
-    let error = corten_store_backup::verify(&place, &name, &secret).await;
+    let error = corten_store_backup::verify(&location, &name, &secret).await;
     let error = error.expect_err("forged");
     assert!(matches!(error, VerifyError::Manifest(_)), "{error}");
 }
@@ -217,20 +217,20 @@ async fn a_bucket_keeps_backups_as_a_folder_does() {
     let scratch = tempfile::tempdir().expect("temp dir");
     let bucket = Bucket::start().await;
     bucket.state.lock().busy = 2;
-    let place = bucket.place();
+    let location = bucket.location();
     let options = options(Secret::Key([1; 32]), scratch.path());
     let mut taken = Vec::new();
     for round in 0..3 {
-        let one = corten_store_backup::take(&source, &place, &options)
+        let one = corten_store_backup::take(&source, &location, &options)
             .await
             .expect("taken");
-        let kept = corten_store_backup::retain(&place, 2, &one.manifest, Timestamp::now()).await;
+        let kept = corten_store_backup::retain(&location, 2, &one.manifest, Timestamp::now()).await;
         let kept = kept.expect("retained");
         assert_eq!(kept.good, (round + 1).min(2), "{kept:?}");
         assert_eq!(kept.removed.len(), round / 2, "{kept:?}");
         taken.push(one.manifest);
     }
-    let found = corten_store_backup::found(&place).await.expect("listed");
+    let found = corten_store_backup::list(&location).await.expect("listed");
     let found: Vec<&Manifest> = found.iter().map(|kept| &kept.manifest).collect();
     assert_eq!(
         found,
@@ -248,7 +248,7 @@ async fn a_bucket_keeps_backups_as_a_folder_does() {
     );
 
     let local = scratch.path().join("fetched");
-    corten_store_backup::fetch(&place, &taken[2].file, &local)
+    corten_store_backup::fetch(&location, &taken[2].file, &local)
         .await
         .expect("fetched");
     corten_store_backup::verify_file(&local, &taken[2], &options.secret).expect("good");
@@ -276,14 +276,14 @@ async fn backups_go_over_tls_to_a_bucket_whose_authority_is_named() {
     let authority = Authority::create("the bucket's").expect("authority");
     let bucket = Bucket::start_tls(&authority, scratch.path()).await;
     let options = options(Secret::Key([1; 32]), scratch.path());
-    let place = bucket.place();
-    let taken = corten_store_backup::take(&source, &place, &options).await;
+    let location = bucket.location();
+    let taken = corten_store_backup::take(&source, &location, &options).await;
     let manifest = taken.expect("taken").manifest;
-    let found = corten_store_backup::found(&place).await.expect("listed");
+    let found = corten_store_backup::list(&location).await.expect("listed");
     assert_eq!(found.len(), 1);
-    let again = corten_store_backup::verify(&place, &manifest.file, &options.secret).await;
+    let again = corten_store_backup::verify(&location, &manifest.file, &options.secret).await;
     assert_eq!(again.expect("good"), manifest);
-    assert_eq!(bucket.state.lock().refused_to_shake_hands, 0);
+    assert_eq!(bucket.state.lock().failed_handshakes, 0);
 
     let stranger = Authority::create("another").expect("authority");
     let other = scratch.path().join("another.crt");
@@ -291,15 +291,18 @@ async fn backups_go_over_tls_to_a_bucket_whose_authority_is_named() {
     // What is wrong with a certificate stays wrong: nobody is kept waiting.
     let began = Instant::now();
     let refusals = [
-        (bucket.trusting(Some(other)).place(), "certificate"),
-        (bucket.place_by_name("localhost"), "certificate not valid"),
+        (bucket.trusting(Some(other)).location(), "certificate"),
+        (
+            bucket.location_by_name("localhost"),
+            "certificate not valid",
+        ),
     ];
-    for (number, (place, expected)) in (1..).zip(refusals) {
-        let refused = corten_store_backup::take(&source, &place, &options).await;
+    for (number, (location, expected)) in (1..).zip(refusals) {
+        let refused = corten_store_backup::take(&source, &location, &options).await;
         let refused = words(refused.expect_err("it is not who it should be"));
         assert!(refused.contains(expected), "{refused}");
         wait_for("the end of the handshake", async || {
-            let count = bucket.state.lock().refused_to_shake_hands;
+            let count = bucket.state.lock().failed_handshakes;
             assert!(count <= number, "asked again after {refused}");
             (count == number).then_some(())
         })
@@ -309,7 +312,7 @@ async fn backups_go_over_tls_to_a_bucket_whose_authority_is_named() {
     assert!(took < Duration::from_secs(10), "it took {took:?}");
 
     let local = scratch.path().join("fetched");
-    let fetched = corten_store_backup::fetch(&place, &manifest.file, &local).await;
+    let fetched = corten_store_backup::fetch(&location, &manifest.file, &local).await;
     fetched.expect("fetched");
     old.stop_all().await;
     let mut new = Cluster::configure(1);
@@ -362,7 +365,7 @@ async fn a_large_backup_goes_to_a_bucket_in_parts() {
     let scratch = tempfile::tempdir().expect("temp dir");
     let bucket = Bucket::start().await;
     let options = options(Secret::None, scratch.path());
-    let taken = corten_store_backup::take(&source, &bucket.place(), &options).await;
+    let taken = corten_store_backup::take(&source, &bucket.location(), &options).await;
     let manifest = taken.expect("taken").manifest;
     assert!(manifest.stored_bytes > 20 << 20, "{manifest:?}");
     assert_eq!(bucket.state.lock().parts_seen, 2);
@@ -377,18 +380,18 @@ async fn a_backup_that_does_not_read_back_is_none() {
     let bucket = Bucket::start().await;
     bucket.state.lock().rots = true;
     let options = options(Secret::None, scratch.path());
-    let error = corten_store_backup::take(&source, &bucket.place(), &options).await;
+    let error = corten_store_backup::take(&source, &bucket.location(), &options).await;
     let error = error.expect_err("it rots");
     assert!(matches!(error, TakeError::Verify(_)), "{}", words(error));
     assert!(bucket.state.lock().objects.is_empty());
 
     let refused =
-        corten_store_backup::take(&source, &bucket.place_with("another secret"), &options).await;
+        corten_store_backup::take(&source, &bucket.location_with("another secret"), &options).await;
     let refused = words(refused.expect_err("refused"));
     assert!(refused.contains("SignatureDoesNotMatch"), "{refused}");
     assert!(!refused.contains("another secret"), "{refused}");
     old.stop_all().await;
-    let nobody = corten_store_backup::take(&source, &bucket.place(), &options).await;
+    let nobody = corten_store_backup::take(&source, &bucket.location(), &options).await;
     let nobody = words(nobody.expect_err("stopped"));
     assert!(nobody.contains("no member answers"), "{nobody}");
 }
@@ -408,9 +411,9 @@ async fn leases_and_their_keys_come_back_and_watchers_start_over() {
     };
     old.member(0).kv().put(request).await.expect("put");
     let dir = tempfile::tempdir().expect("temp dir");
-    let place = Place::Folder(dir.path().to_owned());
+    let location = Location::Directory(dir.path().to_owned());
     let options = options(Secret::None, dir.path());
-    let manifest = corten_store_backup::take(&source, &place, &options)
+    let manifest = corten_store_backup::take(&source, &location, &options)
         .await
         .expect("taken")
         .manifest;

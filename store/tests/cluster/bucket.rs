@@ -13,7 +13,7 @@ use bytes::Bytes;
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsFiles};
-use corten_store_backup::{Credentials, Place, S3, S3Options};
+use corten_store_backup::{Credentials, Location, S3, S3Options};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::service::service_fn;
@@ -42,7 +42,7 @@ pub(crate) struct State {
     /// Requests by method.
     pub(crate) seen: BTreeMap<String, u32>,
     pub(crate) parts_seen: u32,
-    pub(crate) refused_to_shake_hands: u32,
+    pub(crate) failed_handshakes: u32,
 }
 
 #[derive(Clone)]
@@ -110,7 +110,7 @@ impl Bucket {
                         // Who does not trust it has hung up.
                         Some(tls) => match tls.accept(stream).await {
                             Ok(stream) => bucket.clone().converse(stream).await,
-                            Err(_) => bucket.state.lock().refused_to_shake_hands += 1,
+                            Err(_) => bucket.state.lock().failed_handshakes += 1,
                         },
                     }
                 });
@@ -130,28 +130,28 @@ impl Bucket {
             .await;
     }
 
-    pub(crate) fn place_with(&self, secret: &str) -> Place {
+    pub(crate) fn location_with(&self, secret: &str) -> Location {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        self.place_at(&format!("{scheme}://127.0.0.1:{}", self.port), secret)
+        self.location_at(&format!("{scheme}://127.0.0.1:{}", self.port), secret)
     }
 
     /// Reached by another name than its own.
-    pub(crate) fn place_by_name(&self, host: &str) -> Place {
-        self.place_at(&format!("https://{host}:{}", self.port), SECRET)
+    pub(crate) fn location_by_name(&self, host: &str) -> Location {
+        self.location_at(&format!("https://{host}:{}", self.port), SECRET)
     }
 
-    fn place_at(&self, endpoint: &str, secret: &str) -> Place {
+    fn location_at(&self, endpoint: &str, secret: &str) -> Location {
         let options = S3Options {
             endpoint: Some(endpoint.to_owned()),
             region: REGION.to_owned(),
             ca_file: self.ca_file.clone(),
         };
         let credentials = Credentials::new(ACCESS, secret, Some("a token"));
-        Place::S3(S3::new("s3://box/some prefix/ü", &options, credentials).expect("an address"))
+        Location::S3(S3::new("s3://box/some prefix/ü", &options, credentials).expect("an address"))
     }
 
-    pub(crate) fn place(&self) -> Place {
-        self.place_with(SECRET)
+    pub(crate) fn location(&self) -> Location {
+        self.location_with(SECRET)
     }
 
     async fn answer(&self, request: Request<hyper::body::Incoming>) -> Response<Full<Bytes>> {

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::harness::{try_put, wait_for};
 use super::history::{Change, Followers, History};
-use super::linear::{Clients, judge};
+use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 
 const WRITERS: usize = 8;
@@ -166,7 +166,7 @@ async fn a_killed_leader_costs_no_acknowledged_write_and_little_time() {
         check(&processes, member, &acknowledged).await;
     }
     let history = followers.finish(&processes).await;
-    judge(operations, &history);
+    check_linearizable(operations, &history);
     check_history(history, &acknowledged);
 }
 
@@ -203,7 +203,7 @@ async fn members_killed_all_at_once_lose_nothing_acknowledged() {
         }
         let operations = clients.finish().await;
         let history = followers.finish(&processes).await;
-        judge(operations, &history);
+        check_linearizable(operations, &history);
         check_history(history, &acknowledged);
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::crash::{Load, check, check_history};
 use super::harness::wait_for;
 use super::history::Followers;
-use super::linear::{Clients, judge};
+use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 use super::wires::Cut;
 
@@ -60,7 +60,7 @@ async fn cut_under_load(how: Cut) {
         }
         acknowledged.extend(load.until(200).await);
         clients.answers(100).await;
-        processes.wires().mend();
+        processes.wires().heal();
         acknowledged.extend(load.until(100).await);
         wait_for("all to have a leader", async || {
             for i in 0..3 {
@@ -76,7 +76,7 @@ async fn cut_under_load(how: Cut) {
         check(&processes, member, &acknowledged).await;
     }
     let history = followers.finish(&processes).await;
-    judge(operations, &history);
+    check_linearizable(operations, &history);
     check_history(history, &acknowledged);
 }
 

@@ -12,10 +12,10 @@ use etcd::maintenance_client::MaintenanceClient;
 use tokio::time::timeout;
 
 use super::crash::{Acknowledged, Load, check, check_history};
-use super::faulty_disk::{FaultyDisk, Operation, Trouble};
+use super::faulty_disk::{FaultyDisk, InjectedFault, Operation};
 use super::harness::{Cluster, try_put, wait_for};
 use super::history::Followers;
-use super::linear::{Clients, judge};
+use super::linear::{Clients, check_linearizable};
 use super::metrics::metrics;
 use super::process::Processes;
 
@@ -155,7 +155,7 @@ impl Trial {
             check(&self.processes, member, &self.acknowledged).await;
         }
         let history = self.followers.finish(&self.processes).await;
-        judge(operations, &history);
+        check_linearizable(operations, &history);
         check_history(history, &self.acknowledged);
     }
 }
@@ -176,7 +176,7 @@ async fn probe(processes: &Processes, member: usize) -> (Duration, Duration) {
 async fn slow_syncs_of_a_follower_hold_nobody_up() {
     let mut trial = Trial::start(&[], 1).await;
     let slow = millis(500);
-    trial.disk.make(Operation::Sync, Trouble::Slow(slow));
+    trial.disk.make(Operation::Sync, InjectedFault::Slow(slow));
     let asked = trial.disk.asked(Operation::Sync);
     let pause = trial.writes(300).await;
     assert!(pause < PAUSE_MAX, "no write for {pause:?}");
@@ -206,7 +206,9 @@ async fn slow_syncs(processes: &Processes, member: usize) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_syncs_of_the_leader_are_told_and_hold_nobody_up() {
     let mut trial = Trial::start(&[], FAULTY).await;
-    trial.disk.make(Operation::Sync, Trouble::Slow(millis(300)));
+    trial
+        .disk
+        .make(Operation::Sync, InjectedFault::Slow(millis(300)));
     let pause = trial.writes(300).await;
     eprintln!("longest pause beside syncs of 0.3 s: {pause:?}");
     assert!(pause < PAUSE_MAX, "no write for {pause:?}");
@@ -214,12 +216,12 @@ async fn slow_syncs_of_the_leader_are_told_and_hold_nobody_up() {
         (slow_syncs(&trial.processes, FAULTY).await? > 2).then_some(())
     })
     .await;
-    let up_to = Trouble::SlowUpTo(millis(20));
+    let up_to = InjectedFault::SlowUpTo(millis(20));
     trial.disk.make(Operation::Read, up_to);
     trial.disk.make(Operation::Write, up_to);
     trial
         .disk
-        .make(Operation::Sync, Trouble::Slow(millis(1_100)));
+        .make(Operation::Sync, InjectedFault::Slow(millis(1_100)));
     let pause = trial.writes(300).await;
     eprintln!("longest pause beside syncs of 1.1 s: {pause:?}");
     assert!(pause < PAUSE_MAX, "no write for {pause:?}");
@@ -243,7 +245,7 @@ async fn puts_that_wait_together_share_a_sync() {
     let (disk, processes) = start(&[]);
     lead(&processes, FAULTY).await;
     put(&processes, FAULTY, "k", b"v").await;
-    disk.make(Operation::Sync, Trouble::Slow(millis(20)));
+    disk.make(Operation::Sync, InjectedFault::Slow(millis(20)));
     let before = disk.asked(Operation::Sync);
     let clients = (0..CLIENTS).map(async |client| {
         for turn in 0..EACH {
@@ -268,7 +270,7 @@ async fn a_linearizable_read_does_not_wait_behind_a_sync() {
     let trial = Trial::start(&[], FAULTY).await;
     put(&trial.processes, FAULTY, "read", b"v").await;
     let slow = millis(1_100);
-    trial.disk.make(Operation::Sync, Trouble::Slow(slow));
+    trial.disk.make(Operation::Sync, InjectedFault::Slow(slow));
     let asked = trial.disk.asked(Operation::Sync);
     let mut took = Vec::new();
     // The load goes on beside it, so that there always is a sync to wait for.
@@ -368,7 +370,9 @@ async fn a_member_that_cannot_write_its_log_ends_and_says_why() {
         let leader = trial.processes.leader().await;
         eprintln!("{operation:?} fails at m{FAULTY}; m{leader} leads");
         let failed = trial.disk.failed(operation);
-        trial.disk.make_within("/wal/", operation, Trouble::Fails);
+        trial
+            .disk
+            .make_within("/wal/", operation, InjectedFault::Fails);
         let began = Instant::now();
         assert!(!trial.processes.ended(FAULTY).await, "it did not end well");
         let ended = began.elapsed();
@@ -396,7 +400,7 @@ async fn a_restart_after_a_failed_sync_took_what_the_disk_had_lost_for_written()
     put(&processes, 2, "before", b"v").await;
     processes.kill(1);
     // Several pages, none of which anything else writes to.
-    disk.make_within("/wal/", Operation::Sync, Trouble::Fails);
+    disk.make_within("/wal/", Operation::Sync, InjectedFault::Fails);
     let value = super::quota::noise(1);
     let unsynced = try_put(processes.kv(2), "unsynced", &value[..64 << 10]);
     let unsynced = timeout(millis(300), unsynced).await;
@@ -440,7 +444,7 @@ async fn what_cannot_be_read_is_said_and_never_taken_for_absent() {
     joins_in(&processes, FAULTY).await;
 
     let since = processes.said(FAULTY).len();
-    disk.make_within("/state/", Operation::Read, Trouble::Fails);
+    disk.make_within("/state/", Operation::Read, InjectedFault::Fails);
     let mut refused = 0;
     for entry in &acknowledged {
         match read(&processes, FAULTY, &entry.key, true).await {
@@ -475,7 +479,7 @@ async fn what_cannot_be_read_is_said_and_never_taken_for_absent() {
     ] {
         let since = processes.said(FAULTY).len();
         disk.heal();
-        disk.make_within(part, Operation::Read, Trouble::Fails);
+        disk.make_within(part, Operation::Read, InjectedFault::Fails);
         processes.spawn(FAULTY);
         assert!(!processes.ended(FAULTY).await, "it started without {part}");
         let said = news(&processes, FAULTY, since);

@@ -19,7 +19,7 @@ use files::Files;
 use names::Names;
 use power::Power;
 use switches::Switches;
-pub(crate) use switches::{Operation, Trouble};
+pub(crate) use switches::{InjectedFault, Operation};
 
 /// As many operations can hang while others go on.
 const THREADS: usize = 16;
@@ -64,19 +64,24 @@ impl FaultyDisk {
     }
 
     /// Makes an operation worse, on all files, until `heal`.
-    pub(crate) fn make(&self, operation: Operation, trouble: Trouble) {
+    pub(crate) fn make(&self, operation: Operation, trouble: InjectedFault) {
         self.make_within("", operation, trouble);
     }
 
     /// The same for files whose path has `part` in it.
-    pub(crate) fn make_within(&self, part: &'static str, operation: Operation, trouble: Trouble) {
+    pub(crate) fn make_within(
+        &self,
+        part: &'static str,
+        operation: Operation,
+        trouble: InjectedFault,
+    ) {
         self.switches.set(part, operation, trouble);
     }
 
     /// Nothing that touches the disk returns, until `heal`.
     pub(crate) fn hang(&self) {
         for operation in Operation::ALL {
-            self.make(operation, Trouble::Hangs);
+            self.make(operation, InjectedFault::Hangs);
         }
     }
 
@@ -125,9 +130,9 @@ fn a_disk_does_what_it_is_told() {
     std::fs::write(&path, vec![1; 20_000]).expect("written");
     std::fs::hard_link(&path, dir.join("two.wal")).expect("linked");
     std::fs::rename(dir.join("a"), dir.join("c")).expect("renamed");
-    for folder in ["c/b", "c", ""] {
-        let folder = std::fs::File::open(dir.join(folder)).expect("opened");
-        folder.sync_all().expect("synced");
+    for directory in ["c/b", "c", ""] {
+        let directory = std::fs::File::open(dir.join(directory)).expect("opened");
+        directory.sync_all().expect("synced");
     }
     let path = dir.join("c/b/one.wal");
     let file = std::fs::File::options().read(true).write(true).open(&path);
@@ -137,7 +142,7 @@ fn a_disk_does_what_it_is_told() {
     rustix::fs::fallocate(&file, none, 0, 40_000).expect("reserved");
     assert_eq!(file.metadata().expect("metadata").len(), 40_000);
 
-    disk.make_within("one", Operation::Sync, Trouble::Fails);
+    disk.make_within("one", Operation::Sync, InjectedFault::Fails);
     file.write_all_at(&[2; 10_000], 0).expect("written");
     let error = file.sync_data().expect_err("fails");
     assert_eq!(error.raw_os_error(), Some(libc::EIO));
@@ -154,10 +159,13 @@ fn a_disk_does_what_it_is_told() {
         (6, 1)
     );
 
-    disk.make(Operation::Read, Trouble::Fails);
+    disk.make(Operation::Read, InjectedFault::Fails);
     std::fs::read(&path).expect_err("fails");
     disk.heal();
-    disk.make(Operation::Write, Trouble::Slow(Duration::from_millis(50)));
+    disk.make(
+        Operation::Write,
+        InjectedFault::Slow(Duration::from_millis(50)),
+    );
     let began = Instant::now();
     std::fs::write(dir.join("three"), b"x").expect("written");
     assert!(began.elapsed() >= Duration::from_millis(50));
@@ -186,10 +194,10 @@ fn names_that_were_not_synced_go_with_the_power() {
         sync(name);
     };
     let found = |name: &str| std::fs::read_to_string(at(name)).ok();
-    for folder in ["old", "new", "kept"] {
-        std::fs::create_dir(at(folder)).expect("made");
-        write(&format!("{folder}/file"));
-        sync(folder);
+    for directory in ["old", "new", "kept"] {
+        std::fs::create_dir(at(directory)).expect("made");
+        write(&format!("{directory}/file"));
+        sync(directory);
     }
     write("note");
     sync("");

@@ -169,12 +169,12 @@ async fn follow_once(
         let answer = answer.ok_or_else(|| tonic::Status::unavailable("the stream has ended"))?;
         assert!(!answer.canceled, "{answer:?}");
         // Whoever is shown a part of a transaction takes it for the whole.
-        let told = last(seen);
+        let reported = last(seen);
         for event in answer.events {
             let kv = event.kv.expect("every event has a key");
             let key = String::from_utf8(kv.key.to_vec()).expect("text");
             let (at, newest) = (kv.mod_revision, last(seen));
-            let in_turn = at == newest + 1 || (at == newest && newest > told);
+            let in_turn = at == newest + 1 || (at == newest && newest > reported);
             assert!(in_turn, "{key} at {at} comes out of turn, after {newest}");
             let value = (event.r#type == EventType::Put as i32).then_some(kv.value);
             seen.entry(at).or_default().push(Change { key, value });

@@ -465,9 +465,9 @@ const EXCEPTED: &str = " 2: Sends invalid connection preface";
 /// What the judge does not like about a port.
 async fn faults(port: u16) -> BTreeSet<String> {
     let port = port.to_string();
-    let mut judge = tokio::process::Command::new("h2spec");
-    judge.args(["-h", "127.0.0.1", "-p", &port, "-P", "/v3/kv/range"]);
-    let judged = timeout(DEADLINE, judge.kill_on_drop(true).output()).await;
+    let mut command = tokio::process::Command::new("h2spec");
+    command.args(["-h", "127.0.0.1", "-p", &port, "-P", "/v3/kv/range"]);
+    let judged = timeout(DEADLINE, command.kill_on_drop(true).output()).await;
     let judged = judged.expect("in time").expect("h2spec runs");
     let said = String::from_utf8_lossy(&judged.stdout);
     let (_, summary) = said.split_once("Failures:").expect("a summary");
@@ -502,14 +502,14 @@ async fn locks_and_elections_are_there_as_json() {
     let (mut cluster, port) = one().await;
     let grant = json!({"ID": "10", "TTL": "60"});
     assert_eq!(call(port, "lease/grant", grant).await.0, 200);
-    let wish = json!({"name": b64("l"), "lease": "10"});
-    let (code, held) = call(port, "lock/lock", wish).await;
+    let lock_request = json!({"name": b64("l"), "lease": "10"});
+    let (code, held) = call(port, "lock/lock", lock_request).await;
     assert_eq!((code, &held["key"]), (200, &json!(b64("l/a"))), "{held}");
     let key = json!({"key": held["key"]});
     assert_eq!(call(port, "lock/unlock", key).await.0, 200);
 
-    let wish = json!({"name": b64("e"), "lease": "10", "value": b64("v")});
-    let (code, won) = call(port, "election/campaign", wish).await;
+    let lock_request = json!({"name": b64("e"), "lease": "10", "value": b64("v")});
+    let (code, won) = call(port, "election/campaign", lock_request).await;
     let leader = &won["leader"];
     assert_eq!((code, &leader["key"]), (200, &json!(b64("e/a"))), "{won}");
     let words = json!({"leader": leader, "value": b64("w")});

@@ -5,8 +5,8 @@
 //! revision, a change a higher one, at which the history has it alone and once; and whatever an operation saw is what the
 //! history has at its revision, or, if it changed something, right before it.
 
+mod checker;
 mod clients;
-mod judge;
 
 use std::time::Instant;
 
@@ -16,8 +16,8 @@ use rustix::process::Signal;
 use super::harness::wait_for;
 use super::history::{Change, Followers};
 use super::process::Processes;
+pub(crate) use checker::check_linearizable;
 pub(crate) use clients::Clients;
-pub(crate) use judge::judge;
 
 /// An operation that was answered.
 #[derive(Debug, Clone)]
@@ -26,28 +26,28 @@ pub(crate) struct Operation {
     end: Instant,
     /// Of the store, at which it took place.
     revision: i64,
-    did: Did,
+    did: Outcome,
 }
 
 /// What an operation did.
 #[derive(Debug, Clone)]
-enum Did {
+enum Outcome {
     /// It saw this at its revision. A transaction also says what cannot have been there, since it did not do what it
     /// would have done then.
     Read {
-        seen: Vec<Seen>,
-        unlike: Option<Vec<Seen>>,
+        seen: Vec<Observed>,
+        unlike: Option<Vec<Observed>>,
     },
     /// It made its revision of these changes, on top of what it saw.
     Changed {
         changes: Vec<Change>,
-        before: Vec<Seen>,
+        before: Vec<Observed>,
     },
 }
 
 /// All that was there of a key, or of a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct Observed {
     from: String,
     /// Empty: `from` alone.
     to: String,
@@ -95,5 +95,5 @@ async fn operations_through_kills_and_pauses_are_linearizable() {
     }
     let operations = clients.finish().await;
     let history = followers.finish(&processes).await;
-    judge(operations, &history);
+    check_linearizable(operations, &history);
 }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::harness::{DEADLINE, try_put, wait_for};
 use super::history::Followers;
-use super::linear::{Clients, judge};
+use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 
 /// Reads that wait for the sleeper at the moment it wakes up.
@@ -65,7 +65,7 @@ async fn a_leader_that_was_paused_gives_no_stale_linearizable_read() {
     }
     clients.answers(100).await;
     let operations = clients.finish().await;
-    judge(operations, &followers.finish(&processes).await);
+    check_linearizable(operations, &followers.finish(&processes).await);
 }
 
 /// Until then it called itself the leader for as long as the others were silent, and its watchers stayed.

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::corruption;
 use super::harness::{try_put, wait_for};
 use super::history::Followers;
-use super::linear::{Clients, judge};
+use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 
 /// Writes until the log has been purged several times, so that the tables alone hold what came first.
@@ -34,12 +34,12 @@ async fn fill(processes: &Processes, entries: usize) {
 /// Files of a member with an ending, the largest first.
 fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![dir.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for item in std::fs::read_dir(folder).expect("a folder") {
+    let mut directories = vec![dir.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for item in std::fs::read_dir(directory).expect("a folder") {
             let path = item.expect("an item").path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if path.to_str().is_some_and(|path| path.ends_with(ending)) {
                 found.push(path);
             }
@@ -192,7 +192,7 @@ async fn repaired_under_load(
     clients.answers(200).await;
     let operations = clients.finish().await;
     whole(&processes).await;
-    judge(operations, &followers.finish(&processes).await);
+    check_linearizable(operations, &followers.finish(&processes).await);
     (processes, victim)
 }
 
@@ -299,7 +299,7 @@ async fn damage_that_a_read_finds_is_mended_without_a_restart() {
     let said = processes.said(victim);
     assert!(
         said.contains("were replaced by"),
-        "it was not mended while it ran"
+        "it was not repaired while it ran"
     );
     wait_for("the old tables to be set aside", async || {
         let aside = processes.data_dir(victim).join("tables.corrupt-1/DAMAGED");
@@ -406,11 +406,11 @@ async fn a_log_that_is_gone_is_a_damaged_one() {
     fill(&processes, 100).await;
     let victim = (processes.leader().await + 1) % 3;
     let old = processes.member_id(victim).await;
-    for folder in [&["wal"][..], &["wal", "state"]] {
+    for directory in [&["wal"][..], &["wal", "state"]] {
         processes.kill(victim);
         let dir = processes.data_dir(victim);
         let _ = std::fs::remove_file(dir.join("repairs"));
-        for name in folder {
+        for name in directory {
             std::fs::remove_dir_all(dir.join(name)).expect("gone");
         }
         processes.spawn_with(victim, &["--repair=off"]);

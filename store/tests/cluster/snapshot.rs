@@ -62,11 +62,11 @@ async fn a_member_behind_the_purged_log_catches_up_by_snapshot() {
         "no snapshot was installed"
     );
     wait_for("old folders to go", async || {
-        let folders = std::fs::read_dir(&state).expect("list").count();
+        let directories = std::fs::read_dir(&state).expect("list").count();
         let incoming = std::fs::read_dir(cluster.data_dir(late).join("incoming"))
             .expect("list")
             .count();
-        (folders == 2 && incoming == 0).then_some(())
+        (directories == 2 && incoming == 0).then_some(())
     })
     .await;
     // It counts for the quorum: the other follower may stop.

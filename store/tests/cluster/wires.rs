@@ -78,7 +78,7 @@ impl Wires {
     }
 
     /// Mends everything.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn heal(&self) {
         self.cut.send_modify(BTreeSet::clear);
     }
 }

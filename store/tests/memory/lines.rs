@@ -51,7 +51,7 @@ fn begin<T: Send + 'static>(call: impl Future<Output = T> + Send + 'static) -> J
 }
 
 async fn in_time<T>(call: JoinHandle<T>) -> T {
-    let ended = tokio::time::timeout(PATIENCE, call).await;
+    let ended = tokio::time::timeout(TIMEOUT, call).await;
     ended.expect("an answer in time").unwrap()
 }
 
@@ -178,7 +178,7 @@ fn leads(answer: LeaderResponse) -> String {
 }
 
 async fn heard(leaders: &mut Streaming<LeaderResponse>) -> String {
-    let next = tokio::time::timeout(PATIENCE, leaders.message()).await;
+    let next = tokio::time::timeout(TIMEOUT, leaders.message()).await;
     leads(next.expect("in time").unwrap().expect("it goes on"))
 }
 
@@ -237,21 +237,25 @@ async fn an_election_has_one_leader_whose_words_are_heard() {
 async fn locks_and_elections_are_for_those_who_may_read_and_write_there() {
     let (channel, _, ada) = with_users().await;
     let locks = |who: &As| LockClient::new(who.signed());
-    let wish = |name: &str| LockRequest {
+    let lock_request = |name: &str| LockRequest {
         name: b(name),
         lease: 0,
     };
-    let denied = locks(&ada).lock(wish("x")).await.unwrap_err();
+    let denied = locks(&ada).lock(lock_request("x")).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied);
     let nobody = As::nobody(&channel);
-    let unknown = locks(&nobody).lock(wish("b")).await.unwrap_err();
+    let unknown = locks(&nobody).lock(lock_request("b")).await.unwrap_err();
     assert_eq!(unknown.message(), "etcdserver: user name is empty");
-    let held = locks(&ada).lock(wish("b")).await.unwrap().into_inner();
+    let held = locks(&ada)
+        .lock(lock_request("b"))
+        .await
+        .unwrap()
+        .into_inner();
     let unlock = UnlockRequest { key: held.key };
     assert!(locks(&nobody).unlock(unlock.clone()).await.is_err());
     // What a caller leaves behind is removed in its name.
     let mut waiting = locks(&ada);
-    let waiting = begin(async move { waiting.lock(wish("b")).await });
+    let waiting = begin(async move { waiting.lock(lock_request("b")).await });
     let count = async || ada.get("b/", "b0").await.unwrap();
     while count().await < 2 {
         tokio::task::yield_now().await;

@@ -31,7 +31,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn b(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -84,7 +84,7 @@ impl Watching {
     }
 
     async fn next(&mut self) -> WatchResponse {
-        let next = tokio::time::timeout(PATIENCE, self.answers.message()).await;
+        let next = tokio::time::timeout(TIMEOUT, self.answers.message()).await;
         next.expect("an answer in time")
             .unwrap()
             .expect("the stream stays open")

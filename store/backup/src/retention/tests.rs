@@ -28,8 +28,8 @@ pub(super) fn manifest(file: &str, at: i64, cluster: &str) -> Manifest {
     }
 }
 
-fn kept(file: &str, at: i64, good: bool) -> Kept {
-    Kept {
+fn kept(file: &str, at: i64, good: bool) -> StoredBackup {
+    StoredBackup {
         manifest: manifest(file, at, "a"),
         good,
     }
@@ -55,7 +55,7 @@ fn bad_backups_and_those_of_other_clusters_do_not_count() {
         kept("cut short too", 3, false),
         kept("new", 4, true),
     ];
-    all.push(Kept {
+    all.push(StoredBackup {
         manifest: manifest("other", 0, "b"),
         good: true,
     });
@@ -97,7 +97,7 @@ fn only_what_was_left_long_ago_is_cleared() {
         item("notes.txt", 48),
     ];
     assert_eq!(
-        left_over(&items, now),
+        stale_files(&items, now),
         ["corten-2.corten", ".corten-4.partial"]
     );
 }
@@ -109,14 +109,14 @@ proptest! {
         keep in 0_usize..6,
         last in any::<prop::sample::Index>(),
     ) {
-        let all: Vec<Kept> = times
+        let all: Vec<StoredBackup> = times
             .iter()
             .enumerate()
             .map(|(i, (at, good))| kept(&format!("f{i}"), *at, *good))
             .collect();
         let newest = &all[last.index(all.len())].manifest;
         let gone = superfluous(&all, keep, newest);
-        let stays = |kept: &&Kept| kept.good && !gone.contains(&kept.manifest.file);
+        let stays = |kept: &&StoredBackup| kept.good && !gone.contains(&kept.manifest.file);
         let newest_good = all.iter().filter(|kept| kept.good).map(|kept| kept.manifest.taken_at).max();
         if let Some(at) = newest_good {
             prop_assert!(all.iter().filter(stays).any(|kept| kept.manifest.taken_at == at));

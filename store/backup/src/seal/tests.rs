@@ -55,10 +55,10 @@ fn what_is_sealed_opens_at_every_length_around_a_chunk() {
 fn no_byte_can_be_changed() {
     let sealed = seal(&content(CHUNK_BYTES + 100), &key(1));
     let places = (0..HEADER_BYTES + 40).chain((HEADER_BYTES + 40..sealed.len()).step_by(997));
-    for place in places.chain(sealed.len() - 20..sealed.len()) {
+    for location in places.chain(sealed.len() - 20..sealed.len()) {
         let mut changed = sealed.clone();
-        changed[place] ^= 0x10;
-        assert!(open(&changed, &key(1)).is_err(), "byte {place}");
+        changed[location] ^= 0x10;
+        assert!(open(&changed, &key(1)).is_err(), "byte {location}");
     }
 }
 

@@ -23,7 +23,7 @@ use tonic::{Request, Status, Streaming};
 use crate::rows;
 
 /// A member that does not answer for this long is passed over for the next.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// A silent connection is probed this often.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
@@ -144,7 +144,7 @@ impl Source {
                 channel: self.channel(address)?,
                 login: self.login.clone(),
             };
-            match timeout(PATIENCE, member.status()).await {
+            match timeout(TIMEOUT, member.status()).await {
                 Ok(Ok(_)) => return Ok(member),
                 Ok(Err(status)) => why.push(format!("{address}: {}", status.message())),
                 Err(_) => why.push(format!("{address}: silence")),
@@ -157,7 +157,7 @@ impl Source {
         let bad = |error| SourceError::Address(address.to_owned(), error);
         let tune = |endpoint: Endpoint| {
             endpoint
-                .connect_timeout(PATIENCE)
+                .connect_timeout(TIMEOUT)
                 .http2_keep_alive_interval(KEEP_ALIVE)
         };
         if let Some(path) = address.strip_prefix("unix://") {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn read(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<String>, Unreadable> {
+fn read(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<String>, DecodeError> {
     let mut fields = Vec::new();
     decoder.read(block, |field| {
         let text = String::from_utf8_lossy;
@@ -63,7 +63,7 @@ fn the_table_forgets_the_oldest() {
     assert_eq!(read(&mut decoder, &name(b'a')), Ok(vec!["a=1".to_owned()]));
     assert_eq!(read(&mut decoder, &name(b'b')), Ok(vec!["b=1".to_owned()]));
     assert_eq!(read(&mut decoder, &[0xbe]), Ok(vec!["b=1".to_owned()]));
-    assert_eq!(read(&mut decoder, &[0xbf]), Err(Unreadable));
+    assert_eq!(read(&mut decoder, &[0xbf]), Err(DecodeError));
 }
 
 #[test]
@@ -105,6 +105,6 @@ fn what_cannot_be_read_is_refused() {
         ),
     ];
     for (what, block) in cases {
-        assert_eq!(read(&mut Decoder::new(), block), Err(Unreadable), "{what}");
+        assert_eq!(read(&mut Decoder::new(), block), Err(DecodeError), "{what}");
     }
 }

@@ -9,11 +9,11 @@ use http::{HeaderMap, Method, header};
 use super::super::encoder::is_of_http1;
 use super::super::frame::{self, Code, Head};
 use super::super::hpack::{Field, Pseudo};
-use super::receive::{Heard, depends_on_itself, request_stream, too_long, unpadded};
-use super::{Block, Event, Failure, HEADERS_BYTES_MAX, Leaving, Machine, Request, Stream, number};
+use super::receive::{ReceiveResult, depends_on_itself, request_stream, too_long, unpadded};
+use super::{Block, Draining, Event, Failure, HEADERS_BYTES_MAX, Machine, Request, Stream, number};
 
 impl Machine {
-    pub(super) fn headers_frame(&mut self, head: Head, content: &[u8]) -> Heard {
+    pub(super) fn headers_frame(&mut self, head: Head, content: &[u8]) -> ReceiveResult {
         let stream = request_stream(head)?;
         let mut content = unpadded(head, content)?;
         let mut looped = false;
@@ -40,7 +40,7 @@ impl Machine {
         Ok(event)
     }
 
-    pub(super) fn continuation(&mut self, head: Head, content: &[u8]) -> Heard {
+    pub(super) fn continuation(&mut self, head: Head, content: &[u8]) -> ReceiveResult {
         let Some(mut block) = self.block.take() else {
             return Ok(None);
         };
@@ -59,8 +59,8 @@ impl Machine {
         Ok(None)
     }
 
-    fn header_block(&mut self, stream: u32, block: &[u8], ended: bool) -> Heard {
-        let mut lines = Lines::default();
+    fn header_block(&mut self, stream: u32, block: &[u8], ended: bool) -> ReceiveResult {
+        let mut lines = HeaderFields::default();
         let read = self.decoder.read(block, |field| lines.take(field));
         read.map_err(|_| Failure {
             code: Code::Compression,
@@ -68,7 +68,7 @@ impl Machine {
         })?;
         if let Some(open) = self.streams.get_mut(&stream) {
             // Trailers, which nothing here asks for.
-            if std::mem::replace(&mut open.heard, true) {
+            if std::mem::replace(&mut open.remote_closed, true) {
                 return Ok(self.refuse(stream, Code::StreamClosed));
             }
             if !ended || lines.malformed || lines.begun.is_some() {
@@ -93,7 +93,7 @@ impl Machine {
             return Err(Failure::protocol("HEADERS of a stream that has ended"));
         }
         self.newest = stream;
-        if self.leaving == Leaving::Gone {
+        if self.draining == Draining::Gone {
             // Behind the last that was promised an answer: the client asks somebody else.
             return Ok(None);
         }
@@ -121,7 +121,7 @@ impl Machine {
 
 /// A header block as it is read.
 #[derive(Default)]
-struct Lines {
+struct HeaderFields {
     begun: Option<Begun>,
     headers: HeaderMap,
     bytes: usize,
@@ -137,7 +137,7 @@ struct Begun {
     path: Option<Bytes>,
 }
 
-impl Lines {
+impl HeaderFields {
     fn take(&mut self, field: Field) {
         self.bytes += field.size();
         if self.malformed || self.bytes > HEADERS_BYTES_MAX {

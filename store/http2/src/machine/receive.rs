@@ -10,12 +10,12 @@ use super::{CONNECTION_WINDOW, Event, Failure, Machine, STREAM_WINDOW, Stream};
 /// Data from this size on is not copied.
 const SHORT_BYTES: usize = 4096;
 
-pub(super) type Heard = Result<Option<Event>, Failure>;
+pub(super) type ReceiveResult = Result<Option<Event>, Failure>;
 
 impl Machine {
     /// Takes frames from the front of `inbox` until one means something to others. None: more bytes are needed.
-    pub(crate) fn next(&mut self, inbox: &mut BytesMut) -> Heard {
-        if !self.greeted {
+    pub(crate) fn next(&mut self, inbox: &mut BytesMut) -> ReceiveResult {
+        if !self.has_preface {
             let preface = frame::PREFACE;
             let here = inbox.len().min(preface.len());
             if inbox[..here] != preface[..here] {
@@ -25,7 +25,7 @@ impl Machine {
                 return Ok(None);
             }
             inbox.advance(here);
-            self.greeted = true;
+            self.has_preface = true;
         }
         while let Some(head) = Head::peek(inbox) {
             if head.len > frame::CONTENT_BYTES_MAX {
@@ -43,7 +43,7 @@ impl Machine {
                 inbox.advance(head.len);
                 event
             };
-            if self.strain > self.limits.strain {
+            if self.overhead > self.limits.overhead {
                 return Err(Failure {
                     code: Code::EnhanceYourCalm,
                     why: "too much asked for and taken back",
@@ -58,7 +58,7 @@ impl Machine {
 
     fn check_order(&mut self, head: Head) -> Result<(), Failure> {
         let settles = head.kind == frame::SETTINGS && !head.has(frame::ACK);
-        if !std::mem::replace(&mut self.settled, true) && !settles {
+        if !std::mem::replace(&mut self.has_settings, true) && !settles {
             return Err(Failure::protocol("the first frame is not SETTINGS"));
         }
         let goes_on = head.kind == frame::CONTINUATION;
@@ -71,7 +71,7 @@ impl Machine {
         }
     }
 
-    fn frame(&mut self, head: Head, content: &[u8]) -> Heard {
+    fn frame(&mut self, head: Head, content: &[u8]) -> ReceiveResult {
         match head.kind {
             frame::HEADERS => return self.headers_frame(head, content),
             frame::CONTINUATION => return self.continuation(head, content),
@@ -142,11 +142,11 @@ impl Machine {
         Ok(())
     }
 
-    fn data_frame(&mut self, head: Head, content: Bytes) -> Heard {
+    fn data_frame(&mut self, head: Head, content: Bytes) -> ReceiveResult {
         let stream = request_stream(head)?;
         let len = i64::try_from(head.len).unwrap_or(i64::MAX);
-        self.granted -= len;
-        if self.granted < 0 {
+        self.receive_window -= len;
+        if self.receive_window < 0 {
             return Err(beyond_window());
         }
         let data = match unpadded(head, &content)? {
@@ -167,10 +167,10 @@ impl Machine {
                 self.refuse(stream, Code::StreamClosed)
             });
         };
-        open.granted -= len;
-        let code = if open.heard {
+        open.receive_window -= len;
+        let code = if open.remote_closed {
             Some(Code::StreamClosed)
-        } else if open.granted < 0 {
+        } else if open.receive_window < 0 {
             Some(Code::FlowControl)
         } else {
             let ended = head.has(frame::END_STREAM);
@@ -182,7 +182,7 @@ impl Machine {
             return Ok(self.refuse(stream, code));
         }
         let ended = head.has(frame::END_STREAM);
-        open.heard = ended;
+        open.remote_closed = ended;
         self.consumed(filling);
         self.consumed_of(stream, filling);
         let says_something = ended || !data.is_empty();
@@ -199,7 +199,7 @@ impl Machine {
         self.consumed += u32::try_from(bytes).unwrap_or(u32::MAX);
         if self.consumed >= CONNECTION_WINDOW / 2 {
             let more = std::mem::take(&mut self.consumed);
-            self.granted += i64::from(more);
+            self.receive_window += i64::from(more);
             frame::put_window(self.out.tail(), 0, more);
         }
     }
@@ -207,18 +207,22 @@ impl Machine {
     /// So much of it was of one stream.
     #[inline]
     pub(crate) fn consumed_of(&mut self, stream: u32, bytes: usize) {
-        let Some(open) = self.streams.get_mut(&stream).filter(|open| !open.heard) else {
+        let Some(open) = self
+            .streams
+            .get_mut(&stream)
+            .filter(|open| !open.remote_closed)
+        else {
             return;
         };
         open.consumed += u32::try_from(bytes).unwrap_or(u32::MAX);
         if open.consumed >= STREAM_WINDOW / 2 {
             let more = std::mem::take(&mut open.consumed);
-            open.granted += i64::from(more);
+            open.receive_window += i64::from(more);
             frame::put_window(self.out.tail(), stream, more);
         }
     }
 
-    fn reset_frame(&mut self, head: Head, content: &[u8]) -> Heard {
+    fn reset_frame(&mut self, head: Head, content: &[u8]) -> ReceiveResult {
         let stream = request_stream(head)?;
         if content.len() != 4 {
             return Err(too_long());
@@ -231,11 +235,11 @@ impl Machine {
         if self.streams.remove(&stream).is_none() {
             return Ok(None);
         }
-        self.strain += 1;
+        self.overhead += 1;
         Ok(Some(Event::Gone { stream }))
     }
 
-    fn window_update(&mut self, head: Head, content: &[u8]) -> Heard {
+    fn window_update(&mut self, head: Head, content: &[u8]) -> ReceiveResult {
         let content: [u8; 4] = content.try_into().map_err(|_| too_long())?;
         let more = i64::from(u32::from_be_bytes(content) & 0x7fff_ffff);
         if head.stream == 0 {
@@ -270,25 +274,25 @@ impl Machine {
     pub(super) fn refuse(&mut self, stream: u32, code: Code) -> Option<Event> {
         let was_open = self.streams.contains_key(&stream);
         // A request that ends by a fault counts too.
-        self.strain += i64::from(was_open);
+        self.overhead += i64::from(was_open);
         self.reset(stream, code);
         was_open.then_some(Event::Gone { stream })
     }
 }
 
 impl Stream {
-    pub(super) fn new(heard: bool, announced: Option<u64>, window: i64) -> Self {
+    pub(super) fn new(remote_closed: bool, announced: Option<u64>, window: i64) -> Self {
         Self {
-            heard,
+            remote_closed,
             announced,
-            granted: i64::from(STREAM_WINDOW),
+            receive_window: i64::from(STREAM_WINDOW),
             consumed: 0,
             window,
             pending: std::collections::VecDeque::new(),
             pending_bytes: 0,
             end: None,
             waits: false,
-            hungry: false,
+            wants_capacity: false,
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::{BufMut as _, Bytes};
 use http::{HeaderMap, StatusCode};
 
 use super::super::frame::{self, Code};
-use super::{Failure, Machine, OUT_BYTES, PENDING_BYTES, STREAMS_A_STRAIN};
+use super::{Failure, Machine, OUT_BYTES, PENDING_BYTES, STREAMS_PER_OVERHEAD};
 
 /// How an answer ends.
 #[derive(Debug)]
@@ -82,20 +82,20 @@ impl Machine {
         }
     }
 
-    /// Whether to ask for more of a body. If not, `fed` will name the stream once there is room.
+    /// Whether to ask for more of a body. If not, `unblocked` will name the stream once there is room.
     #[inline]
     pub(crate) fn has_room(&mut self, stream: u32) -> bool {
         let Some(open) = self.streams.get_mut(&stream) else {
             return false;
         };
-        open.hungry = open.pending_bytes >= PENDING_BYTES;
-        !open.hungry
+        open.wants_capacity = open.pending_bytes >= PENDING_BYTES;
+        !open.wants_capacity
     }
 
     /// Streams that have room again.
     #[inline]
-    pub(crate) fn fed(&mut self) -> Vec<u32> {
-        std::mem::take(&mut self.fed)
+    pub(crate) fn unblocked(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.unblocked)
     }
 
     /// Makes frames of what waits, as far as the windows and the space for bytes ready to be written allow.
@@ -143,9 +143,9 @@ impl Machine {
         let sent = i64::try_from(len).unwrap_or(i64::MAX);
         open.window -= sent;
         self.window -= sent;
-        if open.hungry && open.pending_bytes < PENDING_BYTES {
-            open.hungry = false;
-            self.fed.push(stream);
+        if open.wants_capacity && open.pending_bytes < PENDING_BYTES {
+            open.wants_capacity = false;
+            self.unblocked.push(stream);
         }
         frame::put_head(self.out.tail(), len, frame::DATA, 0, stream);
         self.out.put(piece);
@@ -173,9 +173,9 @@ impl Machine {
 
     /// Lets go of a stream that was answered.
     fn forget(&mut self, stream: u32) {
-        self.strain = (self.strain - 1).max(0);
+        self.overhead = (self.overhead - 1).max(0);
         let open = self.streams.remove(&stream);
-        if self.note_cut(stream, open.as_ref()) {
+        if self.record_reset(stream, open.as_ref()) {
             // The rest of the request is of no use to anybody.
             frame::put_reset(self.out.tail(), stream, Code::No);
         }
@@ -199,7 +199,8 @@ impl Machine {
         if more == 0 {
             return Ok(());
         }
-        self.strain += i64::try_from(self.streams.len() / STREAMS_A_STRAIN).unwrap_or(i64::MAX);
+        self.overhead +=
+            i64::try_from(self.streams.len() / STREAMS_PER_OVERHEAD).unwrap_or(i64::MAX);
         self.stream_window = size;
         let mut open = Vec::with_capacity(self.streams.len());
         for (stream, state) in &mut self.streams {

@@ -10,7 +10,7 @@ use super::*;
 const LIMITS: Limits = Limits {
     streams: 100,
     block_frames: 3,
-    strain: 5,
+    overhead: 5,
 };
 
 /// A frame as a client writes it.
@@ -299,7 +299,7 @@ fn requests_taken_back_without_end_end_the_connection() {
         .concat();
         feed(&mut machine, &bytes).contains(&"EnhanceYourCalm".to_owned())
     });
-    assert_eq!(ended.map(i64::from), Some(LIMITS.strain));
+    assert_eq!(ended.map(i64::from), Some(LIMITS.overhead));
 }
 
 /// Regression: each such setting in a frame went through all streams.
@@ -314,7 +314,7 @@ fn windows_that_change_without_end_end_the_connection() {
         let mut settings = BytesMut::new();
         let changes = sizes.map(|size| (frame::INITIAL_WINDOW_SIZE, size));
         frame::put_settings(&mut settings, &changes);
-        (feed(&mut machine, &settings), machine.strain)
+        (feed(&mut machine, &settings), machine.overhead)
     };
     assert_eq!(change([1, 2]), (vec![], 2), "gone through once");
     assert_eq!(change([3, 4]), (vec![], 4));
@@ -332,7 +332,7 @@ fn requests_that_end_by_faults_without_end_end_the_connection() {
         let said = feed(&mut machine, &[request(stream), fault].concat());
         said.contains(&"EnhanceYourCalm".to_owned())
     });
-    assert_eq!(ended.map(i64::from), Some(LIMITS.strain));
+    assert_eq!(ended.map(i64::from), Some(LIMITS.overhead));
 }
 
 /// Regression: what was on its way when we had said all ended the connection.
@@ -355,7 +355,7 @@ fn what_was_begun_before_the_client_knew_is_answered() {
     let mut machine = Machine::new(LIMITS);
     feed(&mut machine, &greeting(&[]));
     sent(&mut machine);
-    machine.leave();
+    machine.go_away();
     let ping = sent(&mut machine)
         .into_iter()
         .find(|(head, _)| head.kind == frame::PING);
@@ -408,7 +408,7 @@ fn nobody_is_asked_for_more_than_a_client_takes() {
     }
     assert!(given <= PENDING_BYTES + 10_000);
     sent(&mut machine);
-    assert_eq!(machine.fed(), [1], "the window took nearly all of it");
+    assert_eq!(machine.unblocked(), [1], "the window took nearly all of it");
 }
 
 proptest! {

@@ -6,7 +6,7 @@ use super::super::run;
 use super::nothing;
 
 /// More letters of a bucket than this reach neither a log nor a terminal.
-const WORDS_MAX: usize = 1024;
+const ERROR_CHARS_MAX: usize = 1024;
 
 #[test]
 fn answers_of_a_bucket() {
@@ -34,7 +34,7 @@ fn answers_of_a_bucket() {
         {
             assert!(!name.is_empty() && !name.contains('/'), "{name:?}");
         }
-        assert!(words.chars().count() <= WORDS_MAX, "{}", words.len());
+        assert!(words.chars().count() <= ERROR_CHARS_MAX, "{}", words.len());
         assert!(!words.contains(char::is_control), "{words:?}");
     });
 }

@@ -83,11 +83,11 @@ fn notes_of_repairs() {
         repairs.write(bytes);
         let _ = ledger::allow(&settings);
     });
-    let under_way = File::new("repairing");
-    ledger::begin(under_way.dir(), ledger::LOG).expect("begun");
-    run("repairing", &[under_way.read()], nothing, |bytes| {
-        under_way.write(bytes);
-        let _ = ledger::under_way(under_way.dir());
+    let in_progress = File::new("repairing");
+    ledger::begin(in_progress.dir(), ledger::LOG).expect("begun");
+    run("repairing", &[in_progress.read()], nothing, |bytes| {
+        in_progress.write(bytes);
+        let _ = ledger::in_progress(in_progress.dir());
     });
 }
 

@@ -17,7 +17,7 @@ const NOW: i64 = 10;
 fn tokens_with_and_without_a_good_seal() {
     let (store, _writer) = Store::open(state::state()).expect("opened");
     let auth = store.auth();
-    let token = tokens::give(&auth, "ada", 0, Duration::from_secs(300)).expect("she is there");
+    let token = tokens::issue(&auth, "ada", 0, Duration::from_secs(300)).expect("she is there");
     assert_eq!(tokens::check(&auth, &token, NOW).as_deref(), Some("ada"));
     let whole = URL_SAFE_NO_PAD.decode(&token).expect("our encoding");
     let said = whole[..whole.len() - 32].to_vec();

@@ -12,7 +12,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 
-use super::{BUCKETS, CODES, Calls, Kind, METHODS, OfMethod};
+use super::{BUCKETS, CODES, Calls, Kind, METHODS, MethodStats};
 
 /// gRPC's codes by their numbers, as Go spells them.
 const CODE_NAMES: [&str; CODES] = [
@@ -39,10 +39,10 @@ type Labels = [(&'static str, &'static str); 3];
 
 impl Calls {
     /// What was called so far.
-    fn used(&self) -> impl Iterator<Item = (Labels, Kind, &OfMethod)> {
+    fn used(&self) -> impl Iterator<Item = (Labels, Kind, &MethodStats)> {
         let all = METHODS.iter().zip(&self.0.methods);
-        let used = all.filter(|(_, figures)| figures.started.load(Ordering::Relaxed) > 0);
-        used.map(|((service, name, kind), figures)| {
+        let used = all.filter(|(_, stats)| stats.started.load(Ordering::Relaxed) > 0);
+        used.map(|((service, name, kind), stats)| {
             let kind_name = match kind {
                 Kind::Unary => "unary",
                 Kind::ServerStream => "server_stream",
@@ -53,7 +53,7 @@ impl Calls {
                 ("grpc_method", *name),
                 ("grpc_type", kind_name),
             ];
-            (labels, *kind, figures)
+            (labels, *kind, stats)
         })
     }
 
@@ -61,8 +61,8 @@ impl Calls {
         let help = "Calls of clients that began";
         let mut family =
             encoder.encode_descriptor("grpc_server_started", help, None, MetricType::Counter)?;
-        for (labels, _, figures) in self.used() {
-            let count = ConstCounter::new(figures.started.load(Ordering::Relaxed));
+        for (labels, _, stats) in self.used() {
+            let count = ConstCounter::new(stats.started.load(Ordering::Relaxed));
             count.encode(family.encode_family(&labels)?)?;
         }
         Ok(())
@@ -72,8 +72,8 @@ impl Calls {
         let help = "Calls of clients that ended, by gRPC's code";
         let mut family =
             encoder.encode_descriptor("grpc_server_handled", help, None, MetricType::Counter)?;
-        for (labels, _, figures) in self.used() {
-            for (code, count) in CODE_NAMES.iter().zip(&figures.handled) {
+        for (labels, _, stats) in self.used() {
+            for (code, count) in CODE_NAMES.iter().zip(&stats.handled) {
                 let count = count.load(Ordering::Relaxed);
                 if count == 0 && *code != CODE_NAMES[0] {
                     continue;
@@ -92,14 +92,14 @@ impl Calls {
         let name = "grpc_server_handling_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         let unary = self.used().filter(|(_, kind, _)| *kind == Kind::Unary);
-        for (labels, _, figures) in unary {
+        for (labels, _, stats) in unary {
             let limits = BUCKETS.map(|limit| Duration::from_millis(limit).as_secs_f64());
             let limits = limits.into_iter().chain([f64::INFINITY]);
-            let counts = figures.took.iter();
+            let counts = stats.took.iter();
             let counts = counts.map(|count| count.load(Ordering::Relaxed));
             let buckets: Vec<_> = limits.zip(counts).collect();
             let count = buckets.iter().map(|(_, count)| count).sum();
-            let micros = figures.took_micros.load(Ordering::Relaxed);
+            let micros = stats.took_micros.load(Ordering::Relaxed);
             let sum = Duration::from_micros(micros).as_secs_f64();
             let mut histogram = family.encode_family(&labels)?;
             histogram.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;

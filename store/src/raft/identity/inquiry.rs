@@ -25,13 +25,13 @@ use crate::raft::types::{MemberId, Node};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a founding member waits for a leader that others name, and for members that are there and very busy. One that
 /// is starting says so, and one that is down refuses the connection.
-const FOUNDING_ASK: Duration = Duration::from_secs(10);
+const BOOTSTRAP_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a founding member asks again where nothing answers and nothing refuses: a host that is off looks like that,
 /// and so does one that is overloaded for a moment.
-const SILENCE: Duration = Duration::from_secs(3);
+const NO_RESPONSE_WAIT: Duration = Duration::from_secs(3);
 
 /// How long one member may take to name the leader.
-const LEADER_ASK: Duration = Duration::from_secs(2);
+const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What one member says.
 enum Answer {
@@ -52,7 +52,7 @@ pub(crate) async fn refuse_if_known(
     let began = Instant::now();
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
     loop {
-        let answers = ask_all(settings, FOUNDING_ASK).await;
+        let answers = ask_all(settings, BOOTSTRAP_QUERY_TIMEOUT).await;
         let here = |answer: &&pb::MembersResponse| answer.cluster_id == own.cluster;
         let working = || working(&answers).filter(here);
         refuse_beyond(settings, working())?;
@@ -65,8 +65,9 @@ pub(crate) async fn refuse_if_known(
         let silent = answers
             .iter()
             .any(|answer| matches!(answer, Answer::Silent));
-        let ask_again =
-            !leader_heard && (leader_named && waited < FOUNDING_ASK || silent && waited < SILENCE);
+        let ask_again = !leader_heard
+            && (leader_named && waited < BOOTSTRAP_QUERY_TIMEOUT
+                || silent && waited < NO_RESPONSE_WAIT);
         if !ask_again {
             if leader_named && !leader_heard {
                 tracing::warn!("the leader does not say whether this member is known");
@@ -79,7 +80,7 @@ pub(crate) async fn refuse_if_known(
 
 /// The leader of this member's cluster, as the others name it, and where it is.
 pub(crate) async fn leader(settings: &Settings, own: Identity) -> Option<(MemberId, Node)> {
-    let answers = ask_all(settings, LEADER_ASK).await;
+    let answers = ask_all(settings, LEADER_QUERY_TIMEOUT).await;
     let here = working(&answers).filter(|answer| answer.cluster_id == own.cluster);
     // Who leads knows best; a follower may name one that was.
     let mut named: Vec<_> = here.filter(|answer| answer.leader != 0).collect();
@@ -128,7 +129,7 @@ fn working(answers: &[Answer]) -> impl Iterator<Item = &pb::MembersResponse> {
     })
 }
 
-async fn ask_all(settings: &Settings, patience: Duration) -> Vec<Answer> {
+async fn ask_all(settings: &Settings, time_limit: Duration) -> Vec<Answer> {
     let dialer = dialer(settings);
     let others = others(settings);
     let asked = others.iter().map(|urls| {
@@ -136,7 +137,7 @@ async fn ask_all(settings: &Settings, patience: Duration) -> Vec<Answer> {
         let mut client = connect::client(0, MemberId(0), urls, Arc::clone(&dialer));
         async move {
             let call = client.members(pb::MembersRequest {});
-            match timeout(patience, call).await {
+            match timeout(time_limit, call).await {
                 Ok(Ok(answer)) => match answer.into_inner() {
                     // One that is starting knows no cluster.
                     answer if answer.cluster_id == 0 => Answer::Absent,

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::{Member, Raft, leader_may_change, leader_of};
 use crate::raft::codec;
 use crate::raft::read::{ReadError, ReadIndex};
-use crate::raft::transport::connect::{Lane, Peers};
+use crate::raft::transport::connect::{PeerChannel, Peers};
 use crate::raft::types::{LogId, MemberId, Vote};
 
 /// A leader that does not answer for this long is asked again, or its successor is.
@@ -28,28 +28,28 @@ const READ_ATTEMPT: Duration = Duration::from_secs(1);
 
 /// Whom a follower followed when it asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Word {
+pub(crate) struct FollowerVote {
     pub(crate) member: MemberId,
     pub(crate) vote: Vote,
 }
 
 /// What consensus knows at one moment.
 #[derive(Debug)]
-struct Standing {
+struct RaftView {
     vote: Vote,
     committed: Option<LogId>,
     /// One set, or two while the membership changes.
     voters: Vec<BTreeSet<MemberId>>,
 }
 
-impl Standing {
-    /// The index that a read must see, if `word` and this member's own make a quorum for its leadership.
-    fn confirmed_by(&self, me: MemberId, word: &Word) -> Option<LogId> {
+impl RaftView {
+    /// The index that a read must see, if `follower_vote` and this member's own make a quorum for its leadership.
+    fn confirmed_by(&self, me: MemberId, follower_vote: &FollowerVote) -> Option<LogId> {
         let leads = self.vote.committed && self.vote.leader_id.voted_for == me;
-        if !leads || word.vote != self.vote {
+        if !leads || follower_vote.vote != self.vote {
             return None;
         }
-        let two = BTreeSet::from([me, word.member]);
+        let two = BTreeSet::from([me, follower_vote.member]);
         let is_quorum = |set: &BTreeSet<MemberId>| set.intersection(&two).count() * 2 > set.len();
         if !self.voters.iter().all(is_quorum) {
             return None;
@@ -60,8 +60,8 @@ impl Standing {
     }
 }
 
-async fn standing(raft: &Raft) -> Result<Standing, ReadError> {
-    let look = raft.with_raft_state(|state| Standing {
+async fn standing(raft: &Raft) -> Result<RaftView, ReadError> {
+    let look = raft.with_raft_state(|state| RaftView {
         vote: *state.vote_ref(),
         committed: state.local_committed().copied(),
         voters: state
@@ -81,9 +81,12 @@ impl Member {
     }
 
     /// As `confirm_leadership`, with the word of the follower that asks.
-    pub(crate) async fn confirm_leadership_with(&self, word: &Word) -> Result<LogId, ReadError> {
+    pub(crate) async fn confirm_leadership_with(
+        &self,
+        follower_vote: &FollowerVote,
+    ) -> Result<LogId, ReadError> {
         let raft = &self.parts.raft;
-        match standing(raft).await?.confirmed_by(self.id(), word) {
+        match standing(raft).await?.confirmed_by(self.id(), follower_vote) {
             Some(id) => Ok(id),
             None => confirm(raft).await,
         }
@@ -121,7 +124,7 @@ impl ReadSource {
             member: self.me.0,
             vote: Some(codec::vote_to_pb(&standing(&self.raft).await?.vote)),
         };
-        let mut client = self.peers.client(leader, &node, Lane::Control);
+        let mut client = self.peers.client(leader, &node, PeerChannel::Control);
         let answer = client
             .read_index(question)
             .await
@@ -158,17 +161,17 @@ mod tests {
         Vote::new_committed(term, of)
     }
 
-    fn standing(voters: &[&[u64]]) -> Standing {
+    fn standing(voters: &[&[u64]]) -> RaftView {
         let set = |ids: &&[u64]| ids.iter().copied().map(MemberId).collect();
-        Standing {
+        RaftView {
             vote: vote(5, ME),
             committed: Some(LogId::new_term_index(5, 70)),
             voters: voters.iter().map(set).collect(),
         }
     }
 
-    fn word(term: u64) -> Word {
-        Word {
+    fn follower_vote(term: u64) -> FollowerVote {
+        FollowerVote {
             member: OTHER,
             vote: vote(term, ME),
         }
@@ -176,7 +179,7 @@ mod tests {
 
     #[test]
     fn two_of_three_are_enough_and_two_of_five_are_not() {
-        let confirmed = |voters: &[&[u64]]| standing(voters).confirmed_by(ME, &word(5));
+        let confirmed = |voters: &[&[u64]]| standing(voters).confirmed_by(ME, &follower_vote(5));
         let index = Some(LogId::new_term_index(5, 70));
         assert_eq!(confirmed(&[&[1, 2, 3]]), index);
         assert_eq!(confirmed(&[&[1, 2]]), index);
@@ -194,19 +197,19 @@ mod tests {
     #[test]
     fn a_word_about_another_term_or_leader_counts_for_nothing() {
         let three = standing(&[&[1, 2, 3]]);
-        assert_eq!(three.confirmed_by(ME, &word(4)), None);
-        assert_eq!(three.confirmed_by(ME, &word(6)), None);
-        let elsewhere = Word {
+        assert_eq!(three.confirmed_by(ME, &follower_vote(4)), None);
+        assert_eq!(three.confirmed_by(ME, &follower_vote(6)), None);
+        let elsewhere = FollowerVote {
             member: OTHER,
             vote: vote(5, OTHER),
         };
         assert_eq!(three.confirmed_by(ME, &elsewhere), None);
         assert_eq!(
-            three.confirmed_by(OTHER, &word(5)),
+            three.confirmed_by(OTHER, &follower_vote(5)),
             None,
             "it does not lead"
         );
-        let own = Word {
+        let own = FollowerVote {
             member: ME,
             vote: vote(5, ME),
         };
@@ -217,14 +220,14 @@ mod tests {
     fn a_leader_that_has_not_committed_in_its_term_asks_everybody() {
         let mut new = standing(&[&[1, 2, 3]]);
         new.committed = Some(LogId::new_term_index(4, 69));
-        assert_eq!(new.confirmed_by(ME, &word(5)), None);
+        assert_eq!(new.confirmed_by(ME, &follower_vote(5)), None);
         new.committed = None;
-        assert_eq!(new.confirmed_by(ME, &word(5)), None);
+        assert_eq!(new.confirmed_by(ME, &follower_vote(5)), None);
         new = standing(&[&[1, 2, 3]]);
         new.vote.committed = false;
-        let asked = Word {
+        let asked = FollowerVote {
             vote: new.vote,
-            ..word(5)
+            ..follower_vote(5)
         };
         assert_eq!(new.confirmed_by(ME, &asked), None, "a candidate");
     }

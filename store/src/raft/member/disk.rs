@@ -17,7 +17,7 @@ use crate::raft::tables::Backlog;
 use crate::raft::types::MemberId;
 
 /// Looks per election timeout.
-const LOOKS: u32 = 4;
+const POLLS_PER_ELECTION: u32 = 4;
 /// Election timeouts after which a leader whose disk does not answer is one no more. Handing over costs clients an answer or
 /// two, and until the tables are full, a leader without a disk costs them nothing: so not at the first hiccup.
 const ELECTIONS: u32 = 4;
@@ -25,16 +25,16 @@ const ELECTIONS: u32 = 4;
 const TIMES_USUAL: u32 = 4;
 
 /// How long a leader waits for its disk.
-fn patience(election: Duration, usual: Duration) -> Duration {
+fn stall_threshold(election: Duration, usual: Duration) -> Duration {
     (election * ELECTIONS).max(usual * TIMES_USUAL)
 }
 
 /// Runs until `shutdown`.
 pub(crate) async fn watch_disk(member: Arc<Member>, election: Duration, shutdown: Shutdown) {
-    let under_way = &member.parts.metrics.wal_under_way;
-    let mut tick = tokio::time::interval(election / LOOKS);
+    let in_flight = &member.parts.metrics.wal_in_flight;
+    let mut tick = tokio::time::interval(election / POLLS_PER_ELECTION);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut told = false;
+    let mut logged = false;
     let mut asked: Option<Instant> = None;
     loop {
         tokio::select! {
@@ -42,20 +42,20 @@ pub(crate) async fn watch_disk(member: Arc<Member>, election: Duration, shutdown
             () = shutdown.wait() => return,
             _ = tick.tick() => {}
         }
-        let lasts = under_way.lasts();
-        let patience = patience(election, under_way.usual());
-        if lasts < patience / 2 {
-            if told {
+        let lasts = in_flight.lasts();
+        let stall_threshold = stall_threshold(election, in_flight.usual());
+        if lasts < stall_threshold / 2 {
+            if logged {
                 tracing::info!("the disk with the log answers again");
             }
-            told = false;
+            logged = false;
             continue;
         }
-        if !told {
+        if !logged {
             tracing::warn!(?lasts, "the disk with the log does not answer");
-            told = true;
+            logged = true;
         }
-        if lasts < patience || asked.is_some_and(|at| at.elapsed() < patience) {
+        if lasts < stall_threshold || asked.is_some_and(|at| at.elapsed() < stall_threshold) {
             continue;
         }
         if let Some(to) = member.voter_ahead() {
@@ -74,7 +74,7 @@ pub(crate) async fn watch_disk(member: Arc<Member>, election: Duration, shutdown
 impl Member {
     /// How long the batch of the log that is being written has taken so far.
     pub(crate) fn log_waits(&self) -> Duration {
-        self.parts.metrics.wal_under_way.lasts()
+        self.parts.metrics.wal_in_flight.lasts()
     }
 
     /// How far the tables are behind.
@@ -85,8 +85,8 @@ impl Member {
     /// How long the disk with the log has not answered, if that is too long.
     pub(crate) fn disk_hangs(&self, election: Duration) -> Option<Duration> {
         let lasts = self.log_waits();
-        let usual = self.parts.metrics.wal_under_way.usual();
-        (lasts >= patience(election, usual) / 2).then_some(lasts)
+        let usual = self.parts.metrics.wal_in_flight.usual();
+        (lasts >= stall_threshold(election, usual) / 2).then_some(lasts)
     }
 
     /// As leader: the voter whose log goes furthest, if it goes further than what this member's disk has.
@@ -110,8 +110,11 @@ mod tests {
     #[test]
     fn patience_grows_with_a_disk_that_is_always_slow() {
         let seconds = Duration::from_secs;
-        assert_eq!(patience(seconds(1), Duration::ZERO), seconds(4));
-        assert_eq!(patience(seconds(1), Duration::from_millis(300)), seconds(4));
-        assert_eq!(patience(seconds(1), seconds(3)), seconds(12));
+        assert_eq!(stall_threshold(seconds(1), Duration::ZERO), seconds(4));
+        assert_eq!(
+            stall_threshold(seconds(1), Duration::from_millis(300)),
+            seconds(4)
+        );
+        assert_eq!(stall_threshold(seconds(1), seconds(3)), seconds(12));
     }
 }

@@ -18,14 +18,14 @@ use pb::raft_request::Command;
 use tokio::time::timeout;
 
 use super::{Member, REQUEST_TIMEOUT};
-use crate::raft::transport::connect::Lane;
+use crate::raft::transport::connect::PeerChannel;
 use crate::replica::{LeaseTtl, ProposeError};
 
 /// How late an expired lease may be noticed; etcd looks as often.
 const TICK: Duration = Duration::from_millis(500);
 /// What a member knows of its own counting.
 #[derive(Default)]
-pub(super) struct Counting {
+pub(super) struct LessorState {
     /// The term in which this member counts leases; 0 when it does not.
     term: AtomicU64,
     /// Held while checkpoints are on their way into the log: what makes the log forget one must come after it.
@@ -39,7 +39,7 @@ impl Member {
         if leader == self.id() {
             return self.lease_ttl_here(id).await;
         }
-        let mut client = self.parts.peers.client(leader, &node, Lane::Control);
+        let mut client = self.parts.peers.client(leader, &node, PeerChannel::Control);
         let answer = timeout(
             REQUEST_TIMEOUT,
             client.lease_remaining(pb::LeaseRemainingRequest { id: id.0 }),

@@ -16,11 +16,11 @@ use super::Member;
 use crate::raft::types::Node;
 
 /// How often the leader looks. Short, since a new cluster refuses users and roles until then; it costs a few comparisons.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// As leader: raises the level when all are ready. Runs until `shutdown`.
 pub(crate) async fn raise_level(member: Arc<Member>, shutdown: Shutdown) {
-    let mut tick = tokio::time::interval(LOOK);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     loop {
         tokio::select! {
             biased;

@@ -21,7 +21,7 @@ use super::{Member, REQUEST_TIMEOUT, leader_may_change};
 use crate::config::peer::PeerUrl;
 use crate::raft::codec;
 use crate::raft::identity::added_member_id;
-use crate::raft::transport::connect::Lane;
+use crate::raft::transport::connect::PeerChannel;
 use crate::raft::types::{MemberId, Node, StoredMembership, TypeConfig};
 use crate::replica::{MemberChange, ProposeError};
 
@@ -37,12 +37,12 @@ impl Member {
     /// agreed on, applied and answered: what is applied here counts if it is newer.
     pub(crate) fn membership(&self) -> Arc<StoredMembership> {
         let metrics = self.parts.raft.server_metrics();
-        let told = Arc::clone(&metrics.borrow_watched().membership_config);
+        let reported = Arc::clone(&metrics.borrow_watched().membership_config);
         let applied = self.applied().membership();
-        if applied.log_id() > told.log_id() {
+        if applied.log_id() > reported.log_id() {
             applied
         } else {
-            told
+            reported
         }
     }
 
@@ -142,7 +142,7 @@ impl Member {
         if leader == self.id() {
             return self.change_member_here(change).await;
         }
-        let mut client = self.parts.peers.client(leader, &node, Lane::Control);
+        let mut client = self.parts.peers.client(leader, &node, PeerChannel::Control);
         let request = pb::ChangeMemberRequest {
             change: Some(change),
         };
@@ -256,7 +256,7 @@ impl Member {
     }
 
     /// Whether two sets of voters must agree to everything, as between the two entries of a change.
-    fn is_between(&self) -> bool {
+    fn is_joint(&self) -> bool {
         self.membership().membership().get_joint_config().len() > 1
     }
 
@@ -265,7 +265,7 @@ impl Member {
     async fn finish_change(&self) -> Result<(), ProposeError> {
         let _turn = self.changes.lock().await;
         // It may have been this leader's own, which is over now.
-        if self.is_between() {
+        if self.is_joint() {
             // Nothing added to the newer set leaves that set alone.
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
             self.write_membership(nothing).await?;
@@ -363,7 +363,7 @@ pub(crate) async fn promote_learners(member: Arc<Member>, shutdown: Shutdown) {
         if !member.raft().is_leader() {
             continue;
         }
-        if member.is_between() {
+        if member.is_joint() {
             if let Err(error) = Box::pin(member.finish_change()).await {
                 tracing::debug!(%error, "a change of the members waits");
             }

@@ -17,7 +17,7 @@ use super::Member;
 use crate::offload::offload;
 
 /// How often an alarm that is on is looked at.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a full store is tidied up.
 const RECLAIM_EVERY: Duration = Duration::from_secs(10);
 /// Percent of the quota below which there is space again.
@@ -25,7 +25,7 @@ const FREE_BELOW: u64 = 90;
 
 /// Watches over this member's alarm until `shutdown`.
 pub(crate) async fn run_quota(member: Arc<Member>, shutdown: Shutdown) {
-    let mut tick = tokio::time::interval(LOOK);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     let mut reclaimed_at = None;
     loop {
         tokio::select! {

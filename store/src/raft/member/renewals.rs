@@ -13,12 +13,12 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{Member, REQUEST_TIMEOUT};
-use crate::raft::rounds::{NotTaken, Rounds};
-use crate::raft::transport::connect::Lane;
+use crate::raft::batcher::{Batcher, SubmitError};
+use crate::raft::transport::connect::PeerChannel;
 use crate::replica::ProposeError;
 
 /// Leases of one call to the leader, as peer.proto says.
-pub(crate) const TOGETHER_MAX: usize = 1024;
+pub(crate) const RENEWAL_BATCH_MAX: usize = 1024;
 /// A keep-alive that finds a checkpoint has it forgotten and tries again; a second time only if another one is made at
 /// that very moment.
 const ATTEMPTS: usize = 3;
@@ -33,8 +33,8 @@ pub(super) struct Waiting {
 }
 
 /// Makes the rounds of a member's keep-alives.
-pub(super) fn start(member: Weak<Member>) -> Rounds<Waiting> {
-    Rounds::start("renewals", TOGETHER_MAX, move |waiting, place| {
+pub(super) fn start(member: Weak<Member>) -> Batcher<Waiting> {
+    Batcher::start("renewals", RENEWAL_BATCH_MAX, move |waiting, permit| {
         let member = member.clone();
         async move {
             let ids: Vec<LeaseId> = waiting.iter().map(|waiting: &Waiting| waiting.id).collect();
@@ -42,7 +42,7 @@ pub(super) fn start(member: Weak<Member>) -> Rounds<Waiting> {
                 Some(member) => member.renew(&ids).await,
                 None => Err(ProposeError::Stopped),
             };
-            drop(place);
+            drop(permit);
             for Waiting { id, answer } in waiting {
                 let own = result.as_ref().map(|renewed| renewed.get(&id).copied());
                 // Who gave up does not mind.
@@ -56,10 +56,10 @@ impl Member {
     /// Renews at the leader; `None`: no such lease.
     pub(crate) async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<i64>, ProposeError> {
         let (answer, answered) = oneshot::channel();
-        let entered = self.renewals.enter(Waiting { id, answer });
+        let entered = self.renewals.submit(Waiting { id, answer });
         entered.map_err(|error| match error {
-            NotTaken::Full => ProposeError::TooManyRequests,
-            NotTaken::Stopped => ProposeError::Stopped,
+            SubmitError::Full => ProposeError::TooManyRequests,
+            SubmitError::Stopped => ProposeError::Stopped,
         })?;
         answered.await.unwrap_or(Err(ProposeError::Stopped))
     }
@@ -85,7 +85,7 @@ impl Member {
         renewed: &mut Renewed,
     ) -> Result<usize, ProposeError> {
         let (leader, node) = self.leader().ok_or(ProposeError::NoLeader)?;
-        let mut client = self.parts.peers.client(leader, &node, Lane::Control);
+        let mut client = self.parts.peers.client(leader, &node, PeerChannel::Control);
         let request = pb::LeaseKeepAliveRequest {
             id: ids.first().map_or(0, |id| id.0),
             more: ids.iter().skip(1).map(|id| id.0).collect(),

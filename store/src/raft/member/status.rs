@@ -21,7 +21,7 @@ impl Member {
         let mut errors = Vec::new();
         let leader = metrics
             .current_leader
-            .filter(|_| !self.leads_nobody(&metrics));
+            .filter(|_| !self.has_lost_quorum(&metrics));
         if leader.is_none() {
             errors.push("etcdserver: no leader".to_owned());
         }
@@ -46,13 +46,13 @@ impl Member {
 
     /// Whether this member still takes itself for the leader, though no quorum has answered it for long: the others may have
     /// elected another, and whoever watches here with `hasleader` must look elsewhere.
-    fn leads_nobody(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+    fn has_lost_quorum(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let alone = metrics.membership_config.voter_ids().nth(1).is_none();
         if alone || metrics.current_leader != Some(self.id()) {
             return false;
         }
         let answered = metrics.last_quorum_acked.as_ref();
-        answered.is_some_and(|at| at.elapsed() > self.parts.quorum_patience)
+        answered.is_some_and(|at| at.elapsed() > self.parts.quorum_timeout)
     }
 
     /// The counters for what goes to and fro between this member and another one.

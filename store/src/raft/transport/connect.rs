@@ -39,7 +39,7 @@ const WINDOW_BYTES: u32 = 4 << 20;
 
 /// Traffic of different urgency does not share a connection: a heartbeat must not queue behind a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Lane {
+pub(crate) enum PeerChannel {
     /// Log replication.
     Log,
     /// Heartbeats, votes, read indexes, lease questions.
@@ -51,17 +51,17 @@ pub(crate) enum Lane {
 }
 
 /// A client for one member.
-pub(crate) type Client = PeerClient<InterceptedService<Channel, Stamp>>;
+pub(crate) type Client = PeerClient<InterceptedService<Channel, Addressing>>;
 
 /// Puts the addressing metadata on each call.
 #[derive(Clone)]
-pub(crate) struct Stamp {
+pub(crate) struct Addressing {
     cluster: MetadataValue<tonic::metadata::Ascii>,
     target: MetadataValue<tonic::metadata::Ascii>,
     source: Option<MetadataValue<tonic::metadata::Ascii>>,
 }
 
-impl Stamp {
+impl Addressing {
     fn new(cluster: u64, target: MemberId, source: Option<MemberId>) -> Self {
         Self {
             cluster: cluster.into(),
@@ -71,7 +71,7 @@ impl Stamp {
     }
 }
 
-impl Interceptor for Stamp {
+impl Interceptor for Addressing {
     fn call(
         &mut self,
         mut request: tonic::Request<()>,
@@ -94,11 +94,11 @@ pub(crate) struct Peers {
     me: Identity,
     dialer: Arc<dyn Dial>,
     metrics: Metrics,
-    clients: Mutex<HashMap<(MemberId, Lane), Reached>>,
+    clients: Mutex<HashMap<(MemberId, PeerChannel), CachedClient>>,
 }
 
 /// Where a member was reached, and the connection.
-type Reached = (Vec<String>, Client);
+type CachedClient = (Vec<String>, Client);
 
 impl Peers {
     pub(crate) fn new(me: Identity, dialer: Arc<dyn Dial>, metrics: Metrics) -> Self {
@@ -111,18 +111,26 @@ impl Peers {
     }
 
     /// The shared client for `target`; a member that moved gets a new connection.
-    pub(crate) fn client(&self, target: MemberId, node: &Node, lane: Lane) -> Client {
+    pub(crate) fn client(
+        &self,
+        target: MemberId,
+        node: &Node,
+        peer_channel: PeerChannel,
+    ) -> Client {
         let mut clients = self.clients.lock();
-        if let Some((urls, client)) = clients.get(&(target, lane))
+        if let Some((urls, client)) = clients.get(&(target, peer_channel))
             && *urls == node.peer_urls
         {
             return client.clone();
         }
         let traffic = self.metrics.traffic_with(&target);
         let dialer = Arc::new(Metering::new(Arc::clone(&self.dialer), traffic));
-        let stamp = Stamp::new(self.me.cluster, target, Some(self.me.member));
+        let stamp = Addressing::new(self.me.cluster, target, Some(self.me.member));
         let client = stamped(stamp, &node.peer_urls, dialer);
-        clients.insert((target, lane), (node.peer_urls.clone(), client.clone()));
+        clients.insert(
+            (target, peer_channel),
+            (node.peer_urls.clone(), client.clone()),
+        );
         client
     }
 }
@@ -134,10 +142,10 @@ pub(crate) fn client(
     urls: &[String],
     dialer: Arc<dyn Dial>,
 ) -> Client {
-    stamped(Stamp::new(cluster, target, None), urls, dialer)
+    stamped(Addressing::new(cluster, target, None), urls, dialer)
 }
 
-fn stamped(stamp: Stamp, urls: &[String], dialer: Arc<dyn Dial>) -> Client {
+fn stamped(stamp: Addressing, urls: &[String], dialer: Arc<dyn Dial>) -> Client {
     PeerClient::with_interceptor(channel(urls, dialer), stamp)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)

@@ -14,7 +14,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use super::state::{Batch, Op};
 use super::{Done, Shared, in_file, segment_path};
 use crate::disk::{Disk, DiskFile};
-use crate::metrics::log_limiter::Seldom;
+use crate::metrics::log_limiter::LogLimiter;
 
 /// Writes the log's files; one thread's own.
 pub(crate) struct Flusher {
@@ -29,7 +29,7 @@ impl Flusher {
         let segment = shared.state.lock().segment();
         let writer = Writer {
             path: segment_path(&options.dir, segment),
-            slow: Seldom::default(),
+            slow: LogLimiter::default(),
             dir: options.dir.clone(),
             disk: Arc::clone(&options.disk),
             segment_bytes: options.segment_bytes,
@@ -75,13 +75,13 @@ impl Flusher {
             return refuse(ops);
         }
         let began = SystemClock.now();
-        self.shared.options.under_way.begin();
+        self.shared.options.in_flight.begin();
         let written = self.writer.write(ops);
-        self.shared.options.under_way.end();
+        self.shared.options.in_flight.end();
         match written {
             Ok(done) => {
                 if let Some(upto) = mark.last() {
-                    self.shared.options.trail.logged(upto, began);
+                    self.shared.options.write_latency.logged(upto, began);
                 }
                 let cache_bytes = self.shared.options.cache_bytes;
                 self.shared.state.lock().written(mark, cache_bytes);
@@ -116,7 +116,7 @@ const SLOW: Duration = Duration::from_secs(1);
 struct Writer {
     /// Of the file that is written to.
     path: PathBuf,
-    slow: Seldom,
+    slow: LogLimiter,
     dir: PathBuf,
     disk: Arc<dyn Disk>,
     segment_bytes: u64,

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use corten_proto::corten::store::v1 as pb;
 use prost::Message;
 
-use super::ending;
 use super::flusher::create_segment;
 use super::record::{self, Kind, Parsed};
 use super::state::{FORMAT, Location, State, first_chain};
+use super::torn_tail;
 use super::{WalError, WalOptions, decode_entry, in_file, segment_path};
 use crate::disk::DiskFile;
 use crate::raft::codec;
@@ -122,7 +122,7 @@ fn read_segment(
     let bad = |offset: usize, what: &str| corrupt(options, segment, offset, what);
     let Some(parsed) = record::parse(data, 0, first_chain(segment)) else {
         // Votes may follow it: a file with a damaged head is not one that was being begun.
-        if ending::is_damaged(data, 0, first_chain(segment)) {
+        if torn_tail::is_damaged(data, 0, first_chain(segment)) {
             return Err(bad(0, "a head record that matches its checksum"));
         }
         return Ok(None);
@@ -172,7 +172,7 @@ fn read_segment(
         tail.chain = crc;
     }
     // Cutting off a record that was whole once would lose what this member had acknowledged.
-    if !tail.ended && ending::is_damaged(data, tail.offset, tail.chain) {
+    if !tail.ended && torn_tail::is_damaged(data, tail.offset, tail.chain) {
         return Err(bad(tail.offset, "a record that matches its checksum"));
     }
     Ok(Some(tail))

@@ -272,13 +272,13 @@ impl State {
     }
 
     /// Purges wait no more. Gives the one that did.
-    pub(super) fn let_go(&mut self) -> Option<LogId> {
+    pub(super) fn release_hold(&mut self) -> Option<LogId> {
         self.held = false;
         self.put_off.take()
     }
 
     /// Whether a purge is to wait. One beyond the last entry never is: what is appended next would not follow.
-    pub(super) fn puts_off(&mut self, upto: LogId) -> bool {
+    pub(super) fn defers_purge(&mut self, upto: LogId) -> bool {
         let wait = self.held && upto.index < self.next_index();
         if wait {
             self.put_off = Some(upto);

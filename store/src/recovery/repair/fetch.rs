@@ -22,10 +22,10 @@ use crate::raft::types::{LogId, MemberId};
 use crate::rocks::{Rocks, RocksOptions};
 
 /// Where it is put, within the data folder. What is there at a start is of no use to anybody.
-const FOLDER: &str = "repair";
+const DIRECTORY: &str = "repair";
 
 /// The leader reads its own rows and asks the others for theirs before it sends anything.
-const VOUCHED: Duration = Duration::from_secs(30 * 60);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Tables that came from the leader.
 pub(crate) struct Fetched {
@@ -37,7 +37,7 @@ pub(crate) struct Fetched {
 
 /// Clears away what a repair has left.
 pub(crate) async fn clear(data_dir: &Path) -> Result<(), Refusal> {
-    let dir = data_dir.join(FOLDER);
+    let dir = data_dir.join(DIRECTORY);
     on_disk(&dir, |dir| match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
@@ -62,10 +62,10 @@ pub(crate) async fn fetch(
     member: MemberId,
     data_dir: &Path,
 ) -> Result<Fetched, Refusal> {
-    let dir = data_dir.join(FOLDER);
+    let dir = data_dir.join(DIRECTORY);
     on_disk(&dir, snapshot::clear).await?;
     let request = pb::FetchSnapshotRequest { member: member.0 };
-    let stream = timeout(VOUCHED, leader.fetch_snapshot(request)).await;
+    let stream = timeout(VERIFY_TIMEOUT, leader.fetch_snapshot(request)).await;
     let stream = stream.map_err(|_| Refusal::NoLeader)?;
     let stream = stream.map_err(|status| Refusal::from_leader(&status))?;
     let received = transfer::receive(stream.into_inner(), &dir)

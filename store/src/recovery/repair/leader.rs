@@ -1,7 +1,7 @@
 //! The leader's part in another member's repair: whether it may begin, a new member in the place of one that lost its log,
 //! and the state to repair it from.
 //!
-//! Not the damaged member's part (`crate::recovery::repair`, `mend`). Invariant: nobody is helped unless a quorum has just confirmed
+//! Not the damaged member's part (`crate::recovery::repair`, `repair_self`). Invariant: nobody is helped unless a quorum has just confirmed
 //! this leader, and the voters that answer are a majority without the one that is helped.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use crate::raft::snapshot::SnapshotDir;
 use crate::raft::types::{MemberId, Node, TypeConfig, Vote};
 
 /// A member that is being repaired and has not been heard of for so long does not keep others waiting.
-const TURN: Duration = Duration::from_secs(10 * 60);
+const REPAIR_SLOT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The leader's state for another member.
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotDir>;
@@ -70,7 +70,7 @@ impl Member {
         }
         self.check_turn(id)?;
         self.take_turn(id);
-        self.vouch(id).await.map_err(later)?;
+        self.verify_as_source(id).await.map_err(later)?;
         if self.is_corrupt() || self.jobs().tables().damage().is_some() {
             return Err(later("the leader is damaged itself"));
         }
@@ -83,19 +83,19 @@ impl Member {
 
     /// The alarm of a member was disarmed: the next one may be repaired.
     pub(in crate::recovery) fn repaired(&self, id: MemberId) {
-        let mut helped = self.helped.lock();
-        if helped.is_some_and(|(other, _)| other == id) {
-            *helped = None;
+        let mut repairing = self.repairing.lock();
+        if repairing.is_some_and(|(other, _)| other == id) {
+            *repairing = None;
         }
     }
 
     /// One at a time.
     fn check_turn(&self, id: MemberId) -> Result<(), Status> {
-        if let Some((other, since)) = *self.helped.lock()
+        if let Some((other, since)) = *self.repairing.lock()
             && other != id
             // Asked for again: the answer that it has a successor was lost.
             && other != replacement_id(self.cluster_id(), id)
-            && since.elapsed() < TURN
+            && since.elapsed() < REPAIR_SLOT_TIMEOUT
             && self.membership().get_node(&other).is_some()
         {
             return Err(later(format!("member {other} is being repaired")));
@@ -104,7 +104,7 @@ impl Member {
     }
 
     fn take_turn(&self, id: MemberId) {
-        *self.helped.lock() = Some((id, Instant::now()));
+        *self.repairing.lock() = Some((id, Instant::now()));
     }
 
     fn check_known(&self, id: MemberId) -> Result<(), Status> {

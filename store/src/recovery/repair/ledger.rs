@@ -19,7 +19,7 @@ const APART_SECONDS: i64 = 3600;
 const SETS_MAX: usize = 3;
 
 /// There while a repair has something set aside and is not done.
-const UNDER_WAY: &str = "repairing";
+const IN_PROGRESS: &str = "repairing";
 
 /// Whether a repair may begin, as far as this member itself can tell.
 pub(crate) fn allow(settings: &Settings) -> Result<(), Refusal> {
@@ -27,7 +27,7 @@ pub(crate) fn allow(settings: &Settings) -> Result<(), Refusal> {
         return Err(Refusal::Off);
     }
     let dir = &settings.config.data_dir;
-    if under_way(dir).is_some() {
+    if in_progress(dir).is_some() {
         return Ok(());
     }
     let sets = numbers(dir).map_err(Refusal::disk(dir))?;
@@ -44,15 +44,15 @@ pub(crate) fn allow(settings: &Settings) -> Result<(), Refusal> {
 
 /// From here on the repair of `kind` must come to its end: the bounds are not asked about it again.
 pub(crate) fn begin(dir: &Path, kind: &str) -> io::Result<()> {
-    let mut file = std::fs::File::create(dir.join(UNDER_WAY))?;
+    let mut file = std::fs::File::create(dir.join(IN_PROGRESS))?;
     writeln!(file, "{kind}")?;
     file.sync_all()?;
     sync_dir(dir)
 }
 
 /// What a repair was begun of that ended half way.
-pub(crate) fn under_way(dir: &Path) -> Option<String> {
-    let kind = std::fs::read_to_string(dir.join(UNDER_WAY)).ok()?;
+pub(crate) fn in_progress(dir: &Path) -> Option<String> {
+    let kind = std::fs::read_to_string(dir.join(IN_PROGRESS)).ok()?;
     Some(kind.trim().to_owned())
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn note(dir: &Path) -> io::Result<()> {
     let mut file = options.create(true).append(true).open(dir.join(FILE))?;
     writeln!(file, "{}", Timestamp::now().as_second())?;
     file.sync_all()?;
-    match std::fs::remove_file(dir.join(UNDER_WAY)) {
+    match std::fs::remove_file(dir.join(IN_PROGRESS)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
@@ -176,7 +176,7 @@ mod tests {
         };
         let settings = config.check().expect("usable");
         begin(dir.path(), TABLES).expect("begun");
-        assert_eq!(under_way(dir.path()).as_deref(), Some(TABLES));
+        assert_eq!(in_progress(dir.path()).as_deref(), Some(TABLES));
         for number in 1..=3 {
             std::fs::create_dir(dir.path().join(format!("tables.corrupt-{number}"))).expect("made");
         }

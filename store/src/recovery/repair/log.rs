@@ -6,9 +6,9 @@
 use std::io;
 use std::path::Path;
 
-use super::{Refusal, ask, ledger};
+use super::{Refusal, ledger, negotiate};
 use crate::config::Settings;
-use crate::disk::write_whole;
+use crate::disk::write_atomically;
 use crate::disk::{Disk as _, HostDisk};
 use crate::metrics::Metrics;
 use crate::raft::identity::{self, Identity};
@@ -29,7 +29,7 @@ pub(crate) async fn repair(
 ) -> Result<Identity, Refusal> {
     let dir = &settings.config.data_dir;
     tracing::error!(what, member = %old.member, "this member's log is damaged: it may have lost its vote, and what it acknowledged");
-    ask::possible(settings)?;
+    negotiate::possible(settings)?;
     let wal = dir.join(WAL);
     std::fs::create_dir_all(&wal).map_err(Refusal::disk(&wal))?;
     // Nobody else may find the folder half moved.
@@ -37,7 +37,7 @@ pub(crate) async fn repair(
         .lock(&wal.join("LOCK"))
         .map_err(Refusal::disk(&wal))?;
     mark::set(&wal, what).map_err(Refusal::disk(&wal))?;
-    let help = ask::for_help(settings, old, what, true).await?;
+    let help = negotiate::request_repair(settings, old, what, true).await?;
     let new = Identity {
         member: help.member,
         ..old
@@ -60,7 +60,7 @@ pub(crate) fn note_made(data_dir: &Path, identity: Identity) -> io::Result<()> {
     if std::fs::read(data_dir.join(MADE)).is_ok_and(|found| found == text.as_bytes()) {
         return Ok(());
     }
-    write_whole(data_dir, MADE, text.as_bytes())
+    write_atomically(data_dir, MADE, text.as_bytes())
 }
 
 /// The note on a member's log. The checksum tells the note of another member from a damaged one.

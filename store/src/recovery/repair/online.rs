@@ -18,7 +18,7 @@ use crate::offload::offload;
 use crate::raft::member::{Member, REQUEST_TIMEOUT};
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::tables::Tables as _;
-use crate::raft::transport::connect::{Client, Lane};
+use crate::raft::transport::connect::{Client, PeerChannel};
 use crate::raft::types::LogId;
 use crate::raft::wal::Wal;
 use crate::recovery::repair::fetch::{self, Fetched};
@@ -27,24 +27,24 @@ use crate::recovery::survivor::replay;
 use crate::rocks::{Rocks, RocksOptions};
 
 /// Between two looks at whether anything is wrong; they cost two loads.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Before a repair that could not be done is tried again.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The same when nothing is likely to have changed soon.
-const AGAIN_FINAL: Duration = Duration::from_secs(5 * 60);
+const RETRY_DELAY_PERMANENT: Duration = Duration::from_secs(5 * 60);
 /// An attempt that took long is not repeated for so many times as long.
 const PAUSE: u32 = 10;
 /// A comparison reads all keys of all members.
-const COMPARED: Duration = Duration::from_secs(10 * 60);
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// What a repair needs besides the member.
-pub(crate) struct Mender {
+pub(crate) struct Repairer {
     settings: Settings,
     wal: Arc<Wal>,
     metrics: Metrics,
 }
 
-impl Mender {
+impl Repairer {
     pub(crate) fn new(settings: Settings, wal: Arc<Wal>, metrics: Metrics) -> Self {
         Self {
             settings,
@@ -55,13 +55,13 @@ impl Mender {
 }
 
 /// Repairs this member whenever it is damaged. Runs until `shutdown`.
-pub(crate) async fn run_repairs(member: Arc<Member>, mender: Mender, shutdown: Shutdown) {
+pub(crate) async fn run_repairs(member: Arc<Member>, repairer: Repairer, shutdown: Shutdown) {
     let mut again = Instant::now();
     loop {
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         let damage = member.jobs().tables().damage();
         if damage.is_none() && !member.is_corrupt() {
@@ -72,14 +72,14 @@ pub(crate) async fn run_repairs(member: Arc<Member>, mender: Mender, shutdown: S
             continue;
         }
         let began = Instant::now();
-        let turn = member.mend(&mender, damage);
+        let turn = member.repair_self(&repairer, damage);
         let done = tokio::select! {
             biased;
             () = shutdown.wait() => return,
             done = Box::pin(turn) => done,
         };
         if let Err(refusal) = done {
-            member.tell(&mender.metrics, &refusal);
+            member.report_refusal(&repairer.metrics, &refusal);
             if refusal.is_final() && member.applied().is_halted() {
                 // It is of no use, and its log would grow for ever.
                 if let Err(error) = member.raft().shutdown().await {
@@ -89,9 +89,9 @@ pub(crate) async fn run_repairs(member: Arc<Member>, mender: Mender, shutdown: S
             }
             again = Instant::now()
                 + match refusal.is_final() {
-                    true => AGAIN_FINAL,
+                    true => RETRY_DELAY_PERMANENT,
                     // Comparing reads all keys of all members: not without a pause.
-                    false => AGAIN.max(began.elapsed() * PAUSE),
+                    false => RETRY_DELAY.max(began.elapsed() * PAUSE),
                 };
         }
     }
@@ -99,7 +99,7 @@ pub(crate) async fn run_repairs(member: Arc<Member>, mender: Mender, shutdown: S
 
 impl Member {
     /// Says why there is no repair: once for each reason.
-    fn tell(&self, metrics: &Metrics, refusal: &Refusal) {
+    fn report_refusal(&self, metrics: &Metrics, refusal: &Refusal) {
         let text = match refusal.is_final() {
             true => format!("corten: this member is damaged and not repaired: {refusal}"),
             false => format!("corten: this member is damaged, and its repair waits: {refusal}"),
@@ -117,7 +117,11 @@ impl Member {
         *last = Some(text);
     }
 
-    async fn mend(&self, mender: &Mender, damage: Option<String>) -> Result<(), Refusal> {
+    async fn repair_self(
+        &self,
+        repairer: &Repairer,
+        damage: Option<String>,
+    ) -> Result<(), Refusal> {
         if self.membership().nodes().count() < 2 {
             return Err(Refusal::Alone);
         }
@@ -126,11 +130,11 @@ impl Member {
             let raised = self.set_corrupt(self.id(), true).await;
             raised.map_err(|error| Refusal::Later(error.to_string()))?;
         }
-        if mender.settings.config.repair == Repair::Off {
+        if repairer.settings.config.repair == Repair::Off {
             return Err(Refusal::Off);
         }
         // One that is catching up is compared when it has.
-        if !self.has_place() {
+        if !self.has_final_role() {
             return Ok(());
         }
         if self.leading_term().is_some() {
@@ -144,7 +148,7 @@ impl Member {
         if damage.is_none() && self.agrees().await? {
             return Ok(());
         }
-        ledger::allow(&mender.settings)?;
+        ledger::allow(&repairer.settings)?;
         let what = damage.unwrap_or_else(|| "its keys differ from the others'".to_owned());
         tracing::warn!(what, "this member repairs itself from the leader's tables");
         let request = pb::RepairRequest {
@@ -154,13 +158,13 @@ impl Member {
         };
         let answer = timeout(
             REQUEST_TIMEOUT,
-            self.to_leader(Lane::Control)?.repair(request),
+            self.to_leader(PeerChannel::Control)?.repair(request),
         )
         .await;
         let answer = answer.map_err(|_| Refusal::NoLeader)?;
         answer.map_err(|status| Refusal::from_leader(&status))?;
-        self.swap(mender).await?;
-        mender.metrics.repaired("tables");
+        self.swap(repairer).await?;
+        repairer.metrics.repaired("tables");
         tracing::warn!("this member's tables were replaced by the leader's");
         // Without an answer it is asked again, while the alarm is on.
         if let Ok(false) = self.agrees().await {
@@ -170,7 +174,7 @@ impl Member {
     }
 
     /// Whether this member has come as far as it is to come.
-    fn has_place(&self) -> bool {
+    fn has_final_role(&self) -> bool {
         let membership = self.membership();
         let stays = membership
             .get_node(&self.id())
@@ -179,11 +183,11 @@ impl Member {
     }
 
     /// Fetches the leader's tables and puts them in the place of this member's.
-    async fn swap(&self, mender: &Mender) -> Result<(), Refusal> {
-        let dir = &mender.settings.config.data_dir;
+    async fn swap(&self, repairer: &Repairer) -> Result<(), Refusal> {
+        let dir = &repairer.settings.config.data_dir;
         // What the leader has by now, and what comes after, must be in the log until the end.
-        let held = mender.wal.hold();
-        let fetched = fetch::fetch(self.to_leader(Lane::Bulk)?, self.id(), dir).await?;
+        let held = repairer.wal.hold();
+        let fetched = fetch::fetch(self.to_leader(PeerChannel::Bulk)?, self.id(), dir).await?;
         // Not what is in the tables, which may take nothing more.
         let wait = self.raft().wait(Some(REQUEST_TIMEOUT));
         let given =
@@ -192,10 +196,10 @@ impl Member {
             return Err(Refusal::Later("this member lags behind".to_owned()));
         }
         let aside = ledger::aside(dir, ledger::TABLES).map_err(Refusal::disk(dir))?;
-        let wal = Arc::clone(&mender.wal);
+        let wal = Arc::clone(&repairer.wal);
         let swapped = self
             .jobs()
-            .run(move |machine| machine.replace(aside, |at| bring_to(at, &fetched, &wal)));
+            .run(move |machine| machine.replace(aside, |at| replay_to(at, &fetched, &wal)));
         let swapped = swapped.await.and_then(|swapped| swapped);
         drop(held);
         swapped.map_err(|error| Refusal::Unusable(error.to_string()))?;
@@ -212,8 +216,8 @@ impl Member {
         let request = pb::CompareMemberRequest {
             member: self.id().0,
         };
-        let mut leader = self.to_leader(Lane::Control)?;
-        let answer = timeout(COMPARED, leader.compare_member(request)).await;
+        let mut leader = self.to_leader(PeerChannel::Control)?;
+        let answer = timeout(COMPARE_TIMEOUT, leader.compare_member(request)).await;
         match answer {
             Ok(Ok(answer)) => Ok(answer.into_inner().agrees),
             Ok(Err(status)) => Err(Refusal::from_leader(&status)),
@@ -221,14 +225,14 @@ impl Member {
         }
     }
 
-    fn to_leader(&self, lane: Lane) -> Result<Client, Refusal> {
+    fn to_leader(&self, peer_channel: PeerChannel) -> Result<Client, Refusal> {
         let (leader, node) = self.leader().ok_or(Refusal::NoLeader)?;
-        Ok(self.peers().client(leader, &node, lane))
+        Ok(self.peers().client(leader, &node, peer_channel))
     }
 }
 
 /// Applies to fetched tables what this member's own log has up to a position.
-fn bring_to(at: LogId, fetched: &Fetched, wal: &Wal) -> std::io::Result<SnapshotDir> {
+fn replay_to(at: LogId, fetched: &Fetched, wal: &Wal) -> std::io::Result<SnapshotDir> {
     let failed = |error: String| std::io::Error::other(error);
     let apply = |tables: &Path| {
         let rocks = Arc::new(

@@ -13,16 +13,16 @@ use crate::raft::known_peers::{self, Peers};
 use crate::raft::member::Member;
 
 /// How often it is looked at: members change seldom, and the file matters only to a later start.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes the file whenever the membership differs from it. Runs until `shutdown`.
-pub(crate) async fn note_peers(member: Arc<Member>, data_dir: PathBuf, shutdown: Shutdown) {
+pub(crate) async fn persist_peers(member: Arc<Member>, data_dir: PathBuf, shutdown: Shutdown) {
     let mut noted: Option<Peers> = None;
     loop {
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         let now = member.other_peers();
         // A learner that has heard nothing yet knows less than the file.

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use super::{Refusal, ask, fetch, ledger};
+use super::{Refusal, fetch, ledger, negotiate};
 use crate::config::Settings;
 use crate::disk::sync_dir;
 use crate::metrics::Metrics;
@@ -31,7 +31,7 @@ pub(crate) async fn repair(
 ) -> Result<(), Refusal> {
     let dir = &settings.config.data_dir;
     tracing::error!(what, "this member's tables are damaged");
-    ask::possible(settings)?;
+    negotiate::possible(settings)?;
     let state = dir.join(STATE);
     if state.is_dir() {
         Rocks::mark(&state, what).map_err(Refusal::disk(&state))?;
@@ -63,7 +63,7 @@ async fn fetched(
 ) -> Result<fetch::Fetched, Refusal> {
     let mut attempt = 1;
     loop {
-        let help = ask::for_help(settings, identity, what, false).await?;
+        let help = negotiate::request_repair(settings, identity, what, false).await?;
         let dir = &settings.config.data_dir;
         match fetch::fetch(help.leader, identity.member, dir).await {
             Err(refusal) if !refusal.is_final() && attempt < ATTEMPTS => {

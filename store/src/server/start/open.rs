@@ -29,8 +29,8 @@ pub(super) async fn log(
     let dir = settings.config.data_dir.join(repair::log::WAL);
     let mut options = WalOptions::new(&dir);
     options.sync_seconds = metrics.wal_fsync.clone();
-    options.under_way = metrics.wal_under_way.clone();
-    options.trail = metrics.trail.clone();
+    options.in_flight = metrics.wal_in_flight.clone();
+    options.write_latency = metrics.write_latency.clone();
     let mut damage = mark::get(&dir);
     if damage.is_none() && known {
         damage = lost_log(settings, identity).await?;
@@ -44,7 +44,7 @@ pub(super) async fn log(
             Ok(wal) => {
                 let dir = &settings.config.data_dir;
                 repair::log::note_made(dir, identity)?;
-                if repair::ledger::under_way(dir).as_deref() == Some(repair::ledger::LOG) {
+                if repair::ledger::in_progress(dir).as_deref() == Some(repair::ledger::LOG) {
                     // It was killed after its last step but this one.
                     repair::ledger::note(dir)?;
                 }
@@ -95,8 +95,8 @@ pub(super) async fn state(
     let dir = settings.config.data_dir.join(repair::tables::STATE);
     // Found in an earlier life, perhaps in a row that opening does not read.
     let marked = Rocks::marked(&dir);
-    let under_way = repair::ledger::under_way(&settings.config.data_dir);
-    let half_done = (!dir.exists() && under_way.as_deref() == Some(repair::ledger::TABLES))
+    let in_flight = repair::ledger::in_progress(&settings.config.data_dir);
+    let half_done = (!dir.exists() && in_flight.as_deref() == Some(repair::ledger::TABLES))
         .then(|| "a repair of the tables was ended half way".to_owned());
     let what = match marked.as_ref().or(half_done.as_ref()) {
         Some(what) => what.clone(),

@@ -4,26 +4,26 @@
 
 use super::Verdict;
 use super::revisions::History;
-use crate::sim::client::{Ask, Operation, Told};
+use crate::sim::client::{KvRequest, Operation, Outcome};
 
 /// Judges all answered writes against what every member tells in the end.
-pub(in crate::sim) fn judge(operations: &[Operation], history: &History) -> Verdict {
+pub(in crate::sim) fn verify(operations: &[Operation], history: &History) -> Verdict {
     for operation in operations {
-        let Some((_, told)) = &operation.told else {
+        let Some((_, outcome)) = &operation.outcome else {
             continue;
         };
-        let written = match (&operation.ask, told) {
-            (Ask::Put { key, value }, Told::Put { revision })
+        let written = match (&operation.ask, outcome) {
+            (KvRequest::Put { key, value }, Outcome::Put { revision })
             | (
-                Ask::Swap { key, value, .. },
-                Told::Swapped {
+                KvRequest::Swap { key, value, .. },
+                Outcome::Swapped {
                     revision,
                     done: true,
                 },
             ) => (*revision, key, Some(value.as_str())),
             (
-                Ask::Delete { key },
-                Told::Deleted {
+                KvRequest::Delete { key },
+                Outcome::Deleted {
                     revision,
                     any: true,
                 },

@@ -73,7 +73,7 @@ impl Life {
 }
 
 /// Judges the history once no lease is left: nothing may hang on one.
-pub(in crate::sim) fn judge(history: &History) -> Verdict {
+pub(in crate::sim) fn verify(history: &History) -> Verdict {
     let mut left = BTreeMap::new();
     for (revision, key, value) in history.changes() {
         match value {
@@ -110,8 +110,8 @@ mod tests {
             value: value.map(str::to_owned),
         };
         history.learn(&change(2, Some("x")), "test").expect("new");
-        judge(&history).expect_err("it stays");
+        verify(&history).expect_err("it stays");
         history.learn(&change(3, None), "test").expect("new");
-        judge(&history).expect("it is gone");
+        verify(&history).expect("it is gone");
     }
 }

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use super::Verdict;
 use super::revisions::History;
-use crate::sim::client::{Ask, Operation, Told};
+use crate::sim::client::{KvRequest, Operation, Outcome};
 
 /// Judges all operations against the history.
-pub(in crate::sim) fn judge(operations: &[Operation], history: &History) -> Verdict {
+pub(in crate::sim) fn verify(operations: &[Operation], history: &History) -> Verdict {
     let mut answered: Vec<(&Operation, Duration, i64, bool)> = operations
         .iter()
         .filter_map(|operation| {
-            let (end, told) = operation.told.as_ref()?;
-            let (revision, wrote) = place(told)?;
+            let (end, outcome) = operation.outcome.as_ref()?;
+            let (revision, wrote) = place(outcome)?;
             Some((operation, *end, revision, wrote))
         })
         .collect();
@@ -39,24 +39,24 @@ pub(in crate::sim) fn judge(operations: &[Operation], history: &History) -> Verd
 }
 
 /// The revision an answer took place at, and whether it made it.
-fn place(told: &Told) -> Option<(i64, bool)> {
-    match told {
-        Told::Put { revision } => Some((*revision, true)),
-        Told::Got { revision, .. } => Some((*revision, false)),
-        Told::Swapped { revision, done } => Some((*revision, *done)),
-        Told::Deleted { revision, any } => Some((*revision, *any)),
-        Told::Compacted | Told::Failed(_) => None,
+fn place(outcome: &Outcome) -> Option<(i64, bool)> {
+    match outcome {
+        Outcome::Put { revision } => Some((*revision, true)),
+        Outcome::Got { revision, .. } => Some((*revision, false)),
+        Outcome::Swapped { revision, done } => Some((*revision, *done)),
+        Outcome::Deleted { revision, any } => Some((*revision, *any)),
+        Outcome::Compacted | Outcome::Failed(_) => None,
     }
 }
 
 /// Whether an answer is what the history says.
 fn agrees(operation: &Operation, at: i64, history: &History) -> Verdict {
-    let Some((_, told)) = &operation.told else {
+    let Some((_, outcome)) = &operation.outcome else {
         return Ok(());
     };
     let wrong = |what: &str| Err(format!("{operation:?}: {what}"));
-    match (&operation.ask, told) {
-        (Ask::Get { key }, Told::Got { found, .. }) => {
+    match (&operation.ask, outcome) {
+        (KvRequest::Get { key }, Outcome::Got { found, .. }) => {
             let expected = history
                 .newest(key, at)
                 .and_then(|(revision, value)| Some((revision, value?.to_owned())));
@@ -64,7 +64,7 @@ fn agrees(operation: &Operation, at: i64, history: &History) -> Verdict {
                 return wrong(&format!("the history has {expected:?}"));
             }
         }
-        (Ask::Swap { key, seen, .. }, Told::Swapped { done, .. }) => {
+        (KvRequest::Swap { key, seen, .. }, Outcome::Swapped { done, .. }) => {
             // A deleted key compares as never written.
             let before = history.newest(key, if *done { at - 1 } else { at });
             let before = before.map_or(0, |(revision, value)| value.map_or(0, |_| revision));
@@ -72,7 +72,7 @@ fn agrees(operation: &Operation, at: i64, history: &History) -> Verdict {
                 return wrong(&format!("the key was written at {before}"));
             }
         }
-        (Ask::Delete { key }, Told::Deleted { any, .. }) => {
+        (KvRequest::Delete { key }, Outcome::Deleted { any, .. }) => {
             let before = history.newest(key, if *any { at - 1 } else { at });
             if *any != before.is_some_and(|(_, value)| value.is_some()) {
                 return wrong(&format!("the key was {before:?}"));
@@ -101,40 +101,40 @@ mod tests {
         history
     }
 
-    fn operation(begin: u64, end: u64, ask: Ask, told: Told) -> Operation {
+    fn operation(begin: u64, end: u64, ask: KvRequest, outcome: Outcome) -> Operation {
         Operation {
             client: 0,
             ask,
             begin: Duration::from_millis(begin),
-            told: Some((Duration::from_millis(end), told)),
+            outcome: Some((Duration::from_millis(end), outcome)),
         }
     }
 
     fn get(begin: u64, revision: i64, found: i64) -> Operation {
-        let ask = Ask::Get {
+        let ask = KvRequest::Get {
             key: "a".to_owned(),
         };
         let found = Some((found, found.to_string()));
-        operation(begin, begin + 5, ask, Told::Got { revision, found })
+        operation(begin, begin + 5, ask, Outcome::Got { revision, found })
     }
 
     fn put(begin: u64, revision: i64) -> Operation {
-        let ask = Ask::Put {
+        let ask = KvRequest::Put {
             key: "a".to_owned(),
             value: revision.to_string(),
         };
-        operation(begin, begin + 5, ask, Told::Put { revision })
+        operation(begin, begin + 5, ask, Outcome::Put { revision })
     }
 
     #[test]
     fn a_stale_read_and_a_wrong_one_are_noticed() {
         let good = [put(0, 2), put(10, 3), get(12, 2, 2), get(20, 3, 3)];
-        judge(&good, &history()).expect("one order fits");
+        verify(&good, &history()).expect("one order fits");
         let stale = [put(0, 2), put(10, 3), get(20, 2, 2)];
-        judge(&stale, &history()).expect_err("3 was known");
+        verify(&stale, &history()).expect_err("3 was known");
         let wrong = [put(0, 2), put(10, 3), get(20, 3, 2)];
-        judge(&wrong, &history()).expect_err("3 wrote it");
+        verify(&wrong, &history()).expect_err("3 wrote it");
         let backwards = [put(0, 3), put(10, 2)];
-        judge(&backwards, &history()).expect_err("3 was before");
+        verify(&backwards, &history()).expect_err("3 was before");
     }
 }

@@ -9,7 +9,7 @@ use super::Verdict;
 use super::revisions::History;
 
 /// Judges the history: the workload never writes a value twice.
-pub(in crate::sim) fn judge(history: &History) -> Verdict {
+pub(in crate::sim) fn verify(history: &History) -> Verdict {
     let mut written = BTreeMap::new();
     for (revision, _, value) in history.changes() {
         let Some(value) = value else { continue };

@@ -8,18 +8,18 @@ use std::collections::BTreeSet;
 use super::Verdict;
 use super::revisions::History;
 use crate::replica::ProposeError;
-use crate::sim::client::{Ask, Operation, Told};
+use crate::sim::client::{KvRequest, Operation, Outcome};
 
 /// Judges all refusals against the history. Values are never used twice.
-pub(in crate::sim) fn judge(operations: &[Operation], history: &History) -> Verdict {
+pub(in crate::sim) fn verify(operations: &[Operation], history: &History) -> Verdict {
     let certain = [ProposeError::NoLeader, ProposeError::TooManyRequests];
     let certain = certain.map(|error| error.to_string());
     let written: BTreeSet<&str> = history.changes().filter_map(|(.., value)| value).collect();
     for operation in operations {
-        let Some((_, Told::Failed(why))) = &operation.told else {
+        let Some((_, Outcome::Failed(why))) = &operation.outcome else {
             continue;
         };
-        let (Ask::Put { value, .. } | Ask::Swap { value, .. }) = &operation.ask else {
+        let (KvRequest::Put { value, .. } | KvRequest::Swap { value, .. }) = &operation.ask else {
             continue;
         };
         if certain.contains(why) && written.contains(value.as_str()) {

@@ -14,17 +14,17 @@ pub(in crate::sim) struct History(BTreeMap<i64, (String, Option<String>)>);
 impl History {
     /// Somebody was told of a change.
     pub(in crate::sim) fn learn(&mut self, change: &Change, from: &str) -> Result<(), String> {
-        let told = (change.key.clone(), change.value.clone());
+        let outcome = (change.key.clone(), change.value.clone());
         let known = self
             .0
             .entry(change.revision)
-            .or_insert_with(|| told.clone());
-        if *known == told {
+            .or_insert_with(|| outcome.clone());
+        if *known == outcome {
             return Ok(());
         }
         let revision = change.revision;
         Err(format!(
-            "revision {revision} was {known:?}, and is {told:?} to {from}"
+            "revision {revision} was {known:?}, and is {outcome:?} to {from}"
         ))
     }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::super::client::{self, Ask, Inbox, News, Operation, Told};
+use super::super::client::{self, HostEvent, Inbox, KvRequest, Operation, Outcome};
 use super::super::invariants::leases::lease_of;
 use super::{KEYS, World};
 
 /// A client that has no answer after this goes on without.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
     pub(super) fn start_operations(&mut self) {
@@ -35,13 +35,13 @@ impl World {
                 client: number,
                 ask,
                 begin: self.now,
-                told: None,
+                outcome: None,
             });
             self.clients[number].waiting = Some(operation);
         }
     }
 
-    fn choose(&mut self, client: usize) -> Ask {
+    fn choose(&mut self, client: usize) -> KvRequest {
         let slot = self.rng.random_range(0..KEYS.len());
         let key = KEYS[slot].to_owned();
         let mut value = format!("{}.{client}", self.operations.len());
@@ -49,18 +49,18 @@ impl World {
             value.push_str(&"x".repeat(self.rng.random_range(0..6000)));
         }
         match self.rng.random_range(0..100) {
-            0..=44 => Ask::Put { key, value },
-            45..=79 => Ask::Get { key },
-            80..=91 => Ask::Swap {
+            0..=44 => KvRequest::Put { key, value },
+            45..=79 => KvRequest::Get { key },
+            80..=91 => KvRequest::Swap {
                 key,
                 seen: self.clients[client].seen[slot],
                 value,
             },
-            92..=96 => Ask::Delete { key },
+            92..=96 => KvRequest::Delete { key },
             _ => {
                 let active = self.active().into_iter();
                 let safe = active.map(|id| self.watchers[id].progress.next());
-                Ask::Compact {
+                KvRequest::Compact {
                     revision: safe.min().unwrap_or(2) - 1,
                 }
             }
@@ -70,7 +70,7 @@ impl World {
     pub(super) fn give_up(&mut self) {
         for client in &mut self.clients {
             if let Some(operation) = client.waiting
-                && self.now > self.operations[operation].begin + PATIENCE
+                && self.now > self.operations[operation].begin + TIMEOUT
             {
                 client.waiting = None;
             }
@@ -96,15 +96,17 @@ impl World {
         let news = std::mem::take(&mut *self.inbox.lock());
         for news in news {
             match news {
-                News::Members { number, members } => self.listed(number, members),
-                News::Answer { operation, told } => self.answered(operation, told),
-                News::Held { holder, answer } => self.held(holder, answer),
-                News::Shown {
+                HostEvent::Members { number, members } => self.listed(number, members),
+                HostEvent::Answer { operation, outcome } => self.answered(operation, outcome),
+                HostEvent::Held { holder, answer } => self.held(holder, answer),
+                HostEvent::Shown {
                     watcher,
                     life,
                     changes,
                 } if life == self.watchers[watcher].life => self.shown(watcher, &changes),
-                News::WatchEnded { watcher, life, why } if life == self.watchers[watcher].life => {
+                HostEvent::WatchEnded { watcher, life, why }
+                    if life == self.watchers[watcher].life =>
+                {
                     self.note(format!("watcher {watcher} ended: {why}"));
                     if why.starts_with("canceled") {
                         self.violation(format!("watcher {watcher}: {why}"));
@@ -114,29 +116,29 @@ impl World {
                     watcher.life += 1;
                     watcher.retry = self.now + Duration::from_millis(50);
                 }
-                News::Shown { .. } | News::WatchEnded { .. } => {}
+                HostEvent::Shown { .. } | HostEvent::WatchEnded { .. } => {}
             }
         }
     }
 
-    fn answered(&mut self, number: usize, told: Told) {
+    fn answered(&mut self, number: usize, outcome: Outcome) {
         let client = self.operations[number].client;
         if self.clients[client].waiting != Some(number) {
             return;
         }
-        self.note(format!("#{number} is told {told:?}"));
+        self.note(format!("#{number} is told {outcome:?}"));
         self.clients[client].waiting = None;
-        let (Ask::Put { key, .. } | Ask::Get { key } | Ask::Swap { key, .. }) =
+        let (KvRequest::Put { key, .. } | KvRequest::Get { key } | KvRequest::Swap { key, .. }) =
             &self.operations[number].ask
         else {
-            self.operations[number].told = Some((self.now, told));
+            self.operations[number].outcome = Some((self.now, outcome));
             return;
         };
         let slot = KEYS.iter().position(|known| known == key);
-        let seen = match &told {
-            Told::Put { revision } => Some(*revision),
-            Told::Got { found, .. } => Some(found.as_ref().map_or(0, |(revision, _)| *revision)),
-            Told::Swapped {
+        let seen = match &outcome {
+            Outcome::Put { revision } => Some(*revision),
+            Outcome::Got { found, .. } => Some(found.as_ref().map_or(0, |(revision, _)| *revision)),
+            Outcome::Swapped {
                 revision,
                 done: true,
             } => Some(*revision),
@@ -145,7 +147,7 @@ impl World {
         if let (Some(slot), Some(seen)) = (slot, seen) {
             self.clients[client].seen[slot] = seen;
         }
-        self.operations[number].told = Some((self.now, told));
+        self.operations[number].outcome = Some((self.now, outcome));
     }
 
     fn shown(&mut self, watcher: usize, changes: &[client::Change]) {

@@ -1,6 +1,6 @@
 //! Writing a bbolt file from its first byte to its last, with no more than a page under way of each level in memory.
 //!
-//! The heads come first and name the root and the number of pages, which only the end would tell. So both are promised: `Room`
+//! The heads come first and name the root and the number of pages, which only the end would tell. So both are promised: `SizeEstimate`
 //! says from the sizes of all pairs, in whatever order, how many pages they take at most; the root is the last of them, and what
 //! is left before it are free pages, as any bbolt file has some. Not what the pairs mean. Invariant: pairs of a tree are added in
 //! the order of their names, and what is promised is kept or the file is not finished.
@@ -23,12 +23,12 @@ const NO_FREE_LIST: u64 = u64::MAX;
 
 /// The most room that a tree may take.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Room {
+pub(crate) struct SizeEstimate {
     bytes: u64,
     name_len_max: u64,
 }
 
-impl Room {
+impl SizeEstimate {
     /// Counts a pair.
     pub(crate) fn add(&mut self, name_len: usize, value_len: usize) {
         self.bytes += (ELEMENT + name_len + value_len) as u64;
@@ -60,8 +60,8 @@ pub(crate) struct Pages<W> {
 }
 
 /// Bytes of a file with trees of these sizes.
-pub(crate) fn file_len(trees: impl IntoIterator<Item = Room>) -> u64 {
-    let trees: u64 = trees.into_iter().map(Room::pages).sum();
+pub(crate) fn file_len(trees: impl IntoIterator<Item = SizeEstimate>) -> u64 {
+    let trees: u64 = trees.into_iter().map(SizeEstimate::pages).sum();
     (METAS + trees + 1) * PAGE as u64
 }
 

@@ -23,7 +23,7 @@ use super::{
     SCHEDULED, name,
 };
 use crate::snapshot::STORAGE_VERSION;
-use crate::snapshot::bolt::write::{Pages, Room, Tree, file_len};
+use crate::snapshot::bolt::write::{Pages, SizeEstimate, Tree, file_len};
 
 /// Why no such file could be made.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +53,7 @@ impl<'a> Export<'a> {
         wanted: impl Fn() -> bool,
     ) -> Result<Self, ExportError> {
         let state = Exporter::new(view)?;
-        let mut keys = Room::default();
+        let mut keys = SizeEstimate::default();
         // For a revision without a change.
         keys.add(NAME_LEN, 0);
         state.outlines(|outline| match wanted() {
@@ -68,7 +68,7 @@ impl<'a> Export<'a> {
             pairs.sort_unstable();
         }
         let small = buckets.iter().map(|(_, pairs)| {
-            let mut room = Room::default();
+            let mut room = SizeEstimate::default();
             for (name, value) in pairs {
                 room.add(name.len(), value.len());
             }

@@ -25,7 +25,7 @@ pub(super) struct Etcdctl {
 }
 
 /// What a command that ended has said.
-pub(super) struct Said {
+pub(super) struct CommandOutput {
     pub(super) ok: bool,
     pub(super) out: String,
     pub(super) err: String,
@@ -90,7 +90,7 @@ impl Etcdctl {
     }
 
     /// Runs a command to its end.
-    pub(super) async fn run(&self, args: &[&str], input: &str) -> Said {
+    pub(super) async fn run(&self, args: &[&str], input: &str) -> CommandOutput {
         let child = self.command(args).spawn();
         let mut child = child.unwrap_or_else(|error| {
             panic!(
@@ -107,7 +107,7 @@ impl Etcdctl {
             .unwrap_or_else(|_| panic!("{} {args:?} does not end", self.binary))
             .expect("an outcome");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).trim_end().to_owned();
-        Said {
+        CommandOutput {
             ok: output.status.success(),
             out: text(output.stdout),
             err: text(output.stderr),
@@ -163,10 +163,10 @@ impl Etcdctl {
     }
 
     /// Starts a command that goes on by itself.
-    pub(super) fn start(&self, args: &[&str]) -> Going {
+    pub(super) fn start(&self, args: &[&str]) -> RunningCommand {
         let mut child = self.command(args).spawn().expect("it ran before");
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        Going {
+        RunningCommand {
             child,
             lines,
             what: format!("{} {args:?}", self.binary),
@@ -175,13 +175,13 @@ impl Etcdctl {
 }
 
 /// A command under way; dropping it kills it.
-pub(super) struct Going {
+pub(super) struct RunningCommand {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     what: String,
 }
 
-impl Going {
+impl RunningCommand {
     /// The next line it prints.
     pub(super) async fn line(&mut self) -> String {
         let line = timeout(DEADLINE, self.lines.next_line()).await;

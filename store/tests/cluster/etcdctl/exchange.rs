@@ -20,12 +20,12 @@ const ROOT: &str = "--user=root:secret";
 const ADA: &str = "--user=ada:pw";
 
 /// A store as somebody with a name sees it.
-struct Seen {
+struct Observed {
     etcdctl: Etcdctl,
     user: &'static str,
 }
 
-impl Seen {
+impl Observed {
     async fn ok(&self, args: &[&str]) -> String {
         self.etcdctl.ok(&[&[self.user], args].concat()).await
     }
@@ -74,7 +74,7 @@ struct Content {
 }
 
 /// What `made` says is there, with all events up to one that puts `last`.
-async fn look(root: &Seen, made: &Made, last: &str) -> Content {
+async fn look(root: &Observed, made: &Made, last: &str) -> Content {
     let compacted = made.compacted;
     let revision = root.revision().await;
     let mut keys = Vec::new();
@@ -195,7 +195,7 @@ async fn a_cluster_moves_to_etcd_and_back() {
     let etcdctl = Etcdctl::all(&ours).await.pop().expect("the newest");
     let made = make(&etcdctl).await;
     add_users(&etcdctl).await;
-    let seen = |etcdctl: &Etcdctl| Seen {
+    let seen = |etcdctl: &Etcdctl| Observed {
         etcdctl: etcdctl.clone(),
         user: ROOT,
     };

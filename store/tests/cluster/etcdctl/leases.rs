@@ -1,6 +1,6 @@
 //! Leases, and what is built on them: locks and elections.
 
-use super::command::{Etcdctl, Going};
+use super::command::{Etcdctl, RunningCommand};
 use super::start;
 use crate::harness::wait_for;
 
@@ -22,10 +22,13 @@ async fn etcdctl_grants_renews_and_revokes_leases() {
         etcdctl
             .ok(&["put", &key, "v", &format!("--lease={lease}")])
             .await;
-        let told = etcdctl.ok(&["lease", "timetolive", &lease, "--keys"]).await;
+        let reported = etcdctl.ok(&["lease", "timetolive", &lease, "--keys"]).await;
         let begin = format!("lease {lease} granted with TTL(100s), remaining(");
-        assert!(told.starts_with(&begin), "{told}");
-        assert!(told.ends_with(&format!("attached keys([{key}])")), "{told}");
+        assert!(reported.starts_with(&begin), "{reported}");
+        assert!(
+            reported.ends_with(&format!("attached keys([{key}])")),
+            "{reported}"
+        );
         etcdctl
             .prints(
                 &["lease", "keep-alive", "--once", &lease],
@@ -98,7 +101,7 @@ async fn etcdctl_locks_one_at_a_time() {
     }
 }
 
-async fn elected(candidate: &mut Going, name: &str, value: &str) {
+async fn elected(candidate: &mut RunningCommand, name: &str, value: &str) {
     let key = candidate.line().await;
     assert!(key.starts_with(&format!("{name}/")), "{key}");
     assert_eq!(candidate.line().await, value);

@@ -32,7 +32,7 @@ pub(super) struct Files {
     /// A present name of each inode that the kernel has asked for; each look-up brings it up to date.
     paths: Mutex<HashMap<u64, PathBuf>>,
     open: Mutex<HashMap<u64, Arc<Open>>>,
-    folders: Mutex<HashMap<u64, Arc<Vec<Item>>>>,
+    directories: Mutex<HashMap<u64, Arc<Vec<Item>>>>,
     next: AtomicU64,
     switches: Arc<Switches>,
     power: Arc<Power>,
@@ -65,7 +65,7 @@ impl Files {
             root_ino,
             paths: Mutex::default(),
             open: Mutex::default(),
-            folders: Mutex::default(),
+            directories: Mutex::default(),
             next: AtomicU64::new(1),
             switches,
             power,
@@ -213,7 +213,7 @@ impl Files {
             });
         }
         let handle = self.next.fetch_add(1, Ordering::Relaxed);
-        self.folders.lock().insert(handle, Arc::new(items));
+        self.directories.lock().insert(handle, Arc::new(items));
         Ok(FileHandle(handle))
     }
 

@@ -19,7 +19,7 @@ pub(super) struct Names {
     /// Holds what removed names led to.
     grave: tempfile::TempDir,
     /// The same, open.
-    folder: Arc<File>,
+    directory: Arc<File>,
     next: AtomicU64,
     changes: Mutex<Vec<Change>>,
 }
@@ -32,7 +32,7 @@ struct Change {
 
 /// A name in a folder, which may have moved since.
 struct Name {
-    folder: Arc<File>,
+    directory: Arc<File>,
     ino: u64,
     name: OsString,
 }
@@ -50,7 +50,7 @@ impl Default for Names {
     fn default() -> Self {
         let grave = tempfile::tempdir().expect("temp dir");
         Self {
-            folder: Arc::new(File::open(grave.path()).expect("opened")),
+            directory: Arc::new(File::open(grave.path()).expect("opened")),
             grave,
             next: AtomicU64::default(),
             changes: Mutex::default(),
@@ -101,14 +101,14 @@ impl Names {
     /// The folder of this inode was synced.
     pub(super) fn synced(&self, ino: u64) {
         let mut changes = self.changes.lock();
-        let mut folders = HashSet::from([ino]);
+        let mut directories = HashSet::from([ino]);
         // From the last to the first: what was in a folder that is gone went before it.
         for number in (0..changes.len()).rev() {
-            if !folders.contains(&changes[number].name.ino) {
+            if !directories.contains(&changes[number].name.ino) {
                 continue;
             }
             if let Before::Removed(held) = changes.remove(number).before {
-                folders.extend(self.forget(&held));
+                directories.extend(self.forget(&held));
             }
         }
     }
@@ -133,7 +133,7 @@ impl Names {
     fn held(&self) -> Name {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         Name {
-            folder: Arc::clone(&self.folder),
+            directory: Arc::clone(&self.directory),
             ino: 0,
             name: number.to_string().into(),
         }
@@ -157,14 +157,23 @@ fn name(changes: &[Change], path: &Path) -> io::Result<Name> {
     let (parent, name) = path.parent().zip(path.file_name()).expect("not the root");
     let ino = parent.metadata()?.ino();
     let mut known = changes.iter().map(|change| &change.name);
-    let folder = match known.find(|name| name.ino == ino) {
-        Some(name) => Arc::clone(&name.folder),
+    let directory = match known.find(|name| name.ino == ino) {
+        Some(name) => Arc::clone(&name.directory),
         None => Arc::new(File::open(parent)?),
     };
     let name = name.to_owned();
-    Ok(Name { folder, ino, name })
+    Ok(Name {
+        directory,
+        ino,
+        name,
+    })
 }
 
 fn relocate(from: &Name, to: &Name) -> io::Result<()> {
-    Ok(renameat(&from.folder, &from.name, &to.folder, &to.name)?)
+    Ok(renameat(
+        &from.directory,
+        &from.name,
+        &to.directory,
+        &to.name,
+    )?)
 }

@@ -24,7 +24,7 @@ impl Operation {
 
 /// What may become of an operation.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Trouble {
+pub(crate) enum InjectedFault {
     Slow(Duration),
     /// At random, up to this.
     SlowUpTo(Duration),
@@ -40,7 +40,7 @@ pub(super) struct Switches {
 }
 
 struct State {
-    set: Vec<(&'static str, Operation, Trouble)>,
+    set: Vec<(&'static str, Operation, InjectedFault)>,
     asked: [u64; 3],
     failed: [u64; 3],
     rng: StdRng,
@@ -62,9 +62,9 @@ impl Default for Switches {
 }
 
 impl Switches {
-    pub(super) fn set(&self, part: &'static str, operation: Operation, trouble: Trouble) {
+    pub(super) fn set(&self, part: &'static str, operation: Operation, trouble: InjectedFault) {
         let mut state = self.state.lock();
-        let other = |(p, o, _): &(&str, Operation, Trouble)| (*p, *o) != (part, operation);
+        let other = |(p, o, _): &(&str, Operation, InjectedFault)| (*p, *o) != (part, operation);
         state.set.retain(other);
         state.set.push((part, operation, trouble));
         self.changed.notify_all();
@@ -93,15 +93,15 @@ impl Switches {
             let found = set.find(|(part, of, _)| *of == operation && path.contains(part));
             match found.map(|(_, _, trouble)| *trouble) {
                 None => return Ok(()),
-                Some(Trouble::Slow(delay)) => break delay,
-                Some(Trouble::SlowUpTo(most)) => {
+                Some(InjectedFault::Slow(delay)) => break delay,
+                Some(InjectedFault::SlowUpTo(most)) => {
                     break most.mul_f64(state.rng.random_range(0.0..1.0));
                 }
-                Some(Trouble::Fails) => {
+                Some(InjectedFault::Fails) => {
                     state.failed[operation as usize] += 1;
                     return Err(std::io::Error::from_raw_os_error(libc::EIO));
                 }
-                Some(Trouble::Hangs) => self.changed.wait(&mut state),
+                Some(InjectedFault::Hangs) => self.changed.wait(&mut state),
             }
         };
         drop(state);

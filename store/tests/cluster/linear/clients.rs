@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 use super::super::harness::wait_for;
 use super::super::history::Change;
 use super::super::process::Processes;
-use super::{Did, Found, Operation, Seen};
+use super::{Found, Observed, Operation, Outcome};
 
 /// Few, so that those who read and write meet. Nobody else has keys with this beginning.
 const KEYS: [&str; 3] = ["x/a", "x/b", "x/c"];
@@ -29,7 +29,7 @@ const KEYS: [&str; 3] = ["x/a", "x/b", "x/c"];
 const END: &str = "x0";
 const CLIENTS: usize = 9;
 /// An operation that takes longer has an unknown outcome, and is not judged.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The operations and their clients.
 pub(crate) struct Clients {
@@ -112,11 +112,11 @@ async fn client(
 
 /// Notes what is answered in time, and gives it.
 async fn noted(
-    call: impl Future<Output = Option<(i64, Did)>>,
+    call: impl Future<Output = Option<(i64, Outcome)>>,
     done: &mut Vec<Operation>,
-) -> Option<Did> {
+) -> Option<Outcome> {
     let begin = Instant::now();
-    let (revision, did) = timeout(PATIENCE, call).await.ok()??;
+    let (revision, did) = timeout(TIMEOUT, call).await.ok()??;
     done.push(Operation {
         begin,
         end: Instant::now(),
@@ -134,36 +134,36 @@ fn found(kv: KeyValue) -> Found {
     }
 }
 
-fn seen(from: &str, to: &str, kvs: impl IntoIterator<Item = KeyValue>) -> Seen {
-    Seen {
+fn seen(from: &str, to: &str, kvs: impl IntoIterator<Item = KeyValue>) -> Observed {
+    Observed {
         from: from.to_owned(),
         to: to.to_owned(),
         found: kvs.into_iter().map(found).collect(),
     }
 }
 
-fn only_read(seen: Vec<Seen>) -> Did {
-    Did::Read { seen, unlike: None }
+fn only_read(seen: Vec<Observed>) -> Outcome {
+    Outcome::Read { seen, unlike: None }
 }
 
-async fn put(mut kv: KvClient<Channel>, key: &str, value: &str) -> Option<(i64, Did)> {
+async fn put(mut kv: KvClient<Channel>, key: &str, value: &str) -> Option<(i64, Outcome)> {
     let mut request = put_request(key, value);
     request.prev_kv = true;
     let answer = kv.put(request).await.ok()?.into_inner();
-    let did = Did::Changed {
+    let did = Outcome::Changed {
         changes: vec![Change::put(key, value.to_owned())],
         before: vec![seen(key, "", answer.prev_kv)],
     };
     Some((answer.header?.revision, did))
 }
 
-async fn range(mut kv: KvClient<Channel>, from: &str, to: &str) -> Option<(i64, Did)> {
+async fn range(mut kv: KvClient<Channel>, from: &str, to: &str) -> Option<(i64, Outcome)> {
     let answer = kv.range(range_request(from, to)).await.ok()?.into_inner();
     let did = only_read(vec![seen(from, to, answer.kvs)]);
     Some((answer.header?.revision, did))
 }
 
-async fn delete(mut kv: KvClient<Channel>, from: &str, to: &str) -> Option<(i64, Did)> {
+async fn delete(mut kv: KvClient<Channel>, from: &str, to: &str) -> Option<(i64, Outcome)> {
     let request = etcd::DeleteRangeRequest {
         key: from.to_owned().into(),
         range_end: to.to_owned().into(),
@@ -182,12 +182,12 @@ async fn delete(mut kv: KvClient<Channel>, from: &str, to: &str) -> Option<(i64,
         only_read(vec![before])
     } else {
         let before = vec![before];
-        Did::Changed { changes, before }
+        Outcome::Changed { changes, before }
     };
     Some((answer.header?.revision, did))
 }
 
-async fn read_both(mut kv: KvClient<Channel>, keys: [&str; 2]) -> Option<(i64, Did)> {
+async fn read_both(mut kv: KvClient<Channel>, keys: [&str; 2]) -> Option<(i64, Outcome)> {
     let request = etcd::TxnRequest {
         success: keys.map(get_op).to_vec(),
         ..Default::default()
@@ -203,9 +203,9 @@ async fn swap(
     keys: [&str; 2],
     value: &str,
     done: &mut Vec<Operation>,
-) -> Option<Did> {
+) -> Option<Outcome> {
     let read = noted(read_both(kv.clone(), keys), done).await?;
-    let Did::Read { seen, .. } = read else {
+    let Outcome::Read { seen, .. } = read else {
         unreachable!("it only reads");
     };
     noted(swap_seen(kv, keys, value, seen), done).await
@@ -215,9 +215,9 @@ async fn swap_seen(
     mut kv: KvClient<Channel>,
     keys: [&str; 2],
     value: &str,
-    mut expected: Vec<Seen>,
-) -> Option<(i64, Did)> {
-    let compare = |seen: &Seen| etcd::Compare {
+    mut expected: Vec<Observed>,
+) -> Option<(i64, Outcome)> {
+    let compare = |seen: &Observed| etcd::Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Mod as i32,
         key: seen.from.clone().into(),
@@ -242,14 +242,14 @@ async fn swap_seen(
     }
     let did = if answer.succeeded {
         let changes = keys.into_iter().zip(values);
-        Did::Changed {
+        Outcome::Changed {
             changes: changes
                 .map(|(key, value)| Change::put(key, value))
                 .collect(),
             before: expected,
         }
     } else {
-        Did::Read {
+        Outcome::Read {
             seen: seen_by(keys, answer.responses),
             unlike: Some(expected),
         }
@@ -258,7 +258,7 @@ async fn swap_seen(
 }
 
 /// What the reads of a transaction saw.
-fn seen_by(keys: [&str; 2], responses: Vec<etcd::ResponseOp>) -> Vec<Seen> {
+fn seen_by(keys: [&str; 2], responses: Vec<etcd::ResponseOp>) -> Vec<Observed> {
     assert_eq!(responses.len(), keys.len(), "an answer for each operation");
     let one = |(key, op): (&str, etcd::ResponseOp)| match op.response {
         Some(Response::ResponseRange(answer)) => seen(key, "", answer.kvs),

@@ -236,7 +236,7 @@ fn content_that_looks_like_headers_made_a_start_take_minutes() {
     data.resize(16, 0);
     data.extend(head.repeat(512 << 10));
     // It cannot be told from a log that had gone on, and is told so before long.
-    assert!(ending::is_damaged(&Bytes::from(data), 0, 0));
+    assert!(torn_tail::is_damaged(&Bytes::from(data), 0, 0));
 }
 
 #[test]

@@ -18,14 +18,14 @@ fn prepare(disk: &SimDisk) -> Result<(Wal, Flusher), WalError> {
 }
 
 /// All that a log tells.
-type Told = (
+type LogContents = (
     Option<Vote>,
     Option<LogId>,
     (Option<LogId>, Option<LogId>),
     Vec<Entry>,
 );
 
-fn told(wal: &Wal) -> Told {
+fn log_contents(wal: &Wal) -> LogContents {
     (wal.vote(), wal.committed(), wal.bounds(), all(wal))
 }
 
@@ -49,7 +49,7 @@ enum Taken {
 /// Flips bits in the last file of a log.
 struct Flips {
     disk: SimDisk,
-    before: Told,
+    before: LogContents,
     /// Bytes of the file up to the last one that is set.
     written: usize,
 }
@@ -58,7 +58,7 @@ impl Flips {
     /// Of a log whose writes are all synced.
     fn new(disk: SimDisk) -> Flips {
         let (wal, _) = prepare(&disk).expect("a good log");
-        let before = told(&wal);
+        let before = log_contents(&wal);
         let mut written = 0;
         let _ = disk.changed(|data| written = super::damage::end_of_records(data));
         Flips {
@@ -75,7 +75,11 @@ impl Flips {
             Err(error) => panic!("bit {bit} of byte {byte}: {error}"),
             Ok((wal, _)) => {
                 let end = self.written;
-                assert_eq!(told(&wal), self.before, "bit {bit} of {byte}, end {end}");
+                assert_eq!(
+                    log_contents(&wal),
+                    self.before,
+                    "bit {bit} of {byte}, end {end}"
+                );
                 Taken::ForNothing
             }
         }

@@ -267,7 +267,7 @@ impl Filesystem for Files {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let items = self.folders.lock().get(&handle.0).cloned();
+        let items = self.directories.lock().get(&handle.0).cloned();
         let items = items.unwrap_or_default();
         for (next, item) in (1..)
             .zip(items.iter())
@@ -288,7 +288,7 @@ impl Filesystem for Files {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.folders.lock().remove(&handle.0);
+        self.directories.lock().remove(&handle.0);
         reply.ok();
     }
 
@@ -303,9 +303,9 @@ impl Filesystem for Files {
         let synced = || {
             let path = self.path(ino)?;
             self.switches.pass(Operation::Sync, &path)?;
-            let folder = File::open(path)?;
-            folder.sync_all()?;
-            self.names.synced(folder.metadata()?.ino());
+            let directory = File::open(path)?;
+            directory.sync_all()?;
+            self.names.synced(directory.metadata()?.ino());
             Ok::<_, io::Error>(())
         };
         answer!(reply, synced(), |()| reply.ok());

@@ -1,5 +1,5 @@
 //! Holds the table files of an open database, so that their space is not freed all at once when the engine deletes them
-//! (`crate::trickle` says why).
+//! (`crate::gradual_delete` says why).
 //!
 //! The engine neither knows nor cares: it deletes names, and names are gone at once. Invariant: a file is freed when it has
 //! no name any more, neither here nor in a checkpoint; until then it is only held.
@@ -11,20 +11,20 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, SystemTime};
 
-use crate::trickle;
+use crate::gradual_delete;
 
 /// How often the folder is looked at. Tables that come and go in between are small.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How the engine names its tables.
 const TABLE: &str = "sst";
 
 /// Holds the tables of a folder as long as it lives.
-pub(super) struct Held {
+pub(super) struct DeferredUnlink {
     /// Dropping it ends the thread.
     _until: Option<Sender<()>>,
 }
 
-impl Held {
+impl DeferredUnlink {
     /// Begins to hold what is in `dir` and what comes. Without a thread nothing is held, and nothing else is lost.
     pub(super) fn begin(dir: &Path) -> Self {
         let (until, ended) = channel();
@@ -51,7 +51,7 @@ impl Held {
 fn run(mut tables: Tables, ended: &Receiver<()>) {
     loop {
         tables.look();
-        if ended.recv_timeout(LOOK) == Err(RecvTimeoutError::Disconnected) {
+        if ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
             tables.end();
             return;
         }
@@ -72,9 +72,9 @@ struct Tables {
 impl Tables {
     fn look(&mut self) {
         self.elsewhere.retain_mut(|file| {
-            let gone = trickle::is_nameless(file);
+            let gone = gradual_delete::is_unlinked(file);
             if gone && let Ok(file) = file.try_clone() {
-                trickle::free(file);
+                gradual_delete::free(file);
             }
             !gone
         });
@@ -107,8 +107,8 @@ impl Tables {
             }
         }
         for file in before.into_values() {
-            match trickle::is_nameless(&file) {
-                true => trickle::free(file),
+            match gradual_delete::is_unlinked(&file) {
+                true => gradual_delete::free(file),
                 false => self.elsewhere.push(file),
             }
         }
@@ -117,7 +117,7 @@ impl Tables {
     /// The database is closed, and its folder deleted or not.
     fn end(self) {
         for file in self.held.into_values().chain(self.elsewhere) {
-            trickle::free(file);
+            gradual_delete::free(file);
         }
     }
 }
@@ -125,14 +125,14 @@ impl Tables {
 /// A file to hold; nothing when the file system does not count names, so that their end could not be seen.
 fn open(path: &Path) -> Option<File> {
     let file = File::options().write(true).open(path).ok()?;
-    (!trickle::is_nameless(&file)).then_some(file)
+    (!gradual_delete::is_unlinked(&file)).then_some(file)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trickle::size;
-    use crate::trickle::tests::{made, wait_until_freed};
+    use crate::gradual_delete::size;
+    use crate::gradual_delete::tests::{made, wait_until_freed};
 
     fn tables(dir: &Path) -> Tables {
         Tables {
@@ -191,7 +191,7 @@ mod tests {
         tables.end();
         let gone = dir.path().join("2.sst");
         let behind = made(&gone);
-        trickle::remove(&gone).expect("removed");
+        gradual_delete::remove(&gone).expect("removed");
         wait_until_freed(&behind);
         assert_eq!(size(&file), 5 << 20);
     }

@@ -16,7 +16,7 @@ use crate::raft::transport::dial::{Dial, HostNetwork};
 use crate::raft::types::{LogId, MemberId, Node};
 
 /// How long one member may take for all its answers. A busy one must not be taken for a lost one.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one member says.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(super) async fn all(
     let asked = others.into_iter().map(|(id, node)| {
         let client = connect::client(cluster, id, &node.peer_urls, Arc::clone(&dialer));
         async move {
-            let answer = timeout(PATIENCE, ask(client, cluster)).await;
+            let answer = timeout(TIMEOUT, ask(client, cluster)).await;
             (id, (node, answer.unwrap_or(Answer::Silent)))
         }
     });

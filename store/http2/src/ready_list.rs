@@ -10,33 +10,33 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
 /// Bytes of bodies that were read and of which the client is not told yet. Much less than its window.
-const UNTOLD_BYTES: usize = 256 << 10;
+const WINDOW_UPDATE_BYTES: usize = 256 << 10;
 
 /// What wakes the task of a connection.
 #[derive(Debug, Default)]
-pub(super) struct Bell {
-    rung: Mutex<Vec<u32>>,
+pub(super) struct ReadyList {
+    ready_streams: Mutex<Vec<u32>>,
     task: AtomicWaker,
     read: AtomicUsize,
 }
 
-impl Bell {
+impl ReadyList {
     /// Who is to be woken.
     #[inline]
-    pub(super) fn listen(&self, waker: &Waker) {
+    pub(super) fn register(&self, waker: &Waker) {
         self.task.register(waker);
     }
 
     /// The streams that were woken since the last call. Takes an empty list and gives a full one.
     #[inline]
-    pub(super) fn rung(&self, list: &mut Vec<u32>) {
-        std::mem::swap(&mut *self.rung.lock(), list);
+    pub(super) fn ready_streams(&self, list: &mut Vec<u32>) {
+        std::mem::swap(&mut *self.ready_streams.lock(), list);
     }
 
     /// Somebody has read so much of a body.
     #[inline]
     pub(super) fn add_read(&self, bytes: usize) {
-        if self.read.fetch_add(bytes, Ordering::Relaxed) + bytes >= UNTOLD_BYTES {
+        if self.read.fetch_add(bytes, Ordering::Relaxed) + bytes >= WINDOW_UPDATE_BYTES {
             self.task.wake();
         }
     }
@@ -50,42 +50,42 @@ impl Bell {
 
 /// Wakes one stream.
 #[derive(Debug)]
-pub(super) struct Rope {
+pub(super) struct StreamWaker {
     stream: u32,
-    bell: Arc<Bell>,
-    pulled: AtomicBool,
+    ready_list: Arc<ReadyList>,
+    queued: AtomicBool,
 }
 
-impl Rope {
-    pub(super) fn new(stream: u32, bell: &Arc<Bell>) -> Arc<Self> {
+impl StreamWaker {
+    pub(super) fn new(stream: u32, ready_list: &Arc<ReadyList>) -> Arc<Self> {
         Arc::new(Self {
             stream,
-            bell: Arc::clone(bell),
-            pulled: AtomicBool::new(false),
+            ready_list: Arc::clone(ready_list),
+            queued: AtomicBool::new(false),
         })
     }
 
-    pub(super) fn bell(&self) -> &Bell {
-        &self.bell
+    pub(super) fn ready_list(&self) -> &ReadyList {
+        &self.ready_list
     }
 
     /// To be called before the stream is polled, so that what wakes it meanwhile is not missed. A swap: what is polled must not be
     /// looked at before.
     #[inline]
     pub(super) fn release(&self) {
-        self.pulled.swap(false, Ordering::AcqRel);
+        self.queued.swap(false, Ordering::AcqRel);
     }
 }
 
-impl Wake for Rope {
+impl Wake for StreamWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.pulled.swap(true, Ordering::AcqRel) {
-            self.bell.rung.lock().push(self.stream);
-            self.bell.task.wake();
+        if !self.queued.swap(true, Ordering::AcqRel) {
+            self.ready_list.ready_streams.lock().push(self.stream);
+            self.ready_list.task.wake();
         }
     }
 }

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::context::Context;
 use super::kv::Kv;
-use super::sound;
+use super::reject_if_corrupt;
 use crate::offload::offload;
 
 /// Answers from this size on are encoded where they hold nobody up.
@@ -33,11 +33,11 @@ pub(crate) enum Call {
 
 /// Answers them. Clones are the same.
 #[derive(Clone)]
-pub(crate) struct Lane {
+pub(crate) struct KvFastPath {
     kv: Arc<Kv>,
 }
 
-impl Lane {
+impl KvFastPath {
     pub(super) fn new(context: Context) -> Self {
         Self {
             kv: Arc::new(Kv(context)),
@@ -45,7 +45,7 @@ impl Lane {
     }
 }
 
-impl FastPath for Lane {
+impl FastPath for KvFastPath {
     type Method = Call;
 
     fn method(path: &[u8]) -> Option<Call> {
@@ -77,7 +77,7 @@ impl FastPath for Lane {
         let kv = Arc::clone(&self.kv);
         let headers = MetadataMap::from_headers(headers);
         Box::pin(async move {
-            sound(&kv.0)?;
+            reject_if_corrupt(&kv.0)?;
             let message = unprefixed(message, kv.0.options().message_bytes_max())?;
             // The methods that clients call, which are counted.
             let kv = kv.as_ref();

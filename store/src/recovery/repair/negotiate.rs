@@ -17,12 +17,12 @@ use crate::raft::transport::connect::{self, Client};
 use crate::raft::types::MemberId;
 
 /// A cluster that can help elects a leader well within this; one that cannot will not for longer.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// A change of the membership, and an alarm.
-const ANSWER: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the leader has agreed to.
-pub(super) struct Help {
+pub(super) struct RepairGrant {
     /// The id to go on with.
     pub(super) member: MemberId,
     pub(super) leader: Client,
@@ -37,13 +37,13 @@ pub(super) fn possible(settings: &Settings) -> Result<(), Refusal> {
 }
 
 /// Asks until the leader agrees, or says that it never will, or nobody has for a while.
-pub(super) async fn for_help(
+pub(super) async fn request_repair(
     settings: &Settings,
     identity: Identity,
     what: &str,
     log_lost: bool,
-) -> Result<Help, Refusal> {
-    let give_up = Instant::now() + PATIENCE;
+) -> Result<RepairGrant, Refusal> {
+    let give_up = Instant::now() + TIMEOUT;
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
     loop {
         let request = pb::RepairRequest {
@@ -65,13 +65,13 @@ async fn once(
     settings: &Settings,
     identity: Identity,
     request: pb::RepairRequest,
-) -> Result<Help, Refusal> {
+) -> Result<RepairGrant, Refusal> {
     let found = inquiry::leader(settings, identity).await;
     let (id, node) = found.ok_or(Refusal::NoLeader)?;
     let dialer = inquiry::dialer(settings);
     let mut leader = connect::client(identity.cluster, id, &node.peer_urls, Arc::clone(&dialer));
-    match timeout(ANSWER, leader.repair(request)).await {
-        Ok(Ok(answer)) => Ok(Help {
+    match timeout(RESPONSE_TIMEOUT, leader.repair(request)).await {
+        Ok(Ok(answer)) => Ok(RepairGrant {
             member: MemberId(answer.into_inner().member),
             leader,
         }),

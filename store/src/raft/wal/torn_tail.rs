@@ -45,7 +45,7 @@ pub(super) fn is_damaged(data: &Bytes, at: usize, chain: u32) -> bool {
     let rest = data.get(end - 1..).unwrap_or_default();
     if is_zero(rest) {
         // No record ends in a zero: the write ended within it. Or its length is wrong in a way that cannot be guessed.
-        return goes_on(data, at);
+        return has_later_records(data, at);
     }
     let first = (at / SECTOR + 1) * SECTOR;
     let mut parts = std::iter::once(at).chain((first..end).step_by(SECTOR));
@@ -95,7 +95,7 @@ fn has_wrong_bit(data: &Bytes, at: usize, chain: u32, header: &Header) -> bool {
 const SEARCH_BYTES_MAX: usize = 256 << 20;
 
 /// Whether somewhere behind `at` a record follows another by its chained checksum.
-fn goes_on(data: &Bytes, at: usize) -> bool {
+fn has_later_records(data: &Bytes, at: usize) -> bool {
     let mut budget = SEARCH_BYTES_MAX;
     for start in (at + ALIGN..data.len().saturating_sub(HEADER_LEN)).step_by(ALIGN) {
         let Some((len, crc)) = plausible(data, start) else {

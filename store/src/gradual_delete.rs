@@ -29,7 +29,7 @@ static WAITING: AtomicU64 = AtomicU64::new(0);
 
 /// Closes a file whose name is gone, bit by bit and on a thread of its own. One that still has a name is just closed.
 pub(crate) fn free(file: File) {
-    if !is_nameless(&file) {
+    if !is_unlinked(&file) {
         return;
     }
     static QUEUE: OnceLock<Option<SyncSender<(File, u64)>>> = OnceLock::new();
@@ -66,7 +66,7 @@ pub(crate) fn remove(path: &Path) -> std::io::Result<()> {
 }
 
 /// Whether no name leads to a file any more. One that cannot be asked counts as having one.
-pub(crate) fn is_nameless(file: &File) -> bool {
+pub(crate) fn is_unlinked(file: &File) -> bool {
     file.metadata().is_ok_and(|meta| meta.nlink() == 0)
 }
 

@@ -11,11 +11,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 const QUEUE: usize = 16 * 1024;
 /// Rounds under way at once: while one waits for an answer the next can start, so that a request waits for at most one
 /// round trip and a bit; more would only send more messages.
-const ROUNDS: usize = 2;
+const BATCHES_MAX: usize = 2;
 
 /// Why a request was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NotTaken {
+pub(crate) enum SubmitError {
     /// More wait than can be queued.
     Full,
     /// No rounds are made any more.
@@ -23,11 +23,11 @@ pub(crate) enum NotTaken {
 }
 
 /// Where requests wait; cheap to clone.
-pub(crate) struct Rounds<T> {
+pub(crate) struct Batcher<T> {
     queue: mpsc::Sender<T>,
 }
 
-impl<T> Clone for Rounds<T> {
+impl<T> Clone for Batcher<T> {
     fn clone(&self) -> Self {
         Self {
             queue: self.queue.clone(),
@@ -35,7 +35,7 @@ impl<T> Clone for Rounds<T> {
     }
 }
 
-impl<T: Send + 'static> Rounds<T> {
+impl<T: Send + 'static> Batcher<T> {
     /// Starts making rounds of at most `most` requests. A round may give its place up before it is over.
     pub(crate) fn start<R>(
         name: &'static str,
@@ -46,10 +46,10 @@ impl<T: Send + 'static> Rounds<T> {
         R: Future<Output = ()> + Send + 'static,
     {
         let (queue, mut waiting) = mpsc::channel(QUEUE);
-        let slots = Arc::new(Semaphore::new(ROUNDS));
+        let slots = Arc::new(Semaphore::new(BATCHES_MAX));
         spawn(name, TaskKind::Critical, async move {
             while let Some(first) = waiting.recv().await {
-                let Ok(place) = Arc::clone(&slots).acquire_owned().await else {
+                let Ok(permit) = Arc::clone(&slots).acquire_owned().await else {
                     return;
                 };
                 let mut together = vec![first];
@@ -58,17 +58,17 @@ impl<T: Send + 'static> Rounds<T> {
                 {
                     together.push(next);
                 }
-                spawn("round", TaskKind::Background, round(together, place));
+                spawn("round", TaskKind::Background, round(together, permit));
             }
         });
         Self { queue }
     }
 
     /// Joins those who wait.
-    pub(crate) fn enter(&self, request: T) -> Result<(), NotTaken> {
+    pub(crate) fn submit(&self, request: T) -> Result<(), SubmitError> {
         self.queue.try_send(request).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => NotTaken::Full,
-            mpsc::error::TrySendError::Closed(_) => NotTaken::Stopped,
+            mpsc::error::TrySendError::Full(_) => SubmitError::Full,
+            mpsc::error::TrySendError::Closed(_) => SubmitError::Stopped,
         })
     }
 }
@@ -80,17 +80,17 @@ mod tests {
     #[tokio::test]
     async fn what_waits_goes_together_within_the_bound() {
         let (sizes, mut seen) = mpsc::channel(100);
-        let rounds = Rounds::start("test", 40, move |together: Vec<u32>, place| {
+        let rounds = Batcher::start("test", 40, move |together: Vec<u32>, permit| {
             let sizes = sizes.clone();
             async move {
                 // All others come while the first two rounds are under way.
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-                drop(place);
+                drop(permit);
                 sizes.send(together).await.expect("the test listens");
             }
         });
         for number in 0..100 {
-            rounds.enter(number).expect("there is room");
+            rounds.submit(number).expect("there is room");
             if number < 2 {
                 tokio::task::yield_now().await;
             }

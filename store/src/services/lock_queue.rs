@@ -41,7 +41,7 @@ pub(super) struct Caller {
 }
 
 /// What somebody wants a place for.
-pub(super) struct Wish {
+pub(super) struct QueueRequest {
     pub(super) name: Bytes,
     /// The place goes with it; 0: one is granted.
     pub(super) lease: i64,
@@ -51,7 +51,7 @@ pub(super) struct Wish {
 
 /// A key in line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct QueueEntry {
     pub(super) key: Bytes,
     /// Its create revision, which tells it from a later place under the same key.
     pub(super) created: i64,
@@ -59,14 +59,14 @@ pub(super) struct Place {
 }
 
 /// A place at the head, with the header of the answer that said so.
-pub(super) struct Held {
-    pub(super) place: Place,
+pub(super) struct Acquired {
+    pub(super) place: QueueEntry,
     pub(super) header: Option<ResponseHeader>,
 }
 
 /// A place that was just taken, or found.
-struct Taken {
-    held: Held,
+struct Enqueued {
+    held: Acquired,
     prefix: Bytes,
     at_head: bool,
     /// An earlier call was told that it holds this place: it stays, whatever becomes of this call.
@@ -74,7 +74,7 @@ struct Taken {
 }
 
 /// What happens to some keys.
-pub(super) struct News(Subscription);
+pub(super) struct KeyWatch(Subscription);
 
 impl Caller {
     /// Refuses a token that is not good. From then on the caller may wait for longer than a token lives.
@@ -89,16 +89,24 @@ impl Caller {
     }
 
     /// Stands in line until the place is at the head. Whoever stops waiting leaves the line.
-    pub(super) async fn stand(self, wish: Wish) -> Result<Held, Status> {
+    pub(super) async fn acquire(self, queue_request: QueueRequest) -> Result<Acquired, Status> {
         let (answer, answered) = oneshot::channel();
         // In a task of its own: a call that is dropped half-way could not take back what it has put.
-        spawn("line", TaskKind::Connection, self.serve(wish, answer));
+        spawn(
+            "lock-queue",
+            TaskKind::Connection,
+            self.serve(queue_request, answer),
+        );
         let failed = |_| Err(Status::internal("corten: the wait in line has failed"));
         answered.await.unwrap_or_else(failed)
     }
 
-    async fn serve(self, wish: Wish, mut answer: oneshot::Sender<Result<Held, Status>>) {
-        let mut taken = match self.take(wish).await {
+    async fn serve(
+        self,
+        queue_request: QueueRequest,
+        mut answer: oneshot::Sender<Result<Acquired, Status>>,
+    ) {
+        let mut taken = match self.take(queue_request).await {
             Ok(taken) => taken,
             Err(status) => {
                 // Whoever has gone needs no answer, here and below.
@@ -129,11 +137,11 @@ impl Caller {
     }
 
     /// Takes a place at the end, or finds that of an earlier call with the same lease.
-    async fn take(&self, wish: Wish) -> Result<Taken, Status> {
-        let lease = self.lease(wish.lease).await?;
-        let prefix = below(&wish.name);
+    async fn take(&self, queue_request: QueueRequest) -> Result<Enqueued, Status> {
+        let lease = self.lease(queue_request.lease).await?;
+        let prefix = below(&queue_request.name);
         let key = own_key(&prefix, lease);
-        let value = wish.value.clone().unwrap_or_default();
+        let value = queue_request.value.clone().unwrap_or_default();
         let response = self.txn(TxnRequest {
             compare: vec![created(&key, 0)],
             success: vec![put(&key, value, lease), oldest(&prefix)],
@@ -142,19 +150,19 @@ impl Caller {
         let response = response.await?;
         let [own, head] = found(&response)?;
         let new = revision(&response);
-        let place = Place {
+        let place = QueueEntry {
             key,
             created: own.as_ref().map_or(new, |own| own.create_revision),
             lease,
         };
         let at_head = head.is_some_and(|head| head.create_revision == place.created);
-        if let (Some(own), Some(value)) = (&own, wish.value)
+        if let (Some(own), Some(value)) = (&own, queue_request.value)
             && own.value != value
         {
-            self.say(&place, value).await?;
+            self.set_value(&place, value).await?;
         }
-        Ok(Taken {
-            held: Held {
+        Ok(Enqueued {
+            held: Acquired {
                 place,
                 header: response.header,
             },
@@ -181,7 +189,7 @@ impl Caller {
     async fn until_head(
         &self,
         prefix: &Bytes,
-        place: &Place,
+        place: &QueueEntry,
     ) -> Result<Option<ResponseHeader>, Status> {
         loop {
             let look = vec![before(prefix, place.created), read(&place.key)];
@@ -204,20 +212,24 @@ impl Caller {
     }
 
     /// Gives a place up if it is still there. What cannot be removed now ends with its lease.
-    async fn leave(&self, place: &Place) {
+    async fn leave(&self, place: &QueueEntry) {
         if let Err(status) = self.remove(place).await {
             tracing::debug!(%status, "a place in line was not given up in order");
         }
     }
 
     /// Removes a place, if it is there.
-    pub(super) async fn remove(&self, place: &Place) -> Result<TxnResponse, Status> {
+    pub(super) async fn remove(&self, place: &QueueEntry) -> Result<TxnResponse, Status> {
         let removal = if_created(&place.key, place.created, delete(&place.key));
         self.txn(removal).await
     }
 
     /// Gives a place another value.
-    pub(super) async fn say(&self, place: &Place, value: Bytes) -> Result<TxnResponse, Status> {
+    pub(super) async fn set_value(
+        &self,
+        place: &QueueEntry,
+        value: Bytes,
+    ) -> Result<TxnResponse, Status> {
         let new = put(&place.key, value, place.lease);
         let response = self.txn(if_created(&place.key, place.created, new));
         let response = response.await?;
@@ -258,7 +270,7 @@ impl Caller {
         spans: impl IntoIterator<Item = Span>,
         filters: Filters,
         after: i64,
-    ) -> Result<News, Status> {
+    ) -> Result<KeyWatch, Status> {
         let subscription = self.context.replica().engine().watches().subscribe();
         for span in spans {
             let request = Request {
@@ -272,11 +284,11 @@ impl Caller {
             let watched = subscription.watch(0, request);
             watched.map_err(|refused| Status::internal(refused.to_string()))?;
         }
-        Ok(News(subscription))
+        Ok(KeyWatch(subscription))
     }
 }
 
-impl News {
+impl KeyWatch {
     /// Waits for something, which is never nothing. Cancel-safe: what was not given is given the next time.
     pub(super) async fn next(&self) -> Vec<Output> {
         loop {

@@ -14,7 +14,7 @@ pub const HASH_LEN: usize = 32;
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Takes the stream, and gives its pieces to a sink that says whether it wants more.
-pub struct Pieces<'a> {
+pub struct ChunkWriter<'a> {
     sink: &'a mut dyn FnMut(Bytes) -> bool,
     buffer: BytesMut,
     hash: Sha256,
@@ -22,7 +22,7 @@ pub struct Pieces<'a> {
     wanted: bool,
 }
 
-impl<'a> Pieces<'a> {
+impl<'a> ChunkWriter<'a> {
     pub fn new(sink: &'a mut dyn FnMut(Bytes) -> bool) -> Self {
         Self {
             sink,
@@ -64,7 +64,7 @@ impl<'a> Pieces<'a> {
     }
 }
 
-impl io::Write for Pieces<'_> {
+impl io::Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.put(bytes);
         match self.wanted {

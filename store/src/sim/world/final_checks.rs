@@ -23,7 +23,7 @@ impl World {
             self.step();
             self.asking = self.now < quiet;
             let busy = self.clients.iter().any(|client| client.waiting.is_some());
-            if !self.asking && !busy && self.is_level() {
+            if !self.asking && !busy && self.has_converged() {
                 return;
             }
             if self.now > limit {
@@ -34,7 +34,7 @@ impl World {
     }
 
     /// All members have applied the same, and their watchers have seen it; and no lease is left, since nobody renews any more.
-    fn is_level(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let active = self.active();
         let states = active.iter().map(|id| {
             self.hosts[*id].enter(|served| {
@@ -70,7 +70,7 @@ impl World {
         hosts.collect::<Vec<_>>().join("; ")
     }
 
-    pub(super) fn judge(&mut self) -> Verdict {
+    pub(super) fn verify(&mut self) -> Verdict {
         self.compare();
         // Every member tells its history anew to whoever comes now.
         let compacted = self.hosts.iter().map(|host| {
@@ -98,10 +98,10 @@ impl World {
                 return Err(format!("history is not told: {}", self.describe()));
             }
         }
-        linearizable::judge(&self.operations, &self.history)?;
-        acknowledged::judge(&self.operations, &self.history)?;
-        refused::judge(&self.operations, &self.history)?;
-        leases::judge(&self.history)?;
-        once::judge(&self.history)
+        linearizable::verify(&self.operations, &self.history)?;
+        acknowledged::verify(&self.operations, &self.history)?;
+        refused::verify(&self.operations, &self.history)?;
+        leases::verify(&self.history)?;
+        once::verify(&self.history)
     }
 }

@@ -10,10 +10,10 @@ thread_local! {
     static LARGEST: Cell<usize> = const { Cell::new(0) };
 }
 
-struct Watching;
+struct TrackingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Watching = Watching;
+static ALLOCATOR: TrackingAllocator = TrackingAllocator;
 
 fn note(bytes: usize) {
     // A thread that is ending has no counter any more.
@@ -25,7 +25,7 @@ fn note(bytes: usize) {
     reason = "an allocator can be written in no other way; this one is of tests alone"
 )]
 // SAFETY: every call goes to the system's allocator unchanged; `note` neither allocates nor unwinds.
-unsafe impl GlobalAlloc for Watching {
+unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
         // SAFETY: the caller's promises are those that are asked for.

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-use super::{Item, PlaceError};
+use super::{Item, LocationError};
 
-fn failed(what: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> PlaceError {
-    move |source| PlaceError::Folder { what, path, source }
+fn failed(what: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> LocationError {
+    move |source| LocationError::Directory { what, path, source }
 }
 
-pub(super) fn list(dir: &Path) -> Result<Vec<Item>, PlaceError> {
+pub(super) fn list(dir: &Path) -> Result<Vec<Item>, LocationError> {
     let fail = |error| failed("list", dir.to_owned())(error);
     let mut items = Vec::new();
     for item in std::fs::read_dir(dir).map_err(fail)? {
@@ -38,13 +38,13 @@ pub(super) fn list(dir: &Path) -> Result<Vec<Item>, PlaceError> {
     Ok(items)
 }
 
-pub(super) fn adopt(dir: &Path, file: &Path, name: &str) -> Result<(), PlaceError> {
+pub(super) fn adopt(dir: &Path, file: &Path, name: &str) -> Result<(), LocationError> {
     let target = dir.join(name);
     std::fs::rename(file, &target).map_err(failed("rename to", target))?;
     sync_dir(dir).map_err(failed("sync", dir.to_owned()))
 }
 
-pub(super) fn put(dir: &Path, name: &str, content: &[u8]) -> Result<(), PlaceError> {
+pub(super) fn put(dir: &Path, name: &str, content: &[u8]) -> Result<(), LocationError> {
     let new = dir.join(format!(".{name}.new"));
     let write = || {
         let mut file = File::create(&new)?;
@@ -55,7 +55,7 @@ pub(super) fn put(dir: &Path, name: &str, content: &[u8]) -> Result<(), PlaceErr
     adopt(dir, &new, name)
 }
 
-pub(super) fn open(dir: &Path, name: &str) -> Result<impl Read + Send + use<>, PlaceError> {
+pub(super) fn open(dir: &Path, name: &str) -> Result<impl Read + Send + use<>, LocationError> {
     let path = dir.join(name);
     let file = File::open(&path).map_err(failed("open", path))?;
     // What was just written is to be read from the disk, not from memory. Only advice: nothing depends on it.
@@ -63,7 +63,7 @@ pub(super) fn open(dir: &Path, name: &str) -> Result<impl Read + Send + use<>, P
     Ok(file)
 }
 
-pub(super) fn remove(dir: &Path, name: &str) -> Result<(), PlaceError> {
+pub(super) fn remove(dir: &Path, name: &str) -> Result<(), LocationError> {
     let path = dir.join(name);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::member::Member;
 
 /// Looks per election timeout.
-const LOOKS: u32 = 8;
+const POLLS_PER_ELECTION: u32 = 8;
 /// Election timeouts that one phase lasts: a follower stands for election after at most two, and has one more to win.
 const PHASE: u32 = 3;
 
@@ -27,30 +27,30 @@ pub(crate) fn phase(election: Duration) -> Duration {
 
 /// Whether nothing is to be sent to followers.
 #[derive(Clone, Default)]
-pub(crate) struct Silence(Arc<AtomicBool>);
+pub(crate) struct QuorumPause(Arc<AtomicBool>);
 
-impl Silence {
-    pub(crate) fn is_kept(&self) -> bool {
+impl QuorumPause {
+    pub(crate) fn is_active(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Whether it is time for silence, `unheard` after a quorum has answered last. The phases are those of openraft's heartbeats.
-fn is_due(unheard: Duration, election: Duration) -> bool {
-    let Some(beyond) = unheard.checked_sub(election) else {
+/// Whether it is time for silence, `since_quorum_ack` after a quorum has answered last. The phases are those of openraft's heartbeats.
+fn is_due(since_quorum_ack: Duration, election: Duration) -> bool {
+    let Some(beyond) = since_quorum_ack.checked_sub(election) else {
         return false;
     };
     (beyond.as_nanos() / phase(election).as_nanos().max(1)).is_multiple_of(2)
 }
 
 /// Runs until `shutdown`.
-pub(crate) async fn keep(
+pub(crate) async fn run(
     member: Arc<Member>,
-    silence: Silence,
+    quorum_pause: QuorumPause,
     election: Duration,
     shutdown: Shutdown,
 ) {
-    let mut tick = tokio::time::interval(election / LOOKS);
+    let mut tick = tokio::time::interval(election / POLLS_PER_ELECTION);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // For a leader that no quorum has ever answered.
     let mut leads_since = None;
@@ -60,7 +60,7 @@ pub(crate) async fn keep(
             () = shutdown.wait() => return,
             _ = tick.tick() => {}
         }
-        let due = match member.unheard() {
+        let due = match member.since_quorum_ack() {
             None => {
                 leads_since = None;
                 false
@@ -70,7 +70,7 @@ pub(crate) async fn keep(
                 is_due(answered.unwrap_or_else(|| since.elapsed()), election)
             }
         };
-        match (silence.0.swap(due, Ordering::Relaxed), due) {
+        match (quorum_pause.0.swap(due, Ordering::Relaxed), due) {
             (false, true) => tracing::warn!(
                 "no quorum answers this leader: it is silent for a while, for the others to elect another"
             ),
@@ -82,7 +82,7 @@ pub(crate) async fn keep(
 
 impl Member {
     /// As one of several voters that takes itself for the leader: how long ago a quorum has answered last, if one ever did.
-    fn unheard(&self) -> Option<Option<Duration>> {
+    fn since_quorum_ack(&self) -> Option<Option<Duration>> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let alone = metrics.membership_config.voter_ids().nth(1).is_none();
@@ -110,8 +110,12 @@ mod tests {
             (6999, false),
             (7000, true),
         ];
-        for (unheard, silent) in cases {
-            assert_eq!(is_due(millis(unheard), election), silent, "{unheard} ms");
+        for (since_quorum_ack, silent) in cases {
+            assert_eq!(
+                is_due(millis(since_quorum_ack), election),
+                silent,
+                "{since_quorum_ack} ms"
+            );
         }
     }
 }

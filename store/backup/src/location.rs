@@ -3,7 +3,7 @@
 //! Knows nothing of their content. Invariant: after `put` returns, what was put survives a power cut of this host, and
 //! nobody has seen a part of it under its name.
 
-mod folder;
+mod directory;
 pub(super) mod s3;
 
 use std::io::{self, Read};
@@ -17,10 +17,10 @@ use s3::{S3, S3Error};
 
 /// Why a place cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum PlaceError {
+pub enum LocationError {
     /// The file system refused something.
     #[error("cannot {what} {path}")]
-    Folder {
+    Directory {
         /// What was tried.
         what: &'static str,
         /// With which file.
@@ -36,9 +36,9 @@ pub enum PlaceError {
 
 /// A place for backups.
 #[derive(Debug, Clone)]
-pub enum Place {
+pub enum Location {
     /// A folder of this host.
-    Folder(PathBuf),
+    Directory(PathBuf),
     /// A bucket and a prefix in it.
     S3(S3),
 }
@@ -52,20 +52,20 @@ pub struct Item {
     pub modified: Option<Timestamp>,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Location {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Folder(dir) => write!(f, "{}", dir.display()),
+            Self::Directory(dir) => write!(f, "{}", dir.display()),
             Self::S3(s3) => s3.fmt(f),
         }
     }
 }
 
-impl Place {
+impl Location {
     /// All files, of whatever name.
-    pub async fn list(&self) -> Result<Vec<Item>, PlaceError> {
+    pub async fn list(&self) -> Result<Vec<Item>, LocationError> {
         match self {
-            Self::Folder(dir) => folder::list(dir),
+            Self::Directory(dir) => directory::list(dir),
             Self::S3(s3) => Ok(s3.list().await?),
         }
     }
@@ -73,15 +73,15 @@ impl Place {
     /// Where a backup is written before it gets its name: where renaming it is possible, or `scratch`.
     pub(crate) fn building_dir<'a>(&'a self, scratch: &'a Path) -> &'a Path {
         match self {
-            Self::Folder(dir) => dir,
+            Self::Directory(dir) => dir,
             Self::S3(_) => scratch,
         }
     }
 
     /// Gives a finished, synced file its name here. In a folder it is moved, so it must come from `building_dir`.
-    pub async fn put_file(&self, file: &Path, name: &str) -> Result<(), PlaceError> {
+    pub async fn put_file(&self, file: &Path, name: &str) -> Result<(), LocationError> {
         match self {
-            Self::Folder(dir) => folder::adopt(dir, file, name),
+            Self::Directory(dir) => directory::adopt(dir, file, name),
             Self::S3(s3) => {
                 s3.put_file(file, name).await?;
                 Ok(())
@@ -90,9 +90,9 @@ impl Place {
     }
 
     /// Stores a small file.
-    pub async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), PlaceError> {
+    pub async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), LocationError> {
         match self {
-            Self::Folder(dir) => folder::put(dir, name, &content),
+            Self::Directory(dir) => directory::put(dir, name, &content),
             Self::S3(s3) => {
                 s3.put(name, content.into()).await?;
                 Ok(())
@@ -101,7 +101,7 @@ impl Place {
     }
 
     /// Reads a small file.
-    pub async fn get(&self, name: &str, bytes_max: usize) -> Result<Vec<u8>, PlaceError> {
+    pub async fn get(&self, name: &str, bytes_max: usize) -> Result<Vec<u8>, LocationError> {
         let name = name.to_owned();
         let reader = self.open(&name).await?;
         let read = move || {
@@ -114,7 +114,7 @@ impl Place {
         let read = tokio::task::spawn_blocking(read).await;
         read.map_err(io::Error::other)
             .and_then(|read| read)
-            .map_err(|source| PlaceError::Folder {
+            .map_err(|source| LocationError::Directory {
                 what: "read",
                 path: PathBuf::from(name),
                 source,
@@ -122,17 +122,17 @@ impl Place {
     }
 
     /// A file as a stream, to be read on a blocking thread.
-    pub async fn open(&self, name: &str) -> Result<Box<dyn Read + Send>, PlaceError> {
+    pub async fn open(&self, name: &str) -> Result<Box<dyn Read + Send>, LocationError> {
         match self {
-            Self::Folder(dir) => Ok(Box::new(folder::open(dir, name)?)),
+            Self::Directory(dir) => Ok(Box::new(directory::open(dir, name)?)),
             Self::S3(s3) => Ok(Box::new(s3.open(name).await?)),
         }
     }
 
     /// Removes a file; one that is not there is fine.
-    pub async fn remove(&self, name: &str) -> Result<(), PlaceError> {
+    pub async fn remove(&self, name: &str) -> Result<(), LocationError> {
         match self {
-            Self::Folder(dir) => folder::remove(dir, name),
+            Self::Directory(dir) => directory::remove(dir, name),
             Self::S3(s3) => Ok(s3.remove(name).await?),
         }
     }
@@ -140,31 +140,31 @@ impl Place {
 
 /// What an asynchronous task sends, read on a blocking thread.
 pub(crate) struct Pipe {
-    pieces: mpsc::Receiver<io::Result<Bytes>>,
-    piece: Bytes,
+    chunks: mpsc::Receiver<io::Result<Bytes>>,
+    chunk: Bytes,
 }
 
 /// Pieces that wait in a pipe.
-const PIECES_MAX: usize = 8;
+const CHUNKS_MAX: usize = 8;
 
 impl Pipe {
     pub(crate) fn new() -> (mpsc::Sender<io::Result<Bytes>>, Self) {
-        let (sender, pieces) = mpsc::channel(PIECES_MAX);
-        let piece = Bytes::new();
-        (sender, Self { pieces, piece })
+        let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+        let chunk = Bytes::new();
+        (sender, Self { chunks, chunk })
     }
 }
 
 impl Read for Pipe {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
-            match self.pieces.blocking_recv() {
-                Some(piece) => self.piece = piece?,
+        while self.chunk.is_empty() {
+            match self.chunks.blocking_recv() {
+                Some(chunk) => self.chunk = chunk?,
                 None => return Ok(0),
             }
         }
-        let count = buffer.len().min(self.piece.len());
-        buffer[..count].copy_from_slice(&self.piece.split_to(count));
+        let count = buffer.len().min(self.chunk.len());
+        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
         Ok(count)
     }
 }

@@ -13,29 +13,29 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::machine::Machine;
 
 /// Without a word for so long, a client is asked.
-const QUIET: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The time that it has to answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) struct Alive {
+pub(super) struct KeepAlive {
     timer: Pin<Box<Sleep>>,
-    heard: bool,
+    received: bool,
     asked: bool,
 }
 
-impl Alive {
+impl KeepAlive {
     pub(super) fn new() -> Self {
         Self {
-            timer: Box::pin(sleep(QUIET)),
-            heard: false,
+            timer: Box::pin(sleep(PING_INTERVAL)),
+            received: false,
             asked: false,
         }
     }
 
     /// The client has said something.
     #[inline]
-    pub(super) fn heard(&mut self) {
-        self.heard = true;
+    pub(super) fn received(&mut self) {
+        self.received = true;
     }
 
     /// Asks when it is time to. An error: the client is gone.
@@ -45,7 +45,7 @@ impl Alive {
         machine: &mut Machine,
     ) -> io::Result<()> {
         while let Poll::Ready(()) = self.timer.as_mut().poll(context) {
-            let spoke = std::mem::take(&mut self.heard);
+            let spoke = std::mem::take(&mut self.received);
             machine.relax();
             if !spoke && self.asked {
                 let why = "the client does not answer";
@@ -55,7 +55,11 @@ impl Alive {
             if self.asked {
                 machine.ping();
             }
-            let wait = if self.asked { PATIENCE } else { QUIET };
+            let wait = if self.asked {
+                PING_TIMEOUT
+            } else {
+                PING_INTERVAL
+            };
             self.timer.as_mut().reset(Instant::now() + wait);
         }
         Ok(())

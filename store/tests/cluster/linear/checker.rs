@@ -8,7 +8,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::super::history::{Change, History};
-use super::{Did, Found, Operation, Seen};
+use super::{Found, Observed, Operation, Outcome};
 
 /// What was there at each revision, by key.
 struct Versions<'a>(BTreeMap<&'a str, BTreeMap<i64, Option<&'a Bytes>>>);
@@ -34,7 +34,7 @@ impl<'a> Versions<'a> {
     }
 
     /// Whether a revision was as somebody saw it.
-    fn agree(&self, seen: &Seen, at: i64) -> bool {
+    fn agree(&self, seen: &Observed, at: i64) -> bool {
         let there = self.0.iter().filter(|(key, _)| match seen.to.as_str() {
             "" => **key == seen.from,
             to => (seen.from.as_str()..to).contains(*key),
@@ -58,7 +58,7 @@ impl<'a> Versions<'a> {
 const PREFIX: &str = "x/";
 
 /// Fails if there is no order in which all of it makes sense.
-pub(crate) fn judge(mut operations: Vec<Operation>, history: &History) {
+pub(crate) fn check_linearizable(mut operations: Vec<Operation>, history: &History) {
     let versions = Versions::of(history, PREFIX);
     let mut ended: Vec<(Instant, i64)> =
         operations.iter().map(|op| (op.end, op.revision)).collect();
@@ -72,7 +72,7 @@ pub(crate) fn judge(mut operations: Vec<Operation>, history: &History) {
         }
         let at = operation.revision;
         match &operation.did {
-            Did::Changed { changes, before } => {
+            Outcome::Changed { changes, before } => {
                 assert!(at > newest, "a change at {at} after {newest} was known");
                 assert_eq!(history.get(&at), Some(changes), "what was changed at {at}");
                 for seen in before {
@@ -80,7 +80,7 @@ pub(crate) fn judge(mut operations: Vec<Operation>, history: &History) {
                     assert!(agreed, "what was before the change at {at}: {seen:?}");
                 }
             }
-            Did::Read { seen, unlike } => {
+            Outcome::Read { seen, unlike } => {
                 assert!(at >= newest, "a read at {at} after {newest} was known");
                 for seen in seen {
                     assert!(versions.agree(seen, at), "a read at {at}: {seen:?}");
@@ -95,7 +95,7 @@ pub(crate) fn judge(mut operations: Vec<Operation>, history: &History) {
 }
 
 /// An operation that begins at so many milliseconds, and takes five.
-fn operation(zero: Instant, begin: u64, revision: i64, did: Did) -> Operation {
+fn operation(zero: Instant, begin: u64, revision: i64, did: Outcome) -> Operation {
     let after = |ms| zero + std::time::Duration::from_millis(ms);
     Operation {
         begin: after(begin),
@@ -105,12 +105,12 @@ fn operation(zero: Instant, begin: u64, revision: i64, did: Did) -> Operation {
     }
 }
 
-fn one(key: &str, found: &[(i64, &'static str)]) -> Seen {
+fn one(key: &str, found: &[(i64, &'static str)]) -> Observed {
     range(key, "", &[(key, found)])
 }
 
 /// What was found, key by key.
-fn range(from: &str, to: &str, keys: &[(&str, &[(i64, &'static str)])]) -> Seen {
+fn range(from: &str, to: &str, keys: &[(&str, &[(i64, &'static str)])]) -> Observed {
     let all = keys.iter().flat_map(|(key, found)| {
         found.iter().map(|(written, value)| Found {
             key: (*key).to_owned(),
@@ -118,23 +118,23 @@ fn range(from: &str, to: &str, keys: &[(&str, &[(i64, &'static str)])]) -> Seen 
             value: Some(Bytes::from_static(value.as_bytes())),
         })
     });
-    Seen {
+    Observed {
         from: from.to_owned(),
         to: to.to_owned(),
         found: all.collect(),
     }
 }
 
-fn put(key: &str, value: &'static str, before: Seen) -> Did {
-    Did::Changed {
+fn put(key: &str, value: &'static str, before: Observed) -> Outcome {
+    Outcome::Changed {
         changes: vec![Change::put(key, value)],
         before: vec![before],
     }
 }
 
-fn read(seen: Seen) -> Did {
+fn read(seen: Observed) -> Outcome {
     let seen = vec![seen];
-    Did::Read { seen, unlike: None }
+    Outcome::Read { seen, unlike: None }
 }
 
 /// `x/a` at 2 and 3, both keys at 4, `x/a` gone at 5.
@@ -147,16 +147,16 @@ fn history() -> History {
     ])
 }
 
-fn judged(operations: &[(u64, i64, Did)]) {
+fn judged(operations: &[(u64, i64, Outcome)]) {
     let zero = Instant::now();
     let operations = operations
         .iter()
         .map(|(begin, revision, did)| operation(zero, *begin, *revision, did.clone()));
-    judge(operations.collect(), &history());
+    check_linearizable(operations.collect(), &history());
 }
 
-fn both(before: Seen) -> Did {
-    Did::Changed {
+fn both(before: Observed) -> Outcome {
+    Outcome::Changed {
         changes: vec![Change::put("x/a", "3"), Change::put("x/b", "4")],
         before: vec![before, one("x/b", &[])],
     }
@@ -165,7 +165,7 @@ fn both(before: Seen) -> Did {
 #[test]
 fn the_judge_passes_what_is_right() {
     let all: &[(&str, &[_])] = &[("x/a", &[(4, "3")]), ("x/b", &[(4, "4")])];
-    let refused = Did::Read {
+    let refused = Outcome::Read {
         seen: vec![one("x/a", &[(4, "3")])],
         unlike: Some(vec![one("x/a", &[(3, "2")]), one("x/b", &[])]),
     };
@@ -213,7 +213,7 @@ fn the_judge_notices_a_swap_that_should_have_failed() {
 fn the_judge_notices_a_swap_that_should_have_succeeded() {
     let seen = vec![one("x/a", &[(3, "2")])];
     let unlike = Some(seen.clone());
-    judged(&[(0, 3, Did::Read { seen, unlike })]);
+    judged(&[(0, 3, Outcome::Read { seen, unlike })]);
 }
 
 #[test]
@@ -227,5 +227,5 @@ fn the_judge_notices_a_range_with_a_key_that_is_gone() {
 #[should_panic(expected = "was written at 2 and again at 3")]
 fn the_judge_notices_a_write_that_was_done_twice() {
     let twice = |at| (at, vec![Change::put("x/a", "1")]);
-    judge(Vec::new(), &History::from([2, 3].map(twice)));
+    check_linearizable(Vec::new(), &History::from([2, 3].map(twice)));
 }
