@@ -138,7 +138,7 @@ impl DiskFile for HostFile {
             Ok(()) => Ok(()),
             Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
             Err(error @ rustix::io::Errno::NOSPC) => {
-                tracing::warn!(%error, bytes, "no space to reserve for the log");
+                tracing::warn!(%error, bytes, "no disk space to preallocate a WAL segment");
                 Ok(())
             }
             Err(error) => Err(error.into()),

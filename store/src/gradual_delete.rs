@@ -39,7 +39,7 @@ pub(crate) fn free(file: File) {
         match thread.spawn(move || run(&receiver)) {
             Ok(_) => Some(sender),
             Err(error) => {
-                tracing::warn!(%error, "deleted files are freed at once");
+                tracing::warn!(%error, "gradual deletion is unavailable; deleted files are freed at once");
                 None
             }
         }

@@ -61,7 +61,7 @@ impl Memory {
             .serve_with_incoming(incoming);
         spawn("memory-store", TaskKind::Background, async move {
             if let Err(error) = server.await {
-                tracing::error!(%error, "the store in memory has stopped");
+                tracing::error!(%error, "the in-memory store stopped");
             }
         });
         // The name is never resolved.

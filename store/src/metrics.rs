@@ -124,32 +124,32 @@ impl Metrics {
         admin.with_registry(|registry| {
             registry.register(
                 "etcd_disk_wal_fsync_duration_seconds",
-                "Time that syncs of the log take",
+                "Latency of WAL fsync calls",
                 self.wal_fsync.clone(),
             );
             registry.register(
                 "etcd_disk_backend_commit_duration_seconds",
-                "Time that writes of applied entries to the state take; none of them is synced",
+                "Latency of writing applied entries to the backend, without fsync",
                 self.backend_commit.clone(),
             );
             registry.register(
                 "etcd_network_peer_round_trip_time_seconds",
-                "Time until another member answers a heartbeat of this leader",
+                "Round-trip time of this leader's heartbeats to a peer",
                 self.peer_round_trip.clone(),
             );
             registry.register(
                 "etcd_network_peer_sent_bytes",
-                "Bytes to other members",
+                "Bytes sent to peers",
                 self.peer_sent.clone(),
             );
             registry.register(
                 "etcd_network_peer_received_bytes",
-                "Bytes from other members",
+                "Bytes received from peers",
                 self.peer_received.clone(),
             );
             registry.register(
                 "etcd_network_peer_sent_failures",
-                "Connections to other members that did not come about",
+                "Failed connection attempts to peers",
                 self.peer_failed.clone(),
             );
             registry.register_collector(Box::new(self.calls.clone()));
@@ -160,7 +160,7 @@ impl Metrics {
             );
             registry.register(
                 "etcd_server_leader_changes_seen",
-                "Leaders seen",
+                "Leader changes seen",
                 self.leader_changes.clone(),
             );
             registry.register(

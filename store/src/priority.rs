@@ -25,6 +25,6 @@ pub(crate) fn raise_priority() {
 pub(crate) fn set(priority: i32) {
     // Linux takes 0 for the calling thread, not for its process. Refused without the capability, which changes nothing but speed.
     if let Err(error) = setpriority_process(None, priority) {
-        tracing::debug!(%error, priority, "the thread keeps its priority");
+        tracing::debug!(%error, priority, "cannot raise the thread priority");
     }
 }

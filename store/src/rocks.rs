@@ -53,7 +53,7 @@ fn io_failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> BackendError 
 impl Rocks {
     /// Opens or creates the state under `dir`, and clears away folders that are not it.
     pub(crate) fn open(dir: &Path, options: RocksOptions) -> Result<Self> {
-        std::fs::create_dir_all(dir).map_err(io_failed("create the state folder"))?;
+        std::fs::create_dir_all(dir).map_err(io_failed("create the state directory"))?;
         let number = current::settle(dir)?;
         let live = Live::open(&state_path(dir, number), number, &options)?;
         Ok(Self {

@@ -248,9 +248,7 @@ fn ready_when_the_disk_answers(admin: &AdminServer, member: &Arc<Member>, electi
             .upgrade()
             .and_then(|member| member.disk_hangs(election));
         lasts.map_or(Ok(()), |lasts| {
-            Err(format!(
-                "the disk with the log does not answer for {lasts:.1?}"
-            ))
+            Err(format!("the WAL disk is stalled for {lasts:.1?}"))
         })
     });
 }
@@ -264,9 +262,7 @@ pub(crate) async fn recover(member: &Arc<Member>) {
         .await
         .is_err()
     {
-        tracing::warn!(
-            "no quorum yet: reads without agreement may be older than before the restart"
-        );
+        tracing::warn!("no quorum yet: serializable reads may be older than before the restart");
     }
 }
 
@@ -299,7 +295,7 @@ async fn hand_over(member: &Arc<Member>) {
             .await
             .is_err()
     {
-        tracing::info!(to = %target, "the leadership was not handed over in time");
+        tracing::info!(to = %target, "leadership transfer timed out");
     }
 }
 
@@ -311,7 +307,7 @@ async fn stop(started: Started, background: &Shutdown) {
         wal,
     } = started;
     if let Err(error) = member.raft().shutdown().await {
-        tracing::warn!(%error, "consensus did not stop in order");
+        tracing::warn!(%error, "Raft did not shut down cleanly");
     }
     background.trigger();
     peers.join(DRAIN).await;
@@ -320,14 +316,14 @@ async fn stop(started: Started, background: &Shutdown) {
         .await
         .is_err()
     {
-        tracing::warn!("the log was not closed in order");
+        tracing::warn!("the WAL did not close cleanly");
     }
     // Flushes the state, so that the next start need not replay.
     if !matches!(
         tokio::task::spawn_blocking(move || apply.stop()).await,
         Ok(Ok(()))
     ) {
-        tracing::warn!("the apply thread did not end in order");
+        tracing::warn!("the apply thread did not exit cleanly");
     }
 }
 
@@ -347,7 +343,7 @@ impl Serving {
             .await
             .is_err()
         {
-            tracing::debug!("connections were cut after the drain time");
+            tracing::debug!("drain timeout reached; closed the remaining connections");
             cut.iter().for_each(tokio::task::AbortHandle::abort);
         }
     }

@@ -46,8 +46,12 @@ pub async fn list(location: &Location) -> Result<Vec<StoredBackup>, LocationErro
                 let good = items.iter().any(|item| is_it(&item));
                 kept.push(StoredBackup { manifest, good });
             }
-            Ok(_) => tracing::warn!(name = %item.name, "a manifest of another file is ignored"),
-            Err(error) => tracing::warn!(name = %item.name, %error, "a manifest is ignored"),
+            Ok(_) => {
+                tracing::warn!(name = %item.name, "ignoring a manifest that names another file")
+            }
+            Err(error) => {
+                tracing::warn!(name = %item.name, %error, "ignoring an unreadable manifest")
+            }
         }
     }
     kept.sort_by(|a, b| newer(&b.manifest, &a.manifest));

@@ -110,7 +110,10 @@ pub async fn take(
     for _ in 0..TRIES {
         match Box::pin(take_once(source, location, options)).await {
             Err(TakeError::Compacted(revision)) => {
-                tracing::warn!(revision, "compacted meanwhile; the backup is taken anew");
+                tracing::warn!(
+                    revision,
+                    "the revision was compacted during the backup; retrying"
+                );
                 last = revision;
             }
             result => return result,

@@ -214,7 +214,7 @@ fn stream_body(
         let frame = match ready!(Pin::new(&mut *body).poll_frame(context)) {
             Some(Ok(frame)) => frame,
             Some(Err(error)) => {
-                tracing::debug!(%error, "an answer broke off");
+                tracing::debug!(%error, "response body failed");
                 machine.reset(stream, Code::Internal);
                 return Poll::Ready(());
             }

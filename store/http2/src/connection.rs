@@ -150,7 +150,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
                 Ok(Some(event)) => self.take(event),
                 Ok(None) => break,
                 Err(failure) => {
-                    tracing::debug!(?failure, "a client broke the protocol");
+                    tracing::debug!(?failure, "HTTP/2 protocol error from a client");
                     self.machine.fail(failure);
                     self.calls.clear();
                     self.stage = Stage::Ending;

@@ -401,7 +401,7 @@ fn frames_of_a_snapshot() {
         let _ =
             begun.and_then(|arrival| messages.take(64).try_fold(arrival, transfer::Arrival::take));
         let escaped = std::fs::read_dir(parent.path()).expect("listed").count();
-        assert_eq!(escaped, 2, "a file was written outside of the folder");
+        assert_eq!(escaped, 2, "a file was written outside of the directory");
     });
 }
 

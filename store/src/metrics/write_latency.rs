@@ -119,7 +119,7 @@ impl WriteLatency {
                 ?answer,
                 others,
                 index,
-                "a write was slow"
+                "slow write"
             );
         }
     }
@@ -133,7 +133,7 @@ impl WriteLatency {
             );
             registry.register(
                 "corten_store_slow_writes_seconds",
-                "Where the time of slow writes went: before the log took them, its write and sync, until a majority had them, the tables, the answer",
+                "Time of slow writes by stage: queue (before the WAL), log (write and fsync), agreement (commit), tables (apply), answer (response)",
                 self.0.seconds.clone(),
             );
         });

@@ -162,7 +162,7 @@ async fn run(
         return;
     };
     if let Some(status) = error {
-        tracing::debug!(leader = %session.leader, %status, "forwarding stream ended");
+        tracing::debug!(leader = %session.leader, %status, "proposal forwarding stream closed");
     }
     let left = if session.started.load(Ordering::Acquire) {
         Attempt::Unknown

@@ -37,7 +37,7 @@ pub enum IdentityError {
     #[error("the identity file in {0} is damaged or of another version")]
     Damaged(std::path::PathBuf),
     /// The folder is another member's.
-    #[error("the data folder belongs to member {found:?}, not to {expected:?}")]
+    #[error("the data directory belongs to member {found:?}, not to {expected:?}")]
     OtherMember {
         /// Name in the folder.
         found: String,

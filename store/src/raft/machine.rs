@@ -118,7 +118,7 @@ impl Machine {
         let done = match self.write(&entries) {
             Ok(done) => done,
             Err(why) if mark::of_io(&why).is_some() => {
-                tracing::error!(%why, "damaged tables take no more entries");
+                tracing::error!(%why, "the tables are damaged; no longer applying entries");
                 self.applied.halt();
                 self.skip_entries(entries, last);
                 return Ok(());
@@ -207,7 +207,9 @@ impl Machine {
         let dir = SnapshotDir::fresh(&self.outgoing)?;
         match self.tables.checkpoint(&dir) {
             // It cannot be sent, as it is not there. An error would end this member, and it can still be repaired.
-            Err(error) if mark::of(&error).is_some() => tracing::error!(%error, "no snapshot"),
+            Err(error) if mark::of(&error).is_some() => {
+                tracing::error!(%error, "cannot create a snapshot")
+            }
             made => made.map_err(backend)?,
         }
         Ok(Some((meta, dir)))
@@ -259,7 +261,7 @@ impl Drop for Machine {
         self.applied.close();
         // Not needed for safety, the log has everything: it only spares the next start from replaying.
         if let Err(error) = self.tables.flush() {
-            tracing::warn!(%error, "cannot flush the state at the end");
+            tracing::warn!(%error, "cannot flush the state at shutdown");
         }
         // Readers may still hold the engine; the files must be free for a successor all the same.
         self.tables.close();

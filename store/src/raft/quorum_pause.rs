@@ -72,9 +72,9 @@ pub(crate) async fn run(
         };
         match (quorum_pause.0.swap(due, Ordering::Relaxed), due) {
             (false, true) => tracing::warn!(
-                "no quorum answers this leader: it is silent for a while, for the others to elect another"
+                "the leader has lost its quorum: pausing replication so that the followers can elect another"
             ),
-            (true, false) => tracing::info!("this leader speaks again"),
+            (true, false) => tracing::info!("resuming replication after a quorum-loss pause"),
             _ => {}
         }
     }

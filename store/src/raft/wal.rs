@@ -81,7 +81,7 @@ impl WalOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// The file system refused something.
-    #[error("log folder {dir}")]
+    #[error("log directory {dir}")]
     Io {
         /// The folder.
         dir: PathBuf,
@@ -298,7 +298,7 @@ impl Wal {
         if let Some(thread) = self.flusher.lock().take()
             && thread.join().is_err()
         {
-            tracing::error!("the log's flusher thread panicked");
+            tracing::error!("the WAL flusher thread panicked");
         }
         self.lock.lock().take();
     }
@@ -319,7 +319,7 @@ impl Drop for PurgeGuard {
         if let Some(upto) = put_off
             && let Err(error) = self.0.purge(upto)
         {
-            tracing::debug!(%error, "a purge that was put off");
+            tracing::debug!(%error, "deferred WAL purge failed");
         }
     }
 }

@@ -83,7 +83,7 @@ fn suspects(hashes: &BTreeMap<MemberId, u32>) -> Vec<MemberId> {
         None => {
             tracing::error!(
                 ?hashes,
-                "members differ, and no majority says which of them is right"
+                "the members' hashes differ, and none has a majority"
             );
             Vec::new()
         }
@@ -94,7 +94,7 @@ fn suspects(hashes: &BTreeMap<MemberId, u32>) -> Vec<MemberId> {
 async fn raise(member: &Member, suspect: MemberId, revision: i64) {
     tracing::error!(member = %suspect, revision, "this member's keys differ from the others': raising the CORRUPT alarm");
     if let Err(error) = member.set_corrupt(suspect, true).await {
-        tracing::warn!(%error, "cannot raise the alarm now; the next comparison does");
+        tracing::warn!(%error, "cannot raise the CORRUPT alarm; the next comparison retries");
         return;
     }
     if suspect == member.id()
@@ -103,7 +103,7 @@ async fn raise(member: &Member, suspect: MemberId, revision: i64) {
             .await
             .is_err()
     {
-        tracing::warn!(to = %successor, "a corrupt leader could not hand over");
+        tracing::warn!(to = %successor, "a corrupt leader could not transfer its leadership");
     }
 }
 
@@ -129,8 +129,8 @@ impl Member {
                         hashes.insert(*id, answer.hash);
                     }
                 }
-                Ok(Err(status)) => tracing::debug!(member = %id, %status, "no hash to compare"),
-                Err(_) => tracing::debug!(member = %id, "no hash in time"),
+                Ok(Err(status)) => tracing::debug!(member = %id, %status, "hash request failed"),
+                Err(_) => tracing::debug!(member = %id, "hash request timed out"),
             }
         }
         Some((revision, hashes))
@@ -211,9 +211,9 @@ impl Member {
             if alarm.alarm() != AlarmType::Corrupt || membership.get_node(&id).is_some() {
                 continue;
             }
-            tracing::info!(member = %id, "the CORRUPT alarm was of a member that is gone");
+            tracing::info!(member = %id, "clearing the CORRUPT alarm of a removed member");
             if let Err(error) = self.set_corrupt(id, false).await {
-                tracing::debug!(%error, "cannot disarm it now");
+                tracing::debug!(%error, "cannot clear the CORRUPT alarm now");
             }
         }
     }

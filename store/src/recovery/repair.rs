@@ -41,7 +41,7 @@ pub enum Refusal {
     TooSoon(i64),
     /// The disk would fill up.
     #[error(
-        "{0} sets of damaged files lie in its folder (*.corrupt-N): look for the cause, and remove them"
+        "{0} sets of damaged files lie in its directory (*.corrupt-N): look for the cause, and remove them"
     )]
     TooMany(usize),
     /// A repair needs a quorum of the others.

@@ -37,7 +37,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The folder has something in it.
-    #[error("the data folder {0} is not empty; a member is never restored over another")]
+    #[error("the data directory {0} is not empty; a member is never restored over another")]
     NotEmpty(PathBuf),
     /// The copy cannot be used.
     #[error("the backup {0} cannot be restored")]

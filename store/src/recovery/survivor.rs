@@ -64,7 +64,7 @@ pub enum Refusal {
     /// The cluster could work.
     #[error(
         "{alive} of {voters} voting members are there ({names}), this one counted, which is a quorum: start this member as it \
-         is, and mend what keeps them apart"
+         is, and restore the connectivity between them"
     )]
     QuorumPossible {
         /// Voters that answer, and this one.
@@ -159,7 +159,7 @@ pub enum RecoverError {
     Entry(#[source] io::Error),
     /// The membership does not hold this member.
     #[error(
-        "the membership in this folder does not list this member: it was removed from its cluster"
+        "the membership in this directory does not list this member: it was removed from its cluster"
     )]
     NotAMember,
     /// It would be unsafe.
@@ -170,7 +170,7 @@ pub enum RecoverError {
     Restore(#[from] RestoreError),
     /// The new folder cannot take the old one's place.
     #[error(
-        "cannot put the new folder in the place of {0} (a mount point cannot be replaced: use a folder below it)"
+        "cannot put the new directory in the place of {0} (a mount point cannot be replaced: use a directory below it)"
     )]
     Swap(PathBuf, #[source] io::Error),
 }

@@ -202,7 +202,7 @@ impl Engine {
                     self.inner.compaction_done.send_replace(target);
                 }
                 // Nothing is lost but space; the next compaction starts over from the oldest row.
-                Err(error) => tracing::error!(%error, %target, "cannot give back compacted space"),
+                Err(error) => tracing::error!(%error, %target, "cannot reclaim compacted space"),
             }
         }
     }

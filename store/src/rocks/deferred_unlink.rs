@@ -41,7 +41,7 @@ impl DeferredUnlink {
                 _until: Some(until),
             },
             Err(error) => {
-                tracing::warn!(%error, "deleted tables are freed at once");
+                tracing::warn!(%error, "gradual deletion is unavailable; deleted SST files are freed at once");
                 Self { _until: None }
             }
         }

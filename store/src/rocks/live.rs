@@ -193,7 +193,7 @@ impl Drop for Live {
             None => std::fs::remove_dir_all(&self.path),
         };
         if let Err(error) = gone {
-            tracing::warn!(%error, path = %self.path.display(), "cannot clear away a replaced state folder");
+            tracing::warn!(%error, path = %self.path.display(), "cannot remove a replaced state directory");
         }
     }
 }

@@ -68,7 +68,7 @@ where
                 biased;
                 () = end.wait() => {}
                 ended = serve_one(io, router, stop) => if let Err(error) = ended {
-                    tracing::debug!(%error, "a client's connection broke off");
+                    tracing::debug!(%error, "client connection failed");
                 },
             }
         };

@@ -211,6 +211,6 @@ where
         .add_routes(routes);
     let wait = async move { stop.wait().await };
     if let Err(error) = server.serve_with_incoming_shutdown(incoming, wait).await {
-        tracing::error!(%error, "a listener ended");
+        tracing::error!(%error, "listener failed");
     }
 }

@@ -46,12 +46,12 @@ impl Collector for MemberCollector {
             ),
             (
                 "etcd_server_is_leader",
-                "Whether this member leads",
+                "Whether this member is the leader",
                 i64::from(status.leader == member.id().0),
             ),
             (
                 "etcd_server_is_learner",
-                "Whether this member does not vote",
+                "Whether this member is a learner",
                 i64::from(status.is_learner),
             ),
             (
@@ -61,7 +61,7 @@ impl Collector for MemberCollector {
             ),
             (
                 "etcd_server_quota_backend_bytes",
-                "Limit of the store's size: its quota, or what the disk has room for",
+                "Size limit of the store in bytes: its quota, or what fits on the disk",
                 number(limit),
             ),
             (
@@ -76,7 +76,7 @@ impl Collector for MemberCollector {
             ),
             (
                 "etcd_debugging_mvcc_current_revision",
-                "Newest revision",
+                "Current revision",
                 member.engine().store().revision().get(),
             ),
             (
@@ -91,27 +91,27 @@ impl Collector for MemberCollector {
             ),
             (
                 "corten_store_log_waits_seconds",
-                "How long the disk has not returned from the write or sync of the log that is under way",
+                "Age of the WAL write or fsync in flight",
                 number(member.log_waits().as_secs()),
             ),
             (
                 "corten_store_tables_unmerged",
-                "Table files that were not merged yet; from 20 on writes are slowed down, at 36 they wait",
+                "SST files in level 0; writes are throttled at 20 and stopped at 36",
                 number(backlog.unmerged),
             ),
             (
                 "corten_store_tables_backlog_bytes",
-                "Bytes of tables to be rewritten until all is in order, estimated",
+                "Estimated bytes pending RocksDB compaction",
                 number(backlog.bytes),
             ),
             (
                 "corten_store_tables_writes_held_to_bytes_per_second",
-                "To what writes are slowed down because the tables are behind; 0 when they are not",
+                "Rate to which RocksDB throttles writes; 0 when not throttled",
                 number(backlog.writes_held_to),
             ),
             (
                 "corten_store_tables_writes_stopped",
-                "Whether writes wait for the tables",
+                "Whether RocksDB has stopped writes",
                 i64::from(backlog.writes_stopped),
             ),
             (
@@ -121,12 +121,12 @@ impl Collector for MemberCollector {
             ),
             (
                 "corten_store_raft_term",
-                "Present term",
+                "Current Raft term",
                 number(status.term),
             ),
             (
                 "corten_store_raft_purged_index",
-                "Index of the newest entry that the log no longer holds",
+                "Index of the last purged log entry",
                 number(status.purged_index),
             ),
         ];
@@ -148,7 +148,7 @@ impl Collector for MemberCollector {
             ),
             (
                 "etcd_mvcc_range",
-                "Reads that this member has answered",
+                "Range requests served by this member",
                 operations.ranges,
             ),
             (
@@ -163,7 +163,7 @@ impl Collector for MemberCollector {
             ),
             (
                 "etcd_mvcc_txn",
-                "Transactions of several operations that this member has carried out",
+                "Multi-operation transactions executed by this member",
                 operations.txns,
             ),
         ];
@@ -190,7 +190,7 @@ fn prefixes(member: &Member, encoder: &mut DescriptorEncoder<'_>) -> Result<(), 
     let gauges: [(&str, &str, Figure); 2] = [
         (
             "corten_store_prefix_quota_bytes",
-            "Limit for the keys below a prefix",
+            "Quota of a key prefix in bytes",
             |one| one.limit,
         ),
         (
@@ -208,7 +208,7 @@ fn prefixes(member: &Member, encoder: &mut DescriptorEncoder<'_>) -> Result<(), 
     }
     let (name, help) = (
         "corten_store_prefix_refused",
-        "Requests refused for a prefix's quota",
+        "Requests rejected by a prefix quota",
     );
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for one in &report {

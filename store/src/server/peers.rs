@@ -109,11 +109,11 @@ impl Peer for PeerService {
             Ok(message) => {
                 received.inc_by(message.encoded_len() as u64);
                 codec::append_request(message)
-                    .map_err(|error| tracing::warn!(%error, "bad append"))
+                    .map_err(|error| tracing::warn!(%error, "invalid AppendEntries request"))
                     .ok()
             }
             Err(status) => {
-                tracing::debug!(%status, "append stream ended");
+                tracing::debug!(%status, "AppendEntries stream closed");
                 None
             }
         });
@@ -340,7 +340,7 @@ impl Peer for PeerService {
         let (parts, stream) = mpsc::channel(transfer::CHUNKS_AHEAD);
         spawn("snapshot-fetched", TaskKind::Connection, async move {
             if let Err(error) = transfer::send_parts(vote, snapshot, parts).await {
-                tracing::warn!(member = %id, %error, "the state for a repair was not sent to its end");
+                tracing::warn!(member = %id, %error, "snapshot transfer for a repair did not complete");
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream).map(Ok))))
@@ -404,7 +404,7 @@ async fn take_forwarded(
             let id = forwarded.id;
             // What cannot be read must not enter the log: no member could apply it, and all of them would stop.
             if let Err(error) = pb::RaftRequest::decode(forwarded.command.clone()) {
-                tracing::warn!(%error, "a member forwards what is no command");
+                tracing::warn!(%error, "a peer forwarded an invalid command");
                 return;
             }
             let sender = results.clone();

@@ -37,7 +37,7 @@ impl Threads {
             Ok(())
         };
         if let Err(error) = self.run("priority", first).await {
-            tracing::warn!(%error, "consensus has no priority");
+            tracing::warn!(%error, "cannot raise the priority of the Raft thread");
         }
     }
 

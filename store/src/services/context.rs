@@ -147,7 +147,7 @@ impl Context {
         if !self.store().no_space() {
             tracing::error!(
                 limit,
-                "the store is at its quota, or the disk near its end: raising the NOSPACE alarm"
+                "the store is at its quota, or the disk is nearly full: raising the NOSPACE alarm"
             );
             self.propose(Command::Alarm(AlarmRequest {
                 action: AlarmAction::Activate as i32,
@@ -219,7 +219,7 @@ fn log_error(error: &Error) {
     let mut last_logged = LAST_LOGGED.lock();
     if last_logged.is_none_or(|at| now.saturating_duration_since(at) >= LOG_INTERVAL) {
         *last_logged = Some(now);
-        tracing::error!(%error, "cannot answer a client");
+        tracing::error!(%error, "client request failed");
     }
 }
 

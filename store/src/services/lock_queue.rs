@@ -214,7 +214,7 @@ impl Caller {
     /// Gives a place up if it is still there. What cannot be removed now ends with its lease.
     async fn leave(&self, place: &QueueEntry) {
         if let Err(status) = self.remove(place).await {
-            tracing::debug!(%status, "a place in line was not given up in order");
+            tracing::debug!(%status, "cannot remove an abandoned lock queue entry");
         }
     }
 

@@ -164,7 +164,7 @@ impl Maintenance {
         let writing = tokio::task::spawn_blocking(move || stream_backup(&context, rows, &pieces));
         spawn("backup", TaskKind::Background, async move {
             if let Err(error) = writing.await {
-                tracing::error!(%error, "backup ended early");
+                tracing::error!(%error, "backup stream aborted");
             }
         });
         Ok(Response::new(ReceiverStream::new(receiver)))

@@ -127,7 +127,7 @@ impl World {
         if waited != asked {
             return;
         }
-        self.note(format!("holder {number} is told {answer:?}"));
+        self.note(format!("holder {number} receives {answer:?}"));
         self.holders[number].waiting = None;
         let stage = self.holders[number].stage;
         let mut verdict = Ok(());

@@ -105,7 +105,7 @@ impl World {
         if number != self.operator.asked || !self.operator.waiting {
             return;
         }
-        self.note(format!("operator is told {members:?}"));
+        self.note(format!("operator receives {members:?}"));
         let Some(members) = members else { return };
         match self.operator.stage {
             Stage::Rests => {}

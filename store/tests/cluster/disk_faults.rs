@@ -231,7 +231,7 @@ async fn slow_syncs_of_the_leader_are_told_and_hold_nobody_up() {
     assert!(half < millis(1_100) / 2, "puts take {half:?}");
     wait_for("a word about it", async || {
         let said = trial.processes.said(FAULTY);
-        said.contains("a sync of the log was slow").then_some(())
+        said.contains("slow WAL fsync").then_some(())
     })
     .await;
     trial.finish().await;
@@ -315,10 +315,7 @@ async fn a_leader_whose_disk_hangs_kept_its_lead_and_nobody_could_write() {
         assert!(found.is_some(), "a stale read");
     }
     let said = processes.said(FAULTY);
-    assert!(
-        said.contains("the disk with the log does not answer"),
-        "{said}"
-    );
+    assert!(said.contains("the WAL disk is stalled"), "{said}");
     let text = timeout(millis(3_000), metrics(processes.client_ports[FAULTY])).await;
     let text = text.ok().flatten();
     let text = text.expect("the silent member shows its metrics");
@@ -348,15 +345,13 @@ async fn a_member_whose_disk_hangs_is_not_ready() {
     assert!(hangs.is_err(), "nobody has it on a disk: {hangs:?}");
     wait_for("it to be told", async || {
         let ready = member.admin("/readyz").await?;
-        ready
-            .contains("the disk with the log does not answer")
-            .then_some(())
+        ready.contains("the WAL disk is stalled").then_some(())
     })
     .await;
     disk.heal();
     wait_for("the member to be ready", async || {
         let ready = member.admin("/readyz").await?;
-        (!ready.contains("disk with the log")).then_some(())
+        (!ready.contains("WAL disk")).then_some(())
     })
     .await;
     super::harness::put(member, "k", b"x").await;
@@ -458,7 +453,7 @@ async fn what_cannot_be_read_is_said_and_never_taken_for_absent() {
     eprintln!("{refused} of {} reads refused", acknowledged.len());
     assert!(refused > 0, "all came from memory");
     let said = news(&processes, FAULTY, since);
-    assert!(said.contains("cannot answer a client"), "{said}");
+    assert!(said.contains("client request failed"), "{said}");
     // What it must read to apply a write, it cannot do without.
     for entry in acknowledged.iter().take(20) {
         put(&processes, 1, &entry.key, b"anew").await;

@@ -180,7 +180,12 @@ async fn repaired_under_load(
             .said(victim)
             .contains("repaired from the leader's")
             .then_some(())
-            .or_else(|| processes.said(victim).contains("starts anew").then_some(()))
+            .or_else(|| {
+                processes
+                    .said(victim)
+                    .contains("restarts as a learner")
+                    .then_some(())
+            })
             .or_else(|| {
                 processes
                     .said(victim)
@@ -206,7 +211,7 @@ async fn a_damaged_log_makes_a_new_member_of_an_old_one() {
     assert!(
         processes
             .said(leader)
-            .contains("a new member is in the place of")
+            .contains("replaced a member that lost its log")
     );
     // Its vote counts: with it, another one may go.
     let mut processes = processes;
@@ -242,7 +247,7 @@ async fn damage_that_merging_finds_is_mended_without_a_restart() {
             // It says so itself, once it serves.
             let _ = timeout(Duration::from_secs(1), merged).await;
             let said = processes.said(victim);
-            said.contains("damaged tables take no more").then_some(())
+            said.contains("no longer applying entries").then_some(())
         })
         .await;
     };
@@ -272,7 +277,7 @@ async fn a_lone_member_goes_on_with_damaged_tables() {
         try_put(one.kv(0), "fill/00000", b"v").await.ok();
         merge(&one).await;
         let said = one.said(0);
-        said.contains("damaged tables take no more").then_some(())
+        said.contains("no longer applying entries").then_some(())
     })
     .await;
     assert!(!one.ended(0).await);
@@ -472,7 +477,7 @@ async fn tables_known_to_be_damaged_answered_again_after_a_restart() {
     assert!(
         processes
             .said(victim)
-            .contains("starts with damaged tables")
+            .contains("starting with damaged tables")
     );
     processes.kill(victim);
     std::fs::remove_file(dir.join("repairs")).expect("removed");

@@ -113,12 +113,12 @@ impl Calls {
         for (name, help, bytes) in [
             (
                 "etcd_network_client_grpc_received_bytes",
-                "Bytes of the messages of clients",
+                "Bytes of messages received from clients",
                 received,
             ),
             (
                 "etcd_network_client_grpc_sent_bytes",
-                "Bytes of the messages to clients",
+                "Bytes of messages sent to clients",
                 sent,
             ),
         ] {

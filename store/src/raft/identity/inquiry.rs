@@ -70,7 +70,7 @@ pub(crate) async fn refuse_if_known(
                 || silent && waited < NO_RESPONSE_WAIT);
         if !ask_again {
             if leader_named && !leader_heard {
-                tracing::warn!("the leader does not say whether this member is known");
+                tracing::warn!("the leader did not confirm whether this member is known");
             }
             return Ok(());
         }
@@ -144,14 +144,14 @@ async fn ask_all(settings: &Settings, time_limit: Duration) -> Vec<Answer> {
                     answer => Answer::Works(answer),
                 },
                 Ok(Err(status)) => {
-                    tracing::debug!(member = %name, %status, "cannot ask whether we are known");
+                    tracing::debug!(member = %name, %status, "cannot query a peer for the member list");
                     match is_refused(&status) {
                         true => Answer::Absent,
                         false => Answer::Silent,
                     }
                 }
                 Err(_) => {
-                    tracing::warn!(member = %name, "does not say whether we are known");
+                    tracing::warn!(member = %name, "a peer did not return the member list");
                     Answer::Silent
                 }
             }

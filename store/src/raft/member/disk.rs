@@ -46,20 +46,20 @@ pub(crate) async fn watch_disk(member: Arc<Member>, election: Duration, shutdown
         let stall_threshold = stall_threshold(election, in_flight.usual());
         if lasts < stall_threshold / 2 {
             if logged {
-                tracing::info!("the disk with the log answers again");
+                tracing::info!("the WAL disk has recovered");
             }
             logged = false;
             continue;
         }
         if !logged {
-            tracing::warn!(?lasts, "the disk with the log does not answer");
+            tracing::warn!(?lasts, "the WAL disk is stalled");
             logged = true;
         }
         if lasts < stall_threshold || asked.is_some_and(|at| at.elapsed() < stall_threshold) {
             continue;
         }
         if let Some(to) = member.voter_ahead() {
-            tracing::warn!(%to, ?lasts, "gives the leadership to a member whose disk answers");
+            tracing::warn!(%to, ?lasts, "transferring leadership because the WAL disk is stalled");
             asked = Some(Instant::now());
             // Consensus may itself be waiting for the disk; then nobody hears from this leader any more, and that will do.
             let trigger = member.raft().trigger();

@@ -54,8 +54,8 @@ impl Member {
             ..Default::default()
         };
         match self.propose(&request).await {
-            Ok(_) => tracing::info!(from = now, to = wanted, "the cluster's level has risen"),
-            Err(error) => tracing::debug!(%error, "cannot raise the cluster's level now"),
+            Ok(_) => tracing::info!(from = now, to = wanted, "raised the cluster level"),
+            Err(error) => tracing::debug!(%error, "cannot raise the cluster level now"),
         }
     }
 }

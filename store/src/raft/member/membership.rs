@@ -269,7 +269,7 @@ impl Member {
             // Nothing added to the newer set leaves that set alone.
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
             self.write_membership(nothing).await?;
-            tracing::info!("a change of the members that another leader began has come to its end");
+            tracing::info!("completed a membership change that a previous leader began");
         }
         Ok(())
     }
@@ -365,7 +365,7 @@ pub(crate) async fn promote_learners(member: Arc<Member>, shutdown: Shutdown) {
         }
         if member.is_joint() {
             if let Err(error) = Box::pin(member.finish_change()).await {
-                tracing::debug!(%error, "a change of the members waits");
+                tracing::debug!(%error, "cannot complete a membership change yet");
             }
             continue;
         }
@@ -378,8 +378,8 @@ pub(crate) async fn promote_learners(member: Arc<Member>, shutdown: Shutdown) {
             continue;
         };
         match Box::pin(member.change_member_here(Change::Promote(id.0))).await {
-            Ok(_) => tracing::info!(member = %id, "the member has caught up and votes now"),
-            Err(error) => tracing::debug!(member = %id, %error, "not promoted yet"),
+            Ok(_) => tracing::info!(member = %id, "promoted a learner that has caught up"),
+            Err(error) => tracing::debug!(member = %id, %error, "cannot promote the learner yet"),
         }
     }
 }

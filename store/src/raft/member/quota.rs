@@ -36,7 +36,7 @@ pub(crate) async fn run_quota(member: Arc<Member>, shutdown: Shutdown) {
         let store = member.engine().store();
         if !store.no_space() {
             if member.disk_room() == 0 {
-                tracing::error!("the disk is near its end: raising the NOSPACE alarm");
+                tracing::error!("the disk is nearly full: raising the NOSPACE alarm");
                 set_alarm(&member, AlarmAction::Activate).await;
             }
             continue;
@@ -52,7 +52,7 @@ pub(crate) async fn run_quota(member: Arc<Member>, shutdown: Shutdown) {
             continue;
         }
         if set_alarm(&member, AlarmAction::Deactivate).await {
-            tracing::info!("there is space again: the NOSPACE alarm is off");
+            tracing::info!("space is available again: cleared the NOSPACE alarm");
         }
     }
 }
@@ -90,7 +90,7 @@ impl Member {
         match rustix::fs::statvfs(&self.parts.incoming) {
             Ok(disk) => disk.f_bavail.saturating_mul(disk.f_frsize),
             Err(error) => {
-                tracing::debug!(%error, "the disk does not say what it has left");
+                tracing::debug!(%error, "cannot read the free disk space");
                 u64::MAX
             }
         }
@@ -106,7 +106,7 @@ async fn reclaim(member: &Member, last: &mut Option<Instant>) {
     let backend = Arc::clone(member.engine().store().backend());
     let done = offload(move || backend.reclaim()).await;
     if let Ok(Err(error)) = done {
-        tracing::warn!(%error, "cannot give back space");
+        tracing::warn!(%error, "cannot reclaim space");
     }
     *last = Some(Instant::now());
 }

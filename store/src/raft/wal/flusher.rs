@@ -181,7 +181,7 @@ impl Writer {
         for segment in dead {
             let path = segment_path(&self.dir, segment);
             if let Err(error) = self.disk.remove(&path) {
-                tracing::warn!(%error, path = %path.display(), "cannot delete an old log file");
+                tracing::warn!(%error, path = %path.display(), "cannot delete a purged WAL segment");
             }
         }
         Ok(waiting)
@@ -197,7 +197,7 @@ impl Writer {
             && let Some(others) = self.slow.due(now)
         {
             let path = self.path.display();
-            tracing::warn!(?took, others, %path, "a sync of the log was slow");
+            tracing::warn!(?took, others, %path, "slow WAL fsync");
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ pub(super) fn recover(options: &WalOptions) -> Result<(State, Box<dyn DiskFile>)
     }
     for segment in deleted {
         let path = segment_path(&options.dir, segment);
-        tracing::info!(path = %path.display(), "deletes a log file whose deletion a loss of power took back");
+        tracing::info!(path = %path.display(), "deleting a purged WAL segment that reappeared after a power loss");
         disk.remove(&path).map_err(io_error)?;
     }
     state.all_written();

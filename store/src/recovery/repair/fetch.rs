@@ -78,7 +78,10 @@ pub(crate) async fn fetch(
     let tables = dir.join("state");
     let arrived = received.dir;
     on_disk(&tables, move |tables| Rocks::make_of(tables, &arrived)).await?;
-    tracing::info!(index = at.index, "the leader's state has arrived; reads it");
+    tracing::info!(
+        index = at.index,
+        "received the leader's snapshot; verifying it"
+    );
     let checked = tables.clone();
     offload(move || check(&checked, at))
         .await

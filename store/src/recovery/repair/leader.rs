@@ -77,7 +77,7 @@ impl Member {
         let snapshot = self.raft().get_snapshot().await.map_err(later)?;
         let snapshot = snapshot.ok_or_else(|| later("the leader has no state yet"))?;
         let vote = self.raft().metrics().borrow_watched().vote;
-        tracing::warn!(member = %id, "sends the state that a member repairs itself from");
+        tracing::warn!(member = %id, "sending a snapshot to repair a member");
         Ok((vote, snapshot))
     }
 
@@ -175,7 +175,7 @@ impl Member {
             ChangeMembers::AddNodes(BTreeMap::from([(new, node)])),
         ]);
         self.write_membership(change).await?;
-        tracing::warn!(old = %id, new = %new, "a new member is in the place of one that lost its log");
+        tracing::warn!(old = %id, new = %new, "replaced a member that lost its log with a new learner");
         Ok(new)
     }
 
@@ -207,7 +207,7 @@ fn catching_up<'a>(
 
 fn gone(id: MemberId) -> Status {
     never(format!(
-        "{id} is no member of the cluster any more: wipe its folder, and add it anew if it is to come back"
+        "{id} is no member of the cluster any more: wipe its directory, and add it anew if it is to come back"
     ))
 }
 

@@ -50,7 +50,7 @@ pub(crate) async fn repair(
     drop(lock);
     ledger::note(dir).map_err(Refusal::disk(dir))?;
     metrics.repaired("log");
-    tracing::warn!(old = %old.member, new = %new.member, "this member starts anew, without a vote until it has caught up");
+    tracing::warn!(old = %old.member, new = %new.member, "this member restarts as a learner under a new id");
     Ok(new)
 }
 

@@ -53,7 +53,7 @@ pub(super) async fn request_repair(
         };
         match once(settings, identity, request).await {
             Err(refusal) if !refusal.is_final() && Instant::now() < give_up => {
-                tracing::warn!(%refusal, "waits for help");
+                tracing::warn!(%refusal, "waiting for the leader to permit the repair");
             }
             answer => return answer,
         }

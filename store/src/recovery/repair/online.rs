@@ -83,7 +83,7 @@ pub(crate) async fn run_repairs(member: Arc<Member>, repairer: Repairer, shutdow
             if refusal.is_final() && member.applied().is_halted() {
                 // It is of no use, and its log would grow for ever.
                 if let Err(error) = member.raft().shutdown().await {
-                    tracing::warn!(%error, "consensus did not stop in order");
+                    tracing::warn!(%error, "Raft did not shut down cleanly");
                 }
                 return;
             }
@@ -258,7 +258,7 @@ fn replay_to(at: LogId, fetched: &Fetched, wal: &Wal) -> std::io::Result<Snapsho
     tracing::info!(
         entries = count,
         index = at.index,
-        "the fetched tables are where this member is"
+        "replayed the log onto the fetched tables"
     );
     Rocks::snapshot_of(&fetched.tables)
 }

@@ -33,9 +33,9 @@ pub(crate) async fn persist_peers(member: Arc<Member>, data_dir: PathBuf, shutdo
         match offload(move || known_peers::note(&dir, &peers)).await {
             Ok(Ok(())) => noted = Some(now),
             Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot write down where the other members are");
+                tracing::warn!(%error, "cannot persist the peer URLs");
             }
-            Err(error) => tracing::warn!(%error, "cannot write down where the other members are"),
+            Err(error) => tracing::warn!(%error, "cannot persist the peer URLs"),
         }
     }
 }

@@ -67,7 +67,7 @@ async fn fetched(
         let dir = &settings.config.data_dir;
         match fetch::fetch(help.leader, identity.member, dir).await {
             Err(refusal) if !refusal.is_final() && attempt < ATTEMPTS => {
-                tracing::warn!(%refusal, "fetches the leader's tables again");
+                tracing::warn!(%refusal, "fetching the leader's tables again");
                 attempt += 1;
             }
             fetched => return fetched,
@@ -103,7 +103,7 @@ fn fit(wal: &Wal, at: LogId) -> Result<(), Refusal> {
     tracing::info!(
         ?last,
         to = at.index,
-        "the log was fitted to the received state"
+        "aligned the log with the received snapshot"
     );
     let (done, synced) = std::sync::mpsc::sync_channel(1);
     // The receiver waits below.

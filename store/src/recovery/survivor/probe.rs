@@ -74,7 +74,7 @@ async fn ask(mut client: Client, cluster: u64) -> Answer {
         // Another cluster's member lives at that address now.
         Ok(_) => return Answer::Silent,
         Err(status) => {
-            tracing::debug!(%status, "a member does not answer");
+            tracing::debug!(%status, "a member does not respond");
             return Answer::Silent;
         }
     }

@@ -114,7 +114,7 @@ pub(super) async fn state(
     match marked.is_some().then(|| tables(settings, wal, metrics)) {
         Some(Ok(state)) => {
             metrics.repairs_refused.inc();
-            tracing::error!(what, %refusal, "starts with damaged tables");
+            tracing::error!(what, %refusal, "starting with damaged tables");
             Ok(state)
         }
         _ => Err(damaged(metrics, &what, refusal)),

@@ -95,7 +95,7 @@ impl World {
                 return Err(why.clone());
             }
             if self.now > limit {
-                return Err(format!("history is not told: {}", self.describe()));
+                return Err(format!("history was not delivered: {}", self.describe()));
             }
         }
         linearizable::verify(&self.operations, &self.history)?;

@@ -126,7 +126,7 @@ impl World {
         if self.clients[client].waiting != Some(number) {
             return;
         }
-        self.note(format!("#{number} is told {outcome:?}"));
+        self.note(format!("#{number} receives {outcome:?}"));
         self.clients[client].waiting = None;
         let (KvRequest::Put { key, .. } | KvRequest::Get { key } | KvRequest::Swap { key, .. }) =
             &self.operations[number].ask

@@ -89,7 +89,7 @@ impl Flips {
 /// Writes values, each synced, and flips one bit somewhere near the end, or anywhere in the last file.
 pub(crate) fn write_and_flip(values: &[Vec<u8>], number: usize) {
     let disk = SimDisk::new(0);
-    let (wal, mut flusher) = prepare(&disk).expect("an empty folder");
+    let (wal, mut flusher) = prepare(&disk).expect("an empty directory");
     for value in values {
         add(&wal, std::slice::from_ref(value));
         flusher.turn();
@@ -114,7 +114,7 @@ fn a_flipped_bit_that_looked_like_a_torn_end_took_what_was_acknowledged() {
     let votes = [1, 256].map(|term| (vec![2], Some(term)));
     for (end, vote) in ends.chain(votes) {
         let disk = SimDisk::new(0);
-        let (wal, mut flusher) = prepare(&disk).expect("an empty folder");
+        let (wal, mut flusher) = prepare(&disk).expect("an empty directory");
         add(&wal, &[vec![3; 20], end]);
         flusher.turn();
         if let Some(term) = vote {
@@ -137,7 +137,7 @@ fn a_flipped_bit_that_looked_like_a_torn_end_took_what_was_acknowledged() {
 #[test]
 fn a_length_that_ended_in_reserved_space_took_what_followed_with_it() {
     let disk = SimDisk::new(0);
-    let (wal, mut flusher) = prepare(&disk).expect("an empty folder");
+    let (wal, mut flusher) = prepare(&disk).expect("an empty directory");
     let mut starts = Vec::new();
     for number in 1..5 {
         let mut end = 0;
@@ -182,7 +182,7 @@ fn a_write_that_power_tore_is_never_taken_for_damage() {
             (0..count).map(|_| value(&mut rng)).collect()
         };
         let disk = SimDisk::new(seed);
-        let (wal, mut flusher) = prepare(&disk).expect("an empty folder");
+        let (wal, mut flusher) = prepare(&disk).expect("an empty directory");
         add(&wal, &values(3));
         flusher.turn();
         let synced = all(&wal);
