@@ -1,7 +1,6 @@
-//! What an operator may set, under etcd's flag names where the meaning is the same.
+//! The configuration of a member, with etcd's flag names where the meaning is the same.
 //!
-//! Does nothing with the values beyond checking them. Invariant: all faults of a configuration are reported together,
-//! and nothing past `Config::check` sees a value that was not checked.
+//! Invariant: all errors are reported together, and code past `Config::check` sees only validated values.
 
 pub(crate) mod peer;
 mod prefixes;
@@ -21,7 +20,7 @@ pub struct Config {
     /// Name of this member, as in --initial-cluster.
     #[arg(long, default_value = "default", env = "CORTEN_STORE_NAME")]
     pub name: String,
-    /// Folder of this member's log and state.
+    /// Directory of this member's log and state.
     #[arg(
         long,
         default_value = "/var/lib/corten/store",
@@ -44,7 +43,7 @@ pub struct Config {
     /// Default: this member alone.
     #[arg(long, default_value = "")]
     pub initial_cluster: String,
-    /// Whether to found the cluster or to join one that this member was added to.
+    /// Whether to bootstrap a new cluster or to join one that this member was added to.
     #[arg(long, value_enum, default_value_t = ClusterState::New)]
     pub initial_cluster_state: ClusterState,
     /// Keeps clusters with the same addresses apart.
@@ -53,31 +52,31 @@ pub struct Config {
     /// Certificate of the client port (server side).
     #[arg(long)]
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --peer-cert-file.
     #[arg(long)]
     pub key_file: Option<PathBuf>,
-    /// Authority of client certificates; with it, clients must show one.
+    /// CA for client certificates. When set, clients must present one.
     #[arg(long)]
     pub trusted_ca_file: Option<PathBuf>,
-    /// As in etcd: clients must show a certificate. They must whenever --trusted-ca-file is given, with or without this.
+    /// Require client certificates, as in etcd. Implied by --trusted-ca-file.
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub client_cert_auth: bool,
     /// Certificate for other members, as server and as client.
     #[arg(long)]
     pub peer_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --peer-cert-file.
     #[arg(long)]
     pub peer_key_file: Option<PathBuf>,
-    /// Authority of the members' certificates.
+    /// CA for peer certificates.
     #[arg(long)]
     pub peer_trusted_ca_file: Option<PathBuf>,
-    /// As in etcd: members must show a certificate. They always must where they speak TLS.
+    /// Require peer certificates, as in etcd. Always the case with peer TLS.
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub peer_client_cert_auth: bool,
-    /// Of those with a certificate of that authority, only these common names may speak as members. As in etcd.
+    /// Accept only peer certificates with one of these common names, as in etcd.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub peer_cert_allowed_cn: Vec<String>,
-    /// The same by DNS names and addresses in the certificates, letter by letter.
+    /// Accept only peer certificates with one of these DNS names or IP addresses (exact match).
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub peer_cert_allowed_hostname: Vec<String>,
     /// Address of the admin port (livez, readyz, metrics), as in 127.0.0.1:2381. Default: none.
@@ -86,7 +85,7 @@ pub struct Config {
     /// Milliseconds between heartbeats.
     #[arg(long, default_value_t = 100)]
     pub heartbeat_interval: u64,
-    /// Milliseconds that a leader may be silent before it counts as gone. Writes resume one to two of these later.
+    /// Election timeout in milliseconds. Writes resume one to two timeouts after the leader is lost.
     #[arg(long, default_value_t = 600)]
     pub election_timeout: u64,
     /// Log entries between snapshots.
@@ -98,54 +97,55 @@ pub struct Config {
     /// Log bytes after which a snapshot is taken even before --snapshot-count.
     #[arg(long, default_value_t = 256 << 20)]
     pub snapshot_log_bytes: u64,
-    /// Seconds between two checkpoints of what a lease has left. After a change of leader a lease may live this much longer.
+    /// Seconds between checkpoints of the remaining lease TTLs. After a leader change a lease may live this much
+    /// longer.
     #[arg(long, default_value_t = 60)]
     pub lease_checkpoint_interval: u64,
     /// Whether --auto-compaction-retention is a time or a number of revisions.
     #[arg(long, value_enum, default_value_t = CompactionMode::Periodic)]
     pub auto_compaction_mode: CompactionMode,
-    /// History that is kept when the store compacts by itself: a time as in 5m or 1h30m (a bare number: hours), or a number
-    /// of revisions. 0: it does not; Corten's API server compacts regularly.
+    /// History kept by automatic compaction: a duration such as 5m or 1h30m (a bare number means hours), or a number of
+    /// revisions. 0 disables it; Corten's API server compacts regularly.
     #[arg(long, default_value = "0")]
     pub auto_compaction_retention: String,
-    /// Seconds between two looks at the number of revisions, when --auto-compaction-mode is revision.
+    /// Seconds between checks when --auto-compaction-mode is revision.
     #[arg(long, default_value_t = 300)]
     pub auto_compaction_interval: u64,
-    /// Seconds between two comparisons of all members' keys, for which each reads all of its own; 0: none.
+    /// Seconds between hash comparisons of all members, for which each reads all its keys. 0 disables them.
     #[arg(long, default_value_t = 3600)]
     pub corruption_check_interval: u64,
-    /// What a member does that finds its own files damaged, or whose keys differ from the others': repair itself from the
-    /// others while they are a quorum (at most once an hour, the damaged files are set aside), or wait for an operator.
+    /// Whether a damaged or diverged member repairs itself from the others, or waits for an operator. A repair needs a
+    /// quorum of the others, runs at most once an hour, and sets the damaged files aside.
     #[arg(long, value_enum, default_value_t = Repair::Auto)]
     pub repair: Repair,
     /// Limit of the store's size in bytes; beyond it only reads, deletes and compaction work. 0: none.
     #[arg(long, default_value_t = 0)]
     pub quota_backend_bytes: u64,
-    /// Bytes of the disk that puts leave free, so that the log, deletes and compaction go on when it is full otherwise. With
-    /// less, the store is full as with --quota-backend-bytes, until there is more. 0: none.
+    /// Free disk space in bytes reserved for the log, deletes and compaction. Below it, puts are rejected as with
+    /// --quota-backend-bytes. 0: no reserve.
     #[arg(long, default_value_t = 256 << 20)]
     pub disk_reserve_bytes: u64,
-    /// Limits for keys that begin with something, as in /registry/events/=512MiB: bytes of keys and values at the newest
-    /// revision. Beyond one, puts below its prefix are refused unless they make nothing larger; everything else goes on.
+    /// Quotas per key prefix, such as /registry/events/=512MiB, in bytes of keys and values at the current revision.
+    /// Over its quota, only puts that grow the prefix are rejected.
     #[arg(long, value_delimiter = ',', value_name = "PREFIX=SIZE")]
     pub prefix_quota: Vec<String>,
-    /// Largest request of a client, in bytes. Members may differ: whoever is asked judges.
+    /// Size limit of a client request in bytes, enforced by the member that receives it.
     #[arg(long, default_value_t = check::REQUEST_BYTES_MAX)]
     pub max_request_bytes: usize,
-    /// Operations that a transaction may have, those of transactions within it included.
+    /// Maximum number of operations in a transaction, including nested ones.
     #[arg(long, default_value_t = check::TXN_OPS_MAX)]
     pub max_txn_ops: usize,
-    /// Requests that a client may have under way on one connection. Each watcher of etcd's older clients is one.
+    /// Maximum concurrent streams per client connection. Older etcd clients use one per watcher.
     #[arg(long, default_value_t = 10_000)]
     pub max_concurrent_streams: u32,
-    /// Seconds that a token of Authenticate is good for.
+    /// Lifetime of an auth token in seconds.
     #[arg(long, default_value_t = 300)]
     pub auth_token_ttl: u64,
     /// Cost of bcrypt for the passwords of users, from 4 to 31: each step doubles the time of a login.
     #[arg(long, default_value_t = 10)]
     pub bcrypt_cost: u32,
-    /// Highest cluster level that this member admits. The level rises by itself to what all members admit, and never goes
-    /// down: hold it at the older version's after an upgrade, as long as going back is to stay possible.
+    /// Highest cluster level that this member accepts. The level rises automatically to what all members accept, and
+    /// never falls. To keep a rollback possible after an upgrade, set this to the older version's level.
     #[arg(long, default_value_t = corten_store_core::level::KNOWN)]
     pub max_level: u32,
     /// Memory for blocks of table files, in bytes.
@@ -177,7 +177,7 @@ pub enum Repair {
     /// It repairs itself from the others.
     #[default]
     Auto,
-    /// It serves nobody until an operator replaces it.
+    /// It serves no clients until an operator replaces it.
     Off,
 }
 
@@ -185,7 +185,7 @@ pub enum Repair {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum ClusterState {
-    /// Found it, together with the other members listed.
+    /// Bootstrap it together with the other members listed.
     #[default]
     New,
     /// Join it; a member added this one before.
@@ -211,7 +211,7 @@ impl Default for Config {
 pub struct ConfigError(pub Vec<String>);
 
 impl Config {
-    /// A member for one process, which serves nobody but its own process and loopback peers.
+    /// The configuration of an embedded member, which serves only its own process and loopback peers.
     pub fn embedded(data_dir: impl Into<PathBuf>) -> Self {
         Self {
             data_dir: data_dir.into(),

@@ -1,7 +1,7 @@
-//! What the log asks of a disk: files written in place, made durable on demand, in one folder.
+//! The file operations that the WAL needs, behind traits so that the simulation can decide which bytes survive a crash.
 //!
-//! Not a file system: only what the log needs, so that a simulation can say which bytes a crash keeps. Invariant: a file
-//! is durable up to its last `sync_data`, its name after `sync_dir` of its folder, and nothing before.
+//! Invariant: file content is durable only up to the last `sync_data`, and a name only after `sync_dir` of its
+//! directory.
 
 use std::fmt::Debug;
 use std::fs::File;
@@ -11,21 +11,21 @@ use std::path::Path;
 
 use rustix::fs::FallocateFlags;
 
-/// A place for files.
+/// A file system.
 pub(crate) trait Disk: Debug + Send + Sync + 'static {
-    /// Makes a folder and those above it, where they are missing.
+    /// Makes a directory and those above it, where they are missing.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Takes `path` for this process, as long as what comes back lives.
+    /// Locks `path` exclusively until the returned guard is dropped.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
-    /// Names of the files in a folder.
+    /// Names of the files in a directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// A new file, or an old one made empty.
+    /// Creates or truncates a file.
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// An existing file, to read and write.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// The whole of a file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
-    /// Removes a file's name. Its space may come back later.
+    /// Unlinks a file. Its space may be freed later.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes names created or removed in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
@@ -33,7 +33,7 @@ pub(crate) trait Disk: Debug + Send + Sync + 'static {
 
 /// An open file.
 pub(crate) trait DiskFile: Send + Sync {
-    /// Bytes, with those that were only reserved.
+    /// File size in bytes, including preallocated space.
     fn size(&self) -> io::Result<u64>;
     /// Fills `data` from `offset` on, or fails.
     fn read_exact_at(&self, data: &mut [u8], offset: u64) -> io::Result<()>;
@@ -41,11 +41,10 @@ pub(crate) trait DiskFile: Send + Sync {
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the contents durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// Makes the contents and all that is known of the file durable.
+    /// Makes the contents and the metadata durable.
     fn sync_all(&self) -> io::Result<()>;
-    /// Reserves space ahead, so that a sync has less of the file's own bookkeeping to write. Where that is not to be had, the
-    /// file grows as it is written: a disk that is nearly full must not keep a member from starting, or from writing the
-    /// deletions that free it.
+    /// Preallocates space, so that a sync writes less metadata. Without support or space the file grows as it is
+    /// written: a nearly full disk must not keep a member from starting, or from logging the deletions that free it.
     fn reserve(&self, bytes: u64) -> io::Result<()>;
     /// Makes everything in `from..to` zero without giving back its space.
     fn wipe(&self, from: u64, to: u64) -> io::Result<()>;
@@ -77,7 +76,7 @@ impl Disk for HostDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for item in std::fs::read_dir(dir)? {
-            // A name that is no text is none of ours.
+            // Our file names are UTF-8; others are skipped.
             names.extend(item?.file_name().into_string());
         }
         Ok(names)
@@ -150,7 +149,7 @@ impl DiskFile for HostFile {
             return Ok(());
         }
         match rustix::fs::fallocate(&self.0, FallocateFlags::ZERO_RANGE, from, to - from) {
-            // Some file systems cannot; then the space goes and is reserved anew.
+            // Without ZERO_RANGE support, truncate and preallocate again.
             Err(rustix::io::Errno::OPNOTSUPP) => {
                 self.0.set_len(from)?;
                 self.reserve(to)
@@ -160,7 +159,7 @@ impl DiskFile for HostFile {
     }
 }
 
-/// Writes a small file of a folder, synced: whole, or as it was before.
+/// Replaces a small file in `dir` atomically and durably.
 pub(crate) fn write_atomically(dir: &Path, name: &str, data: &[u8]) -> io::Result<()> {
     let new = dir.join(format!("{name}.new"));
     let mut file = File::create(&new)?;

@@ -1,11 +1,12 @@
-//! Every decoder that reads bytes from the network or the disk, fed with valid bytes that were changed.
+//! Mutation fuzzing of every decoder that reads from the network or the disk.
 //!
-//! The changes know structure: lengths are set to extremes, pieces move and repeat, and where a checksum would hide the
-//! decoder behind it, it is made right again. Not guided by coverage: that needs a nightly compiler (cargo-fuzz) or tools
-//! outside of cargo, and bolero without them draws random bytes as this does, with a dependency more. Invariant: no input
-//! panics, reserves memory out of proportion, or takes long; the message of a failure has what makes it again.
+//! Mutations are structure-aware: lengths become extreme, ranges move and repeat, and checksums are fixed up so that
+//! the decoder behind them is reached. There is no coverage guidance: that needs a nightly compiler (cargo-fuzz) or
+//! tools outside cargo, and bolero without them is random too.
 //!
-//! `make test` runs a bounded number of cases from a fixed seed; `make fuzz` goes on from ever new seeds.
+//! Invariant: no input panics, allocates out of proportion or takes long. A failure prints how to reproduce it.
+//!
+//! `make test` runs a fixed number of cases from a fixed seed; `make fuzz` continues with new seeds.
 
 mod allocations;
 mod mutate;
@@ -19,17 +20,17 @@ use rand::rngs::StdRng;
 
 /// Cases of each target in a bounded run.
 const CASES: u64 = 2_000;
-/// One case may take this long on a busy machine; a decoder that goes in circles takes for ever.
+/// Time limit of one case on a busy machine; catches endless loops.
 const CASE_TIME: Duration = Duration::from_secs(20);
-/// The largest piece of memory asked for at once: windows of zstd and rows have their bounds below this.
+/// Limit of a single allocation in bytes. The limits of zstd windows and rows are below it.
 const ALLOCATION_MAX: usize = 64 << 20;
 
-/// A number of the environment.
+/// Reads a number from an environment variable.
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Runs `decode` on changed copies of `corpus`. `repair` makes a changed copy one that gets past checksums, half the time.
+/// Runs `decode` on mutations of `corpus`. Half the time, `repair` first fixes their checksums.
 fn run(name: &str, corpus: &[Vec<u8>], repair: impl Fn(&mut Vec<u8>), decode: impl Fn(&[u8])) {
     let first = number("CORTEN_FUZZ_SEED").unwrap_or(1);
     let cases = number("CORTEN_FUZZ_CASES").unwrap_or(CASES);

@@ -1,10 +1,10 @@
-//! Gives the space of deleted files back in small steps.
+//! Gradual file deletion: frees the space of unlinked files in small steps.
 //!
-//! The last close of a deleted file frees all of it at once. On a file system that tells its disk of freed blocks (ext4 with
-//! `discard`, as images for clouds have it) the journal's next commit waits until the disk has dealt with all of them, and
-//! with the commit waits the sync of the log: compactions that deleted some 100 MiB stopped every write for 0.3 to 0.6 s.
+//! The last close of an unlinked file frees all its blocks at once. On ext4 with `discard`, as in many cloud images,
+//! the next journal commit waits for the disk to discard them, and the WAL fsync waits for that commit. Compactions
+//! that deleted a few hundred MiB stalled all writes for 0.3 to 0.6 s.
 //!
-//! Does not delete names. Invariant: only files without a name are ever made shorter.
+//! Invariant: only files without any link are truncated.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,20 +14,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
-/// What is freed at a time.
+/// Bytes freed per step.
 pub(crate) const STEP: u64 = 1 << 20;
-/// Between two steps when little waits: about 150 MiB/s, a part of what disks can do.
+/// Pause between steps with a small backlog: about 150 MiB/s, a fraction of a disk's rate.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The more waits the shorter the pause. From here on there is none: a disk that is written faster than it is freed would
-/// fill up with what nobody sees.
+/// The pause shrinks as the backlog grows, to zero at this size. Otherwise a busy disk could fill up with unlinked
+/// files.
 const WAITING_BYTES_MAX: u64 = 512 << 20;
-/// Files that wait. Those beyond it are freed at once.
+/// Queue length. Further files are freed at once.
 const WAITING_MAX: usize = 4096;
 
-/// Bytes of files that wait.
+/// The backlog in bytes.
 static WAITING: AtomicU64 = AtomicU64::new(0);
 
-/// Closes a file whose name is gone, bit by bit and on a thread of its own. One that still has a name is just closed.
+/// Frees an unlinked file gradually on a background thread. A file that still has a link is only closed.
 pub(crate) fn free(file: File) {
     if !is_unlinked(&file) {
         return;
@@ -55,7 +55,7 @@ pub(crate) fn free(file: File) {
     }
 }
 
-/// Removes a name, and frees the file behind it bit by bit when that was its last one.
+/// Unlinks `path`, and frees the file gradually if that was its last link.
 pub(crate) fn remove(path: &Path) -> std::io::Result<()> {
     let file = File::options().write(true).open(path);
     std::fs::remove_file(path)?;
@@ -65,7 +65,7 @@ pub(crate) fn remove(path: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Whether no name leads to a file any more. One that cannot be asked counts as having one.
+/// Whether the link count is zero; `false` if it cannot be read.
 pub(crate) fn is_unlinked(file: &File) -> bool {
     file.metadata().is_ok_and(|meta| meta.nlink() == 0)
 }
@@ -80,7 +80,7 @@ fn run(files: &Receiver<(File, u64)>) {
     }
 }
 
-/// `left` is what was counted as waiting.
+/// `left` is the size that was added to the backlog.
 fn shrink(file: &File, mut left: u64) {
     while left > STEP && file.set_len(left - STEP).is_ok() {
         left -= STEP;
@@ -90,7 +90,7 @@ fn shrink(file: &File, mut left: u64) {
     WAITING.fetch_sub(left, Ordering::Relaxed);
 }
 
-/// How long to wait before the next step, when so many bytes wait.
+/// The pause before the next step, for a backlog of `waiting` bytes.
 fn pause(waiting: u64) -> Duration {
     let room = WAITING_BYTES_MAX.saturating_sub(waiting);
     PAUSE.mul_f64(room as f64 / WAITING_BYTES_MAX as f64)
@@ -118,7 +118,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_waits_does_not_pile_up() {
+    fn the_pause_shrinks_as_the_backlog_grows() {
         assert_eq!(pause(0), PAUSE);
         assert_eq!(pause(WAITING_BYTES_MAX / 2), PAUSE / 2);
         assert_eq!(pause(WAITING_BYTES_MAX), Duration::ZERO);
@@ -126,7 +126,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_file_without_a_name_goes_step_by_step() {
+    fn an_unlinked_file_is_freed_in_steps() {
         let dir = tempfile::tempdir().expect("temp dir");
         let path = dir.path().join("a");
         let file = made(&path);
@@ -136,13 +136,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_file_with_another_name_stays_whole() {
+    fn a_file_with_another_link_is_not_truncated() {
         let dir = tempfile::tempdir().expect("temp dir");
         let (one, other) = (dir.path().join("a"), dir.path().join("b"));
         let file = made(&one);
         std::fs::hard_link(&one, &other).expect("linked");
         remove(&one).expect("removed");
-        // Whoever is behind it in the queue has had its turn.
+        // Once a later file in the queue is freed, the earlier one has been handled.
         let last = dir.path().join("c");
         let behind = made(&last);
         remove(&last).expect("removed");

@@ -1,7 +1,7 @@
-//! Plain HTTP on the client port, beside gRPC: health, version, metrics, and etcd's API as JSON.
+//! Plain HTTP on the client port, beside gRPC: health, version, metrics, and the JSON gateway.
 //!
-//! Not the services: the gateway calls them as any client would, tokens and certificates included. Invariant: health,
-//! version and metrics show nothing of what is stored, since they ask nobody who it is.
+//! The gateway calls the services like any client, with its token and certificate. Invariant: health, version and
+//! metrics are unauthenticated and therefore reveal no stored data.
 
 mod frames;
 mod gateway;
@@ -28,7 +28,7 @@ use crate::services::ETCD_VERSION;
 use crate::snapshot::STORAGE_VERSION;
 pub(crate) use gateway::Gateway;
 
-/// The services with everything else that the client port answers.
+/// Adds the plain HTTP endpoints to the gRPC routes.
 pub(crate) fn with_http_fallback(
     routes: Routes,
     replica: Arc<dyn Replica>,
@@ -50,7 +50,7 @@ pub(crate) fn with_http_fallback(
     )
 }
 
-/// What is asked for when the path is no gRPC method.
+/// Serves the paths that are not gRPC methods.
 #[derive(Clone)]
 struct HttpFallback {
     shared: Arc<Shared>,

@@ -1,7 +1,11 @@
-//! corten-store: a replicated key-value store that speaks etcd's v3 API. This crate is the shell around the pure core
-//! in `corten-store-core`: consensus, files, sockets, services.
-//! Knows keys, bytes and revisions, and no kind of Kubernetes.
-//! Invariant: services know only the `Replica` trait, so that a member in memory and a member of a cluster answer alike.
+//! corten-store: a replicated key-value store with etcd's v3 API. This crate is the shell around the pure core in
+//! `corten-store-core`: consensus, files, sockets and services. It knows keys, bytes and revisions, and no Kubernetes
+//! kind.
+//!
+//! `server` starts a member. `services` and `http` serve clients from a `replica`. `raft` replicates, and `rocks` holds
+//! the applied state, called the tables. `recovery` handles damage, and `snapshot` is etcd's file format.
+//!
+//! Invariant: services use only the `Replica` trait, so an in-memory member and a cluster member respond alike.
 
 mod config;
 mod disk;

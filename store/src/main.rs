@@ -21,14 +21,14 @@ struct Args {
     /// Print the configuration that results, and exit.
     #[arg(long)]
     dump_config: bool,
-    /// Fill the data folder from a backup (what `etcdctl snapshot save` wrote), as a member of a new cluster, and exit.
+    /// Fill the data directory from a backup (what `etcdctl snapshot save` wrote), as a member of a new cluster, and exit.
     /// Every member of the new cluster is restored from the same file with the same --initial-cluster.
     #[arg(long, value_name = "BACKUP")]
     restore: Option<PathBuf>,
     /// With --restore: add this to the revision, so that clients do not take new changes for ones that they have seen.
     #[arg(long, default_value_t = 0, requires = "restore")]
     bump_revision: u64,
-    /// With --restore: put the past out of reach, so that clients' watches start over.
+    /// With --restore: mark all history as compacted, so that clients restart their watches.
     #[arg(long, requires = "restore")]
     mark_compacted: bool,
     #[command(flatten)]
@@ -37,7 +37,7 @@ struct Args {
     telemetry: TelemetryConfig,
 }
 
-/// For blocking work under way when everything that matters has been stopped.
+/// Grace period for blocking tasks once the member has stopped.
 const EXIT: std::time::Duration = std::time::Duration::from_millis(500);
 
 fn main() -> ExitCode {
@@ -93,7 +93,7 @@ fn run() -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     let mut telemetry_config = args.telemetry;
-    // openraft tells every step of every election at info.
+    // openraft logs every step of every election at info level.
     telemetry_config
         .log_level
         .get_or_insert_with(|| "info,openraft=error".to_owned());

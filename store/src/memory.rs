@@ -41,7 +41,7 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// An empty store. Needs a tokio runtime for its upkeep, which ends with the last handle.
+    /// An empty store. Needs a tokio runtime for background tasks, which stop with the last handle.
     pub fn new() -> Self {
         Self {
             replica: MemoryReplica::start(),

@@ -1,7 +1,7 @@
-//! What is measured while a member works: durations and counts that nobody else keeps. Under etcd's names, since the
-//! dashboards of operators ask for them.
+//! Counters and histograms that a member updates while it runs, under etcd's names so that existing dashboards work.
+//! Values read at scrape time are in `server::metrics`.
 //!
-//! Not what can be read off at scrape time; that is in `server::metrics`. Invariant: the only labels are another member, a method with its outcome, and what was damaged.
+//! Invariant: labels have few values: peer, method, status code, write stage and kind of damage.
 
 pub(crate) mod calls;
 pub(crate) mod in_flight;
@@ -17,14 +17,14 @@ use calls::Calls;
 use in_flight::InFlightIo;
 use write_latency::WriteLatency;
 
-/// Handles; clones share the figures.
+/// Metric handles; clones share the values.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     /// Seconds of each sync of the log.
     pub(crate) wal_fsync: Histogram,
-    /// The write or sync of the log that is waited for now; shown by `server::metrics`.
+    /// The WAL write or fsync in flight; exported by `server::metrics`.
     pub(crate) wal_in_flight: InFlightIo,
-    /// Where slow writes were.
+    /// Latency breakdown of slow writes.
     pub(crate) write_latency: WriteLatency,
     /// Seconds of each write of applied entries to the state.
     pub(crate) backend_commit: Histogram,
@@ -34,13 +34,13 @@ pub(crate) struct Metrics {
     peer_sent: Family<Peer, Counter>,
     /// Bytes from other members.
     peer_received: Family<Peer, Counter>,
-    /// Connections to other members that did not come about.
+    /// Failed connection attempts to peers.
     peer_failed: Family<Peer, Counter>,
     /// Calls of clients.
     pub(crate) calls: Calls,
     /// Proposals of this member's clients that ended without an outcome.
     pub(crate) proposals_failed: Counter,
-    /// Leaders that this member has seen come.
+    /// Leader changes seen.
     pub(crate) leader_changes: Counter,
     /// Repairs of this member's own damaged files.
     repairs: Family<Kind, Counter>,
@@ -51,14 +51,14 @@ pub(crate) struct Metrics {
 /// `To` or `From`, and the id of another member.
 type Peer = Vec<(&'static str, String)>;
 
-/// What goes between this member and another one.
+/// Traffic counters for one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Traffic {
     /// Bytes to it.
     pub(crate) sent: Counter,
     /// Bytes from it.
     pub(crate) received: Counter,
-    /// Connections to it that did not come about.
+    /// Failed connection attempts.
     pub(crate) failed: Counter,
 }
 
@@ -96,7 +96,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// The histogram of one member's answers.
+    /// The heartbeat round-trip histogram of one peer.
     pub(crate) fn round_trips_to(&self, member: &impl ToString) -> Histogram {
         let peer = vec![("To", member.to_string())];
         self.peer_round_trip.get_or_create(&peer).clone()

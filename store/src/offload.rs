@@ -1,12 +1,12 @@
-//! Work that blocks, kept off the threads that run tasks.
+//! Runs blocking work off the async worker threads.
 //!
-//! Not for work that waits for other tasks: on a runtime with one thread that would wait for itself. Invariant: the caller
-//! goes on when the work is done, whoever did it.
+//! The work must not wait for other tasks, which would deadlock a current-thread runtime. Invariant: the caller resumes
+//! only when the work is done.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinError;
 
-/// Runs `work` on the runtime's threads for that; or here, on a runtime that was given one thread alone.
+/// Runs `work` on the blocking pool, or inline on a current-thread runtime.
 pub(crate) async fn offload<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {

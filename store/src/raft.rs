@@ -8,9 +8,8 @@
 //!                                      └─▶ machine (one thread) ─▶ store core ─▶ rocks
 //! ```
 //!
-//! Not here: what commands mean. Invariant: what was acknowledged is in the logs of a quorum, synced to disk, before
-//! anyone hears of it; the state machine's tables may lag behind the log on disk, never the other way round past a
-//! purge.
+//! The meaning of commands is in the core. Invariant: a write is synced to the logs of a quorum before it is
+//! acknowledged. The tables on disk may lag behind the log, but never behind its purge point.
 
 pub(crate) mod applied;
 pub(crate) mod batcher;

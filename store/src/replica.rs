@@ -1,6 +1,7 @@
-//! What the etcd services need from a replica of the state, whoever keeps it: raft with RocksDB, or memory alone.
-//! Not here: the services, and how a replica agrees with its peers.
-//! Invariant: a proposal is answered after it is applied here and its events are with the watches of this member.
+//! The `Replica` trait: what the etcd services need from a member, whether it runs on Raft and RocksDB or in memory.
+//!
+//! Invariant: a proposal returns only after it is applied locally and its events are published to this member's
+//! watches.
 
 pub mod engine;
 pub(crate) mod health;
@@ -16,21 +17,21 @@ use corten_store_core::LeaseId;
 
 pub use engine::Engine;
 
-/// Who answers: goes into every response header.
+/// The ids in every response header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster's id, fixed when it was founded.
+    /// The cluster id, fixed at bootstrap.
     pub cluster_id: u64,
     /// This member's id.
     pub member_id: u64,
 }
 
-/// The consensus side of the Status answer.
+/// The consensus side of the Status response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Status {
     /// Member id of the leader; 0 when there is none.
     pub leader: u64,
-    /// Present term.
+    /// Current term.
     pub term: u64,
     /// Last index of the log that is committed here.
     pub committed_index: u64,
@@ -40,7 +41,7 @@ pub struct Status {
     pub purged_index: u64,
     /// Whether this member does not vote.
     pub is_learner: bool,
-    /// What is wrong, in words; empty when all is well.
+    /// Descriptions of current problems; empty when healthy.
     pub errors: Vec<String>,
     /// Limit of the store's size in bytes; 0 means none.
     pub quota_bytes: u64,
@@ -67,7 +68,7 @@ pub enum MemberChange {
     },
     /// Removes a member.
     Remove(u64),
-    /// Gives a learner its vote.
+    /// Promotes a learner to a voter.
     Promote(u64),
     /// Replaces the peer addresses of a member.
     Update {
@@ -87,10 +88,10 @@ pub enum ProposeError {
     /// The call must go to the leader.
     #[error("etcdserver: not leader")]
     NotLeader,
-    /// The leader changed while the proposal was under way; the outcome is unknown.
+    /// The leader changed while the proposal was in flight; the outcome is unknown.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// No answer in time; the outcome is unknown.
+    /// No response in time; the outcome is unknown.
     #[error("etcdserver: request timed out")]
     Timeout,
     /// The member is going down.
@@ -132,7 +133,7 @@ pub enum ProposeError {
     /// Leadership cannot go to that member.
     #[error("etcdserver: bad leader transferee")]
     BadLeaderTransferee,
-    /// This replica cannot do that, by its nature.
+    /// This kind of replica does not support the operation.
     #[error("corten: {0}")]
     Unsupported(&'static str),
     /// This member's data differs from the others'.
@@ -174,19 +175,19 @@ impl From<ProposeError> for tonic::Status {
 /// One replica of the store. Calls that only the leader can answer are forwarded by the replica itself.
 #[async_trait]
 pub trait Replica: Send + Sync + 'static {
-    /// Who this is.
+    /// The cluster id and member id.
     fn identity(&self) -> Identity;
 
     /// The state machine of this member: reads, watches, lease times.
     fn engine(&self) -> &Engine;
 
-    /// Agrees on a command and applies it. A refusal by the store is a reply, not an error.
+    /// Commits a command and applies it. A rejection by the store is a reply, not an error.
     async fn propose(&self, request: RaftRequest) -> Result<RaftReply, ProposeError>;
 
     /// Returns once everything acknowledged before the call is applied here: a linearizable read follows.
     async fn read_barrier(&self) -> Result<(), ProposeError>;
 
-    /// Renews a lease at the leader, outside the log. Gives the new time to live, or none for an unknown lease.
+    /// Renews a lease at the leader, outside the log. Returns the new time to live, or none for an unknown lease.
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<i64>, ProposeError>;
 
     /// Asks the leader how long a lease has left; none for an unknown lease.
@@ -205,7 +206,7 @@ pub trait Replica: Send + Sync + 'static {
         u64::MAX
     }
 
-    /// The present term alone, which goes into every header.
+    /// The current term alone, which goes into every header.
     fn term(&self) -> u64 {
         self.status().term
     }
@@ -218,7 +219,7 @@ pub trait Replica: Send + Sync + 'static {
     /// The members as this replica knows them.
     fn members(&self) -> Vec<Member>;
 
-    /// Changes the members. Gives the member concerned and all members after the change.
+    /// Changes the members. Returns the member concerned and all members after the change.
     async fn change_members(
         &self,
         change: MemberChange,

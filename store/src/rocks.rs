@@ -2,8 +2,8 @@
 //!
 //! Not responsible for durability of single writes: the Raft log is. A flush is atomic over all column families, and a
 //! batch carries the applied position with its rows; so after a crash the state is that of some position, whole, and
-//! the log replays the rest. Invariant: the folder named in `CURRENT` is the state; switching to another one is one
-//! rename, and a folder that is not named is deleted once the one that is named was found.
+//! the log replays the rest. Invariant: the directory named in `CURRENT` is the state; switching to another one is one
+//! rename, and a directory that is not named is deleted once the one that is named was found.
 
 mod current;
 mod deferred_unlink;
@@ -51,7 +51,7 @@ fn io_failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> BackendError 
 }
 
 impl Rocks {
-    /// Opens or creates the state under `dir`, and clears away folders that are not it.
+    /// Opens or creates the state under `dir`, and clears away directories that are not it.
     pub(crate) fn open(dir: &Path, options: RocksOptions) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(io_failed("create the state directory"))?;
         let number = current::settle(dir)?;
@@ -63,14 +63,14 @@ impl Rocks {
         })
     }
 
-    /// What a mark says on the tables of a folder that is not open. They may open and answer all the same.
+    /// The damage marker of a closed state directory. Marked tables may still open and serve reads.
     pub(crate) fn marked(dir: &Path) -> Option<String> {
         let number = current(dir).ok().flatten();
         let inner = number.and_then(|number| mark::get(&state_path(dir, number)));
         inner.or_else(|| mark::get(dir))
     }
 
-    /// Marks the tables of a folder that is not open. The mark goes when they do, whoever replaces them.
+    /// Marks the tables of a closed state directory as damaged. The marker goes away with them.
     pub(crate) fn mark(dir: &Path, what: &str) -> io::Result<()> {
         let number = current(dir).ok().flatten();
         let inner = number.map(|number| state_path(dir, number));
@@ -80,7 +80,7 @@ impl Rocks {
         }
     }
 
-    /// Makes a snapshot the state of a folder that `open` then opens.
+    /// Makes a snapshot the state of a directory that `open` then opens.
     pub(crate) fn make_of(dir: &Path, snapshot: &SnapshotDir) -> io::Result<()> {
         std::fs::create_dir_all(dir)?;
         std::fs::rename(snapshot.path(), state_path(dir, 1))?;
@@ -89,7 +89,7 @@ impl Rocks {
         sync_dir(dir)
     }
 
-    /// The state of a folder that is not open, as a snapshot to install.
+    /// The state of a directory that is not open, as a snapshot to install.
     pub(crate) fn snapshot_of(dir: &Path) -> io::Result<SnapshotDir> {
         let number = current(dir)?.unwrap_or(1);
         Ok(SnapshotDir::new(state_path(dir, number)))
@@ -207,7 +207,7 @@ impl Backend for Rocks {
     }
 }
 
-/// What a reader gets that comes after the end.
+/// The error for a read after `close`.
 struct Closed;
 
 impl Read for Closed {

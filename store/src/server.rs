@@ -33,7 +33,7 @@ use threads::Threads;
 /// Why a store member cannot start or go on.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The configuration is faulty.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// An address cannot be listened on.
@@ -41,7 +41,7 @@ pub enum StoreError {
     Listen {
         /// The address.
         address: String,
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// A TLS file cannot be used.
@@ -61,10 +61,10 @@ pub enum StoreError {
     Damaged {
         /// What was found.
         what: String,
-        /// Why nothing is done about it.
+        /// Why it is not repaired.
         refusal: crate::recovery::repair::Refusal,
     },
-    /// A file or thread could not be had.
+    /// A file operation or starting a thread failed.
     #[error("cannot start: {0}")]
     Io(#[from] std::io::Error),
     /// Consensus did not start, or stopped by itself: the storage failed.
@@ -83,7 +83,7 @@ const IN_PROCESS_BACKLOG: usize = 16;
 /// Buffer of an in-process connection, each way.
 const IN_PROCESS_BUFFER: usize = 256 << 10;
 
-/// A member with its sockets bound, not yet at work.
+/// A member with its sockets bound, not yet running.
 pub struct Store {
     settings: Settings,
     clients: Vec<BoundSocket>,
@@ -130,7 +130,7 @@ impl Store {
         )
     }
 
-    /// The admin face, to mount on another port or to add checks to.
+    /// The admin server, to mount on another port or to add checks to.
     pub fn admin(&self) -> AdminServer {
         self.admin.clone()
     }
@@ -143,7 +143,7 @@ impl Store {
             .collect()
     }
 
-    /// Works until `shutdown`, or until the storage fails.
+    /// Runs until `shutdown`, or until the storage fails.
     pub async fn run(self, shutdown: Shutdown) -> Result<(), StoreError> {
         let Store {
             settings,
@@ -165,7 +165,7 @@ impl Store {
         let member_metrics = Metrics::default();
         member_metrics.register(&admin);
         let calls = member_metrics.calls.clone();
-        // Peers first: members that found a cluster together need each other before any client can be served.
+        // Peers first: bootstrapping members need each other before they can serve clients.
         let threads = Threads::start()?;
         let starting = start::start(settings.clone(), peers, member_metrics, background.clone());
         let started = match threads.run("start", starting).await {
@@ -205,7 +205,7 @@ impl Store {
     }
 }
 
-/// Who answers clients.
+/// Builds the router for client requests.
 fn router(
     replica: Arc<RaftReplica>,
     config: &Config,
@@ -253,8 +253,8 @@ fn ready_when_the_disk_answers(admin: &AdminServer, member: &Arc<Member>, electi
     });
 }
 
-/// Waits until this member's state is at least what it was before the restart, so that no reader sees time run
-/// backwards. Without a quorum that cannot be known: reads that ask for no agreement are then served all the same.
+/// Waits until the state is at least as new as before the restart, so that no reader sees it go back. Without a quorum
+/// that cannot be confirmed, and serializable reads are served anyway.
 pub(crate) async fn recover(member: &Arc<Member>) {
     if member
         .raft()
@@ -266,7 +266,7 @@ pub(crate) async fn recover(member: &Arc<Member>) {
     }
 }
 
-/// Returns when openraft has given up.
+/// Returns when openraft has stopped with a fatal error.
 async fn consensus_failed(member: &Arc<Member>) -> String {
     let mut metrics = member.raft().metrics();
     loop {

@@ -1,6 +1,6 @@
 //! The etcd v3 gRPC services over any replica.
 //! Not here: consensus, storage, sockets.
-//! Invariant: every answer carries a header with cluster, member, revision and term; every refusal etcd's text and code.
+//! Invariant: every response carries a header with cluster, member, revision and term; every refusal etcd's text and code.
 
 mod access;
 mod auth;
@@ -45,7 +45,7 @@ pub fn routes(replica: Arc<dyn Replica>, options: Options) -> Routes {
     services(replica, options, Calls::default()).0
 }
 
-/// The same, and those that are called most without what lies between. Calls are counted in `calls`.
+/// Like `routes`, and also returns the KV fast path. Calls are recorded in `calls`.
 pub(crate) fn services(
     replica: Arc<dyn Replica>,
     options: Options,
@@ -54,7 +54,8 @@ pub(crate) fn services(
     let message_bytes_max = options.message_bytes_max();
     let context = Context::new(replica, options, calls);
     let fast_path = KvFastPath::new(context.clone());
-    // What shows data or takes it. Status, alarms, members and backups go on: they are how one finds out.
+    // A corrupt member rejects calls that read or write data. Status, alarms, members and backups stay available for
+    // diagnosis.
     let reject_if_corrupt = RejectIfCorrupt(context.clone());
     let kv = KvServer::new(kv::Kv(context.clone()))
         .max_decoding_message_size(message_bytes_max)
@@ -89,7 +90,7 @@ fn reject_if_corrupt(context: &Context) -> Result<(), Status> {
     }
 }
 
-/// The same before a service.
+/// `reject_if_corrupt` as an interceptor.
 #[derive(Clone)]
 struct RejectIfCorrupt(Context);
 

@@ -9,5 +9,5 @@ pub(crate) mod etcd;
 pub use bolt::BoltError;
 pub use etcd::EtcdError;
 
-/// The storage schema that goes with it.
+/// The version of etcd's storage schema that snapshots use.
 pub(crate) const STORAGE_VERSION: &str = "3.6.0";

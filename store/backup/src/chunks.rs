@@ -1,7 +1,7 @@
-//! A long stream on its way to a client of etcd's: cut into pieces, and ended by a SHA-256 over all of it.
+//! Splits a snapshot stream into chunks and appends a SHA-256 of the whole stream.
 //!
-//! Not what is in it. Invariant: what is before the hash has a multiple of 512 bytes: by the length modulo 512 etcd's clients see
-//! that a hash is there.
+//! Invariant: the data before the hash is padded to a multiple of 512 bytes, because etcd clients detect the hash by
+//! the length modulo 512.
 
 use std::io;
 
@@ -10,10 +10,10 @@ use sha2::{Digest as _, Sha256};
 
 pub(super) const BLOCK: usize = 512;
 pub const HASH_LEN: usize = 32;
-/// Bytes in one piece.
+/// Size of one chunk.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Takes the stream, and gives its pieces to a sink that says whether it wants more.
+/// Buffers a stream and passes its chunks to a sink, which returns `false` to stop.
 pub struct ChunkWriter<'a> {
     sink: &'a mut dyn FnMut(Bytes) -> bool,
     buffer: BytesMut,
@@ -52,7 +52,7 @@ impl<'a> ChunkWriter<'a> {
         self.wanted
     }
 
-    /// Ends the stream.
+    /// Pads the stream, appends the hash and sends the last chunk.
     pub fn finish(mut self) {
         let fill = self.len.next_multiple_of(BLOCK) - self.len;
         self.put(&[0; BLOCK][..fill]);

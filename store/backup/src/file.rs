@@ -1,6 +1,6 @@
-//! One backup as a stream of bytes: content, zstd, envelope. And what is found instead of one.
+//! The layers of a backup file (rows, zstd, envelope) and the detection of other formats.
 //!
-//! Not where it lies. Invariant: the end of what `open` gives is reached only if every layer ended where it should.
+//! Invariant: the reader from `open` reaches EOF only if every layer was complete.
 
 use std::io::{self, BufReader, Read, Write};
 
@@ -15,15 +15,15 @@ use super::seal::{ManifestKey, Opener, SealError, Sealer};
 const LEVEL: i32 = 3;
 /// Windows up to 8 MiB, which is all that levels up to 19 use: a crafted file must not make us reserve gigabytes.
 const WINDOW_LOG_MAX: u32 = 23;
-/// The rows that `corten backup` asks `Maintenance.Snapshot` for.
+/// Magic number of the uncompressed row format (`rows`).
 const RAW_MAGIC: &[u8; 8] = b"CORTENB1";
-/// Where bbolt, the file format of etcd's own snapshots, has its mark.
+/// Offset of the magic number in a bbolt file, the format of etcd snapshots.
 const BBOLT_MAGIC_AT: usize = 16;
 const BBOLT_MAGIC: u32 = 0xED0C_DAED;
-/// What is looked at to tell files apart.
+/// Bytes read to detect the format.
 const PEEK_BYTES: usize = 20;
 
-/// Why a file is no backup that can be read.
+/// Why a file cannot be opened as a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The envelope does not open.
@@ -39,7 +39,7 @@ pub enum OpenError {
     Io(#[from] io::Error),
 }
 
-/// What was written.
+/// The underlying writer of a finished backup, and its manifest key if it is encrypted.
 pub(crate) struct Written<W> {
     pub(crate) to: W,
     pub(crate) key: Option<ManifestKey>,
@@ -71,8 +71,8 @@ impl<W: Write> Write for Packer<W> {
     }
 }
 
-/// Opens a backup of `corten backup`, or the bare content that `etcdctl snapshot save` once stored. Gives the content and, for
-/// an encrypted one, what authenticates its manifest.
+/// Opens a file of `corten backup`, or the plain rows that `etcdctl snapshot save` stored from older versions. Returns
+/// a reader of the row format.
 pub fn open<'a>(
     mut from: impl Read + Send + 'a,
     secret: &Secret,
@@ -124,7 +124,7 @@ impl<R: Read> Read for Content<R> {
     }
 }
 
-/// Counts and hashes what passes.
+/// A reader or writer that counts and hashes the bytes passing through.
 pub(crate) struct Counted<T> {
     pub(crate) inner: T,
     pub(crate) bytes: u64,
@@ -140,7 +140,7 @@ impl<T> Counted<T> {
         }
     }
 
-    /// SHA-256 of what has passed.
+    /// SHA-256 of the bytes so far, in hexadecimal.
     pub(crate) fn sha256(&self) -> String {
         hex::encode(self.hash.clone().finalize())
     }

@@ -1,6 +1,6 @@
-//! What a backup is encrypted with: nothing, 32 bytes of a file, or a passphrase.
+//! Backup secrets: none, a 32-byte key file, or a passphrase. The encryption itself is in `seal`.
 //!
-//! Not the encryption. Invariant: a secret is never printed.
+//! Invariant: a secret is never printed.
 
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
@@ -9,9 +9,10 @@ use aws_lc_rs::pbkdf2;
 
 /// Rounds of PBKDF2-HMAC-SHA-256 for new backups, as OWASP recommends it (2023 to 2026).
 const ITERATIONS: u32 = 600_000;
-/// A file may ask for up to this many: some seconds. More is damage, or an attempt to keep us busy.
+/// Limit on the iterations that a header may request, which take a few seconds. More means damage or a denial of
+/// service.
 const ITERATIONS_MAX: u32 = 10_000_000;
-/// Shorter passphrases are guessed.
+/// Minimum passphrase length in bytes.
 const PASSPHRASE_MIN: usize = 12;
 /// Files of secrets are small; a device or a wrong path is not read to its end.
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -23,7 +24,7 @@ pub enum Secret {
     None,
     /// 32 random bytes.
     Key([u8; 32]),
-    /// Something that people can remember.
+    /// A passphrase, stretched with PBKDF2.
     Passphrase(Vec<u8>),
 }
 
@@ -86,7 +87,7 @@ pub enum SecretError {
         "{0} holds no key: a key file has 32 bytes, or 64 hexadecimal digits; make one with `head -c 32 /dev/urandom > FILE`"
     )]
     NoKey(PathBuf),
-    /// The passphrase is soon guessed.
+    /// The passphrase is too short.
     #[error("a passphrase needs at least {PASSPHRASE_MIN} characters")]
     Short,
 }
@@ -128,7 +129,7 @@ impl Secret {
         }
     }
 
-    /// The rounds for a new file.
+    /// PBKDF2 iterations for a new file.
     pub(crate) fn iterations(&self) -> u32 {
         match self {
             Self::None | Self::Key(_) => 0,
@@ -136,7 +137,7 @@ impl Secret {
         }
     }
 
-    /// What keys are derived from.
+    /// Input key material for HKDF; `None` without a secret.
     pub(crate) fn material(&self, salt: &[u8], iterations: u32) -> Option<[u8; 32]> {
         match self {
             Self::None => None,

@@ -1,11 +1,11 @@
-//! Backups as an operator keeps them: taken from a running member, compressed, encrypted when asked, checked by reading
-//! them back, in a folder or an S3-compatible bucket; and opened again for a restore.
+//! Backups of the store: taken from a running member, compressed, optionally encrypted, verified, and kept in a
+//! directory or an S3-compatible bucket. See docs/decisions/0014.
 //!
-//! `etcd` and `bolt` are the format that everybody else gets and brings: etcd's.
+//! A member streams the content in the format of [`rows`]. Restoring a data directory, and etcd's snapshot format, are
+//! in `corten-store`.
 //!
-//! Not the content, which a member streams row by row (`replica::backup`), nor the making of a data folder (`restore`).
-//! Invariant: a backup has its manifest only after it was read back from where it lies, decrypted, every row checked and the
-//! hash over all keys found equal to the member's; what has no manifest is no backup.
+//! Invariant: the manifest is written only after the backup was read back from its location, decrypted, checked row by
+//! row, and its key hash matched the member's. A file without a manifest does not count as a backup.
 //!
 //! ```text
 //!   member ── Snapshot ──▶ zstd ──▶ seal ──▶ temporary file ──▶ NAME.corten ──▶ NAME.corten.json

@@ -1,7 +1,6 @@
-//! Where backups lie: a folder or a bucket, as named files that appear whole.
+//! Backup locations: a directory or a bucket, seen as a set of named files.
 //!
-//! Knows nothing of their content. Invariant: after `put` returns, what was put survives a power cut of this host, and
-//! nobody has seen a part of it under its name.
+//! Invariant: a file appears atomically, and is durable when `put` returns.
 
 mod directory;
 pub(super) mod s3;
@@ -15,40 +14,40 @@ use tokio::sync::mpsc;
 
 use s3::{S3, S3Error};
 
-/// Why a place cannot be used.
+/// Why an operation on a location failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LocationError {
-    /// The file system refused something.
+    /// A file system operation failed.
     #[error("cannot {what} {path}")]
     Directory {
         /// What was tried.
         what: &'static str,
-        /// With which file.
+        /// The file concerned.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The bucket refused something.
+    /// An S3 operation failed.
     #[error(transparent)]
     S3(#[from] S3Error),
 }
 
-/// A place for backups.
+/// Where backups are stored.
 #[derive(Debug, Clone)]
 pub enum Location {
-    /// A folder of this host.
+    /// A directory of this host.
     Directory(PathBuf),
     /// A bucket and a prefix in it.
     S3(S3),
 }
 
-/// A file in a place.
+/// A file in a location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Item {
     pub name: String,
     pub bytes: u64,
-    /// By the clock of the place.
+    /// Modification time, by the clock of the location.
     pub modified: Option<Timestamp>,
 }
 
@@ -70,7 +69,7 @@ impl Location {
         }
     }
 
-    /// Where a backup is written before it gets its name: where renaming it is possible, or `scratch`.
+    /// The directory for the temporary file: the location itself, so that it can be renamed, or `scratch` for S3.
     pub(crate) fn building_dir<'a>(&'a self, scratch: &'a Path) -> &'a Path {
         match self {
             Self::Directory(dir) => dir,
@@ -78,7 +77,7 @@ impl Location {
         }
     }
 
-    /// Gives a finished, synced file its name here. In a folder it is moved, so it must come from `building_dir`.
+    /// Stores a complete, synced file under `name`. A directory location renames it, so it must be in `building_dir`.
     pub async fn put_file(&self, file: &Path, name: &str) -> Result<(), LocationError> {
         match self {
             Self::Directory(dir) => directory::adopt(dir, file, name),
@@ -138,13 +137,13 @@ impl Location {
     }
 }
 
-/// What an asynchronous task sends, read on a blocking thread.
+/// A blocking reader of the chunks that an async task sends.
 pub(crate) struct Pipe {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     chunk: Bytes,
 }
 
-/// Pieces that wait in a pipe.
+/// Chunks buffered in a pipe.
 const CHUNKS_MAX: usize = 8;
 
 impl Pipe {

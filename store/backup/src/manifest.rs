@@ -1,29 +1,29 @@
-//! What is written beside a backup: enough to choose one, and to find it changed, without reading it.
+//! The manifest: JSON metadata beside a backup, used to select it and to detect changes. Decryption does not need it.
 //!
-//! Not needed to decrypt. Invariant: it is written last, so a backup that has one was whole and verified; and that of an
-//! encrypted backup is authenticated with the same secret, so nobody can pass an old backup off as a new one.
+//! Invariant: it is written last, so a backup with a manifest was complete and verified. The manifest of an encrypted
+//! backup is authenticated with the same secret, so an old backup cannot pass for a new one.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::seal::ManifestKey;
 
-/// What a manifest's name adds to that of the backup.
+/// Appended to the backup's file name to name its manifest.
 pub(crate) const SUFFIX: &str = ".json";
-/// What the name of a backup ends with.
+/// File name suffix of a backup.
 pub(crate) const FILE_SUFFIX: &str = ".corten";
-/// What it begins with; other files of a folder are none of ours.
+/// File name prefix of a backup. Other files are ignored.
 pub(crate) const FILE_PREFIX: &str = "corten-";
 /// A manifest has some hundred bytes.
 pub(crate) const BYTES_MAX: usize = 64 << 10;
 const FORMAT: u32 = 1;
 
-/// What is known of a backup.
+/// Metadata of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Of this message: 1.
+    /// Version of the manifest format: 1.
     pub format: u32,
-    /// Name of the file that it is about.
+    /// File name of the backup.
     pub file: String,
     /// The cluster, in hexadecimal as etcdctl shows it.
     pub cluster_id: String,
@@ -33,7 +33,7 @@ pub struct Manifest {
     pub taken_at: Timestamp,
     /// The newest revision in it.
     pub revision: i64,
-    /// Everything before it had been compacted.
+    /// History before this revision was compacted.
     pub compacted_revision: i64,
     /// Rows in it.
     pub rows: u64,
@@ -68,13 +68,13 @@ pub enum ManifestError {
     /// It cannot be read.
     #[error("the manifest is damaged")]
     Damaged(#[source] serde_json::Error),
-    /// It is of another version.
+    /// The format version is unknown.
     #[error("the manifest is of format {0}, this version knows {FORMAT}")]
     Format(u32),
-    /// It was changed, or is of another backup.
+    /// The HMAC does not match: the manifest was changed or belongs to another backup.
     #[error("the manifest does not belong to this backup: it was changed, or the backup was")]
     Code,
-    /// The file is another one.
+    /// The backup file does not match the manifest.
     #[error("the file has not the {what} that its manifest says: {found}, not {expected}")]
     Differs {
         /// What differs.
@@ -91,7 +91,7 @@ impl Manifest {
         FORMAT
     }
 
-    /// Reads one.
+    /// Parses a manifest and checks its format version.
     pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
         let manifest: Self = serde_json::from_slice(bytes).map_err(ManifestError::Damaged)?;
         if manifest.format == FORMAT {
@@ -149,23 +149,24 @@ impl Manifest {
     }
 }
 
-/// The name of a new backup. Readable in order within a cluster, but nothing goes by that order: clocks step back.
+/// The name of a new backup. Names of one cluster sort by time, but nothing relies on that, because clocks can step
+/// back.
 pub(crate) fn file_name(cluster: u64, at: Timestamp, revision: i64, salt: u16) -> String {
     let at = at.strftime("%Y%m%dT%H%M%SZ");
     format!("{FILE_PREFIX}{cluster:x}-{at}-r{revision}-{salt:04x}{FILE_SUFFIX}")
 }
 
-/// The manifest of a backup.
+/// The manifest name for a backup file name.
 pub(crate) fn name_of(file: &str) -> String {
     format!("{file}{SUFFIX}")
 }
 
-/// The backup of a manifest, if the name is one.
+/// The backup file name for a manifest name; `None` for other files.
 pub(crate) fn file_of(name: &str) -> Option<&str> {
     name.strip_suffix(SUFFIX).filter(|file| is_backup(file))
 }
 
-/// Whether a name is one of ours.
+/// Whether `name` has the prefix and suffix of a backup.
 pub(crate) fn is_backup(name: &str) -> bool {
     name.starts_with(FILE_PREFIX) && name.ends_with(FILE_SUFFIX)
 }

@@ -1,20 +1,20 @@
-//! Which backups go: all but the newest few good ones of a cluster.
+//! Retention: removes all but the newest good backups of a cluster.
 //!
-//! Not when backups are made. Invariant: the newest good backup and the one just made stay, whatever the clocks, the names
-//! and the number asked for say; and what is not recognised as ours is never touched.
+//! Invariant: the newest good backup and the one just taken are always kept, regardless of clocks, names and the
+//! requested count. Unrecognized files are never touched.
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::location::{Item, Location, LocationError};
 use super::manifest::{self, Manifest};
 
-/// What an interrupted run left is cleared after this long: no run takes as long.
+/// Age at which files of an interrupted run are removed. No run takes this long.
 const STALE_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
-/// A backup that was found in a place.
+/// A backup found in a location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredBackup {
-    /// What it says of itself.
+    /// Its manifest.
     pub manifest: Manifest,
     /// Whether its file is there in the right size. Reading all of it is `verify`.
     pub good: bool,
@@ -25,13 +25,13 @@ pub struct StoredBackup {
 pub struct Retained {
     /// Backups removed.
     pub removed: Vec<String>,
-    /// Left-overs of interrupted runs removed.
+    /// Stale files of interrupted runs that were removed.
     pub cleared: Vec<String>,
     /// Good backups of the cluster that are there now.
     pub good: usize,
 }
 
-/// All backups of a place, newest first: by when they were taken, never by name.
+/// Lists the backups of a location, newest first by the time in the manifest, never by name.
 pub async fn list(location: &Location) -> Result<Vec<StoredBackup>, LocationError> {
     let items = location.list().await?;
     let mut kept = Vec::new();
@@ -58,7 +58,7 @@ pub async fn list(location: &Location) -> Result<Vec<StoredBackup>, LocationErro
     Ok(kept)
 }
 
-/// Removes all but the newest `keep` good backups of the cluster that `newest`, just made, is of.
+/// Removes all but the newest `keep` good backups of the cluster of `newest`, the backup just taken.
 pub async fn retain(
     location: &Location,
     keep: usize,
@@ -68,7 +68,7 @@ pub async fn retain(
     let kept = list(location).await?;
     let removed = superfluous(&kept, keep, newest);
     for name in &removed {
-        // First what makes it a backup: a run that ends here leaves a file without manifest, cleared below in time.
+        // The manifest goes first: an interruption here leaves a file without one, which is later removed as stale.
         location.remove(&manifest::name_of(name)).await?;
         location.remove(name).await?;
     }
@@ -100,7 +100,7 @@ fn superfluous(kept: &[StoredBackup], keep: usize, newest: &Manifest) -> Vec<Str
         .map(|kept| &kept.manifest)
         .collect();
     good.sort_by(|a, b| newer(b, a));
-    // A clock that stepped back makes the one just made an old one; it is the only one known to be good by reading.
+    // After a clock step the new backup may look old, but it is the only one just verified.
     let just_made = |manifest: &&Manifest| manifest.file == newest.file;
     let others = good.iter().filter(|manifest| !just_made(manifest));
     let keep_others = if good.iter().any(&just_made) {
@@ -116,7 +116,7 @@ fn superfluous(kept: &[StoredBackup], keep: usize, newest: &Manifest) -> Vec<Str
         .collect()
 }
 
-/// Files of ours without a manifest, and temporary ones, that nobody works on any more.
+/// Temporary files and backups without a manifest that are older than `STALE_AFTER`.
 fn stale_files(items: &[Item], now: Timestamp) -> Vec<String> {
     let old = |item: &&Item| {
         item.modified

@@ -1,11 +1,12 @@
-//! A portable copy of a whole state, row by row, as one stream: what `corten backup` asks for, and packs.
-//! Not what others are given, which is etcd's format (`snapshot::etcd::export`), and not how members send each other snapshots.
-//! Invariant: every keyspace is in it, from one point in time, and a SHA-256 over everything before it ends it.
+//! The row format: a portable copy of the whole state as one stream, which `corten backup` requests and packs. Other
+//! clients get etcd's format, and members exchange RocksDB checkpoints.
+//!
+//! Invariant: the stream holds every keyspace from one point in time, followed by a SHA-256 of all preceding bytes.
 //!
 //! ```text
 //!   magic (8)  { keyspace (1) key length (4) value length (4) key value }*  0xff rows (8)  zeros  sha256 (32)
 //! ```
-//! Once this was also what `etcdctl snapshot save` stored; such files are restored as ever.
+//! Older versions also sent this format to `etcdctl snapshot save`; such files can still be restored.
 
 use std::io::{self, BufReader, Read};
 
@@ -16,24 +17,24 @@ use sha2::{Digest as _, Sha256};
 
 use super::chunks::{BLOCK, CHUNK_BYTES, ChunkWriter, HASH_LEN};
 
-/// The field of a request for a snapshot that tells in which format it is wanted; without it, it is etcd's.
+/// gRPC metadata key that selects the format of a snapshot. Without it the format is etcd's.
 pub const FIELD: &str = "corten-snapshot";
-/// In this one.
+/// The value of [`FIELD`] that selects the row format.
 pub const ROWS: &str = "rows";
 
 const MAGIC: &[u8; 8] = b"CORTENB1";
 const END: u8 = 0xff;
 /// No row is longer: a log entry carries at most 1.5 MiB. Without it a few compressed bytes could claim gigabytes.
 const ROW_BYTES_MAX: usize = 16 << 20;
-/// Rows written as one when restoring.
+/// Rows per write batch during a restore.
 const RESTORE_ROWS: usize = 4096;
-/// The same in bytes.
+/// Bytes per write batch during a restore.
 const RESTORE_BYTES: usize = 4 << 20;
 
 /// Why a copy cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// It is not such a copy.
+    /// The magic number is wrong.
     #[error("not a Corten backup")]
     Magic,
     /// It was cut short or changed.
@@ -47,7 +48,7 @@ pub enum RestoreError {
     Backend(#[from] BackendError),
 }
 
-/// Writes a copy of a snapshot piece by piece to `sink`, which says whether to go on. Blocks; meant for a blocking thread.
+/// Streams a snapshot in chunks to `sink`, which returns `false` to stop. Blocks.
 pub fn write(
     snapshot: &dyn backend::Read,
     mut sink: impl FnMut(Bytes) -> bool,
@@ -83,7 +84,7 @@ fn length(row: &[u8]) -> Result<u32, BackendError> {
     u32::try_from(row.len()).map_err(|_| BackendError::corrupt("row longer than 4 GiB"))
 }
 
-/// Reads a copy row by row. What it gave is to be trusted only once it has given `None`: the hash is at the end.
+/// Reads the stream row by row. The hash is at the end, so rows are verified only once `next_row` has returned `None`.
 pub struct Rows<R> {
     from: Hashing<R>,
     rows: u64,
@@ -94,7 +95,7 @@ pub struct Rows<R> {
 pub type Row = (Keyspace, Bytes, Bytes);
 
 impl<R: Read> Rows<R> {
-    /// Begins with the mark by which a copy is known.
+    /// Reads and checks the magic number.
     pub fn begin(from: R) -> Result<Self, RestoreError> {
         let mut from = Hashing {
             inner: from,
@@ -116,7 +117,7 @@ impl<R: Read> Rows<R> {
         })
     }
 
-    /// The next row; `None` once the copy has been found whole, with nothing behind its end.
+    /// The next row; `None` once the hash matched and no data follows it.
     pub fn next_row(&mut self) -> Result<Option<Row>, RestoreError> {
         if self.ended {
             return Ok(None);
@@ -151,7 +152,7 @@ impl<R: Read> Rows<R> {
         if hash.as_slice() != wanted {
             return Err(RestoreError::Damaged("the hash differs"));
         }
-        // Also what makes layers below look at their own ends.
+        // This read also makes the layers below verify their own end of stream.
         if self.from.inner.read(&mut [0])? != 0 {
             return Err(RestoreError::Damaged("something follows its end"));
         }
@@ -176,8 +177,8 @@ impl<R: Read> Read for Hashing<R> {
     }
 }
 
-/// Fills an empty backend from a copy, which is found whole only at its end: an error leaves the backend useless. Gives the
-/// number of rows. Blocks.
+/// Fills an empty backend and returns the number of rows. The stream is verified only at its end, so the backend must
+/// be discarded after an error. Blocks.
 pub fn restore(backend: &dyn Backend, copy: impl Read) -> Result<u64, RestoreError> {
     let mut rows = Rows::begin(BufReader::with_capacity(CHUNK_BYTES, copy))?;
     let mut batch = Batch::default();
@@ -217,7 +218,7 @@ fn take_row(from: &mut impl Read, len: u32) -> Result<Bytes, RestoreError> {
     if len as usize > ROW_BYTES_MAX {
         return Err(RestoreError::Damaged("a row is longer than any can be"));
     }
-    // Grown as it is read: a length that is a lie must not allocate what is not there.
+    // Grow while reading, so that a forged length cannot cause a large allocation.
     let mut bytes = Vec::new();
     let count = from.take(u64::from(len)).read_to_end(&mut bytes)?;
     if count as u64 == u64::from(len) {

@@ -1,15 +1,15 @@
-//! The envelope of a backup file: nothing but a header, or authenticated encryption of everything after it.
+//! The envelope of a backup file: a header, and optionally authenticated encryption of the rest.
 //!
-//! Not compression, and not the content. Invariant: no byte is handed out before the chunk it is in has been
-//! authenticated in its place, and the end is an end only when the last chunk says so. Hence bit flips, reordered, lost and
-//! repeated chunks, and a file cut between chunks, are all found.
+//! Invariant: no byte is returned before its chunk was authenticated at its position, and EOF is accepted only after
+//! the chunk marked as last. This detects bit flips, reordered, missing and repeated chunks, and truncation between
+//! chunks.
 //!
 //! ```text
 //!   magic (8)  kind (1)  iterations (4)  salt (32)  check (16)  { chunk }*
 //!   chunk = AES-256-GCM of up to 64 KiB, nonce = counter (11) last (1)
 //! ```
-//! The key of a file is derived (HKDF-SHA-256) from the given secret and the header, salt included: it is used for this
-//! file alone, so counters never meet again under one key. The check, derived alike, tells a wrong key from damage.
+//! Each file has its own key, derived with HKDF-SHA-256 from the secret and the salted header, so a nonce is never
+//! reused under one key. `check` is derived the same way and distinguishes a wrong key from damage.
 
 use std::io::{self, Read, Write};
 
@@ -25,16 +25,16 @@ const TAG_BYTES: usize = 16;
 const SALT_BYTES: usize = 32;
 const CHECK_BYTES: usize = 16;
 const HEADER_BYTES: usize = MAGIC.len() + 1 + 4 + SALT_BYTES + CHECK_BYTES;
-/// Domain of the keys derived here.
+/// HKDF `info` string, for domain separation.
 const INFO: &[u8] = b"corten backup 1";
 
 /// Why a file cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// It begins differently.
+    /// The magic number is wrong.
     #[error("not a backup of `corten backup`")]
     Magic,
-    /// It is of a newer kind.
+    /// The kind of secret is unknown to this version.
     #[error("sealed in a way that this version does not know (kind {0})")]
     Kind(u8),
     /// It is encrypted and no key was given.
@@ -43,10 +43,10 @@ pub enum SealError {
     /// A key was given for one that is not encrypted.
     #[error("it is not encrypted, though a key was given: it may have been replaced")]
     NotEncrypted,
-    /// The key is another one.
+    /// The key is wrong.
     #[error("wrong {0}: it was sealed with another one")]
     WrongKey(&'static str),
-    /// The header asks for work without end.
+    /// The header has an invalid PBKDF2 iteration count.
     #[error("damaged: its header asks for {0} rounds of key derivation")]
     Rounds(u32),
     /// It could not be read.
@@ -54,7 +54,7 @@ pub enum SealError {
     Io(#[from] io::Error),
 }
 
-/// What stands before the chunks.
+/// The file header.
 #[derive(Debug, Clone)]
 pub(crate) struct Header {
     kind: SecretKind,
@@ -90,7 +90,7 @@ impl Header {
 
     fn keys(&self, secret: &Secret) -> Option<Keys> {
         let material = secret.material(&self.salt, self.iterations)?;
-        // Everything of the header goes into the keys: a header that was changed opens nothing.
+        // The header is the HKDF salt, so a modified header yields wrong keys.
         let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, &self.encode()).extract(&material);
         let expand = |what: &[u8]| {
             let mut out = [0; 32];
@@ -118,7 +118,7 @@ fn nonce(counter: u64, last: bool) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// Seals what is written to it. What was not finished does not open.
+/// An encrypting writer. Its output cannot be opened unless `finish` was called.
 pub(crate) struct Sealer<W> {
     to: W,
     keys: Option<Keys>,
@@ -159,7 +159,7 @@ impl<W: Write> Sealer<W> {
         Ok(())
     }
 
-    /// Seals the rest. Gives what is below, and the code over `manifest` if there is a key.
+    /// Writes the last chunk. Returns the underlying writer and, if encrypted, the manifest key.
     pub(crate) fn finish(mut self) -> io::Result<(W, Option<ManifestKey>)> {
         self.seal(true)?;
         self.to.flush()?;
@@ -172,7 +172,7 @@ impl<W: Write> Write for Sealer<W> {
         if self.keys.is_none() {
             return self.to.write(bytes);
         }
-        // Only when more comes: the last chunk must be known as the last.
+        // Seal a full chunk only when more data follows, because the last chunk must be marked.
         if self.chunk.len() == CHUNK_BYTES {
             self.seal(false)?;
         }
@@ -203,7 +203,7 @@ impl ManifestKey {
 pub(crate) struct Opener<R> {
     from: R,
     keys: Option<Keys>,
-    /// The open chunk, and how much of it has been handed out.
+    /// The decrypted chunk, and how much of it has been read.
     chunk: Vec<u8>,
     given: usize,
     /// Read ahead, to know whether a chunk is the last.

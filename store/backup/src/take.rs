@@ -1,7 +1,7 @@
-//! Taking one backup from a running member, and reading one back.
+//! Takes a backup from a running member, and verifies backups.
 //!
-//! Not when, and not how many are kept. Invariant: what is reported as taken has been read back from where it lies, and its
-//! keys hash to what the member says of that revision.
+//! Invariant: a backup reported as taken was read back from its location, and its key hash equals the member's at that
+//! revision.
 
 mod source;
 
@@ -22,9 +22,9 @@ use crate::rows::{self, RestoreError};
 
 pub use source::{Login, Source, SourceError};
 
-/// What the names of backups under way end with.
+/// File name suffix of a backup in progress.
 pub(crate) const PARTIAL: &str = ".partial";
-/// How often a backup is taken anew when the member has compacted its revision meanwhile.
+/// Attempts in total, when the member compacts the revision during a backup.
 const TRIES: usize = 3;
 
 /// How to take a backup.
@@ -32,7 +32,7 @@ const TRIES: usize = 3;
 pub struct TakeOptions {
     /// What it is encrypted with.
     pub secret: Secret,
-    /// Where it is put together when the place itself is no folder.
+    /// Directory for the temporary file when the location is a bucket.
     pub scratch: PathBuf,
     /// Goes into the manifest.
     pub corten_version: String,
@@ -41,23 +41,23 @@ pub struct TakeOptions {
 /// A backup that was taken.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Taken {
-    /// What is known of it.
+    /// Its manifest.
     pub manifest: Manifest,
 }
 
 /// Why no backup was taken.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
-    /// The member cannot be asked.
+    /// A request to the member failed.
     #[error(transparent)]
     Source(#[from] SourceError),
     /// The file cannot be written.
     #[error("cannot write {0}")]
     Write(PathBuf, #[source] io::Error),
-    /// What the member sent is no backup.
+    /// The stream from the member is invalid.
     #[error("what the member sent is not whole")]
     Content(#[source] RestoreError),
-    /// It did not read back.
+    /// The stored backup failed verification.
     #[error("the backup was written, but does not read back as it should; it has been removed")]
     Verify(#[source] VerifyError),
     /// The member compacts faster than the backup is taken.
@@ -66,24 +66,24 @@ pub enum TakeError {
          the backup closer to the member"
     )]
     Compacted(i64),
-    /// The place refused it.
+    /// The location cannot store the backup.
     #[error(transparent)]
     Location(#[from] LocationError),
 }
 
-/// Why a backup is not good.
+/// Why verification failed.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
-    /// The place does not give it.
+    /// The backup cannot be read from its location.
     #[error(transparent)]
     Location(#[from] LocationError),
     /// It cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Its content is not whole.
+    /// The rows are damaged or incomplete.
     #[error("its content is not whole")]
     Content(#[from] RestoreError),
-    /// It is not what its manifest says.
+    /// The backup does not match its manifest.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// The thread that read it ended early.
@@ -91,7 +91,7 @@ pub enum VerifyError {
     Ended(#[source] io::Error),
 }
 
-/// What came out of a stream that was written to a file.
+/// Sizes and hashes of a stream that was packed into a file.
 struct Packed {
     facts: Facts,
     content_bytes: u64,
@@ -100,7 +100,7 @@ struct Packed {
     key: Option<ManifestKey>,
 }
 
-/// Takes a backup from a member to a place, and checks it there.
+/// Takes a backup from a member, stores it in `location`, and verifies it there.
 pub async fn take(
     source: &Source,
     location: &Location,
@@ -176,7 +176,7 @@ async fn take_once(
     Ok(Taken { manifest })
 }
 
-/// Puts a packed file in its place, reads it back, and only then says that it is there.
+/// Stores a packed file, verifies it, and only then writes its manifest.
 async fn store(
     location: &Location,
     building: &Path,
@@ -184,7 +184,7 @@ async fn store(
     secret: &Secret,
 ) -> Result<(), TakeError> {
     if let Location::Directory(dir) = location {
-        // Before it has a name: the rename changes nothing of what was read.
+        // Verify before the rename, which does not change the content.
         let name = building.file_name().unwrap_or_default().to_string_lossy();
         let reader = Location::Directory(dir.clone()).open(&name).await?;
         let good = check(reader, manifest.clone(), secret.clone()).await;
@@ -206,7 +206,7 @@ async fn store(
     Ok(())
 }
 
-/// A file in the making, removed with whatever becomes of it; once renamed there is nothing to remove.
+/// A temporary file that is removed on drop, unless it was renamed.
 struct PartialFile(PathBuf);
 
 impl Drop for PartialFile {
@@ -246,7 +246,7 @@ async fn receive(
     });
     let (path, secret) = (target.to_owned(), secret.clone());
     let writing = tokio::task::spawn_blocking(move || pack(pipe, &path, &secret)).await;
-    // The member's own words say more than "it broke off".
+    // The member's status is more informative than the writer's error about a broken stream.
     if let Ok(Some(status)) = feeder.await {
         return Err(SourceError::Member(status).into());
     }
@@ -284,7 +284,7 @@ fn pack(content: impl Read, path: &Path, secret: &Secret) -> Result<Packed, Take
     })
 }
 
-/// Writes what is read through it, and tells failures of the two sides apart.
+/// Copies what is read into a writer, and keeps write errors apart from read errors.
 struct Tee<R, W> {
     from: R,
     to: W,
@@ -303,7 +303,7 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
     }
 }
 
-/// Reads a backup of a place from its first byte to its last, and holds it against its manifest.
+/// Reads a whole backup and verifies it against its manifest.
 pub async fn verify(
     location: &Location,
     file: &str,
@@ -335,7 +335,7 @@ pub async fn fetch(location: &Location, file: &str, to: &Path) -> Result<(), Ver
         .map_err(VerifyError::Ended)
 }
 
-/// Reads a backup in a local file from its first byte to its last, and holds it against its manifest. Blocks.
+/// Reads a whole local backup file and verifies it against its manifest. Blocks.
 pub fn verify_file(file: &Path, manifest: &Manifest, secret: &Secret) -> Result<(), VerifyError> {
     let file = File::open(file).map_err(OpenError::from)?;
     check_blocking(file, manifest, secret)

@@ -1,7 +1,7 @@
-//! The body of a request, on its way from the connection to whoever reads it.
+//! A request body: the buffer between the connection and the service that reads it.
 //!
-//! Invariant: what is read is told to the connection, so that the client may send as much again; what is not read is never more
-//! than a stream's window.
+//! Invariant: consumed bytes are reported to the connection for flow control, and the buffer never exceeds the stream's
+//! window.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::ready_list::StreamWaker;
 
-/// The connection is told of so much at once.
+/// Consumed bytes at which the connection is woken to update the window.
 const WINDOW_UPDATE_BYTES: usize = 128 << 10;
 
 /// The connection's end.
@@ -33,18 +33,18 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// All that waits to be read, in one piece however it came.
+    /// Unread data, contiguous regardless of how it was framed.
     waiting: BytesMut,
     ended: bool,
     gone: bool,
-    /// Nobody reads any more.
+    /// The reader was dropped.
     unread: bool,
     read: usize,
     reader: Option<Waker>,
 }
 
 impl State {
-    /// Lets go of what was not read; its size.
+    /// Discards unread data and returns its size in bytes.
     fn drain(&mut self) -> usize {
         std::mem::take(&mut self.waiting).len()
     }
@@ -75,7 +75,7 @@ impl BodySender {
         }
     }
 
-    /// Whether the client could be told that something was read.
+    /// Whether enough was consumed for a window update.
     pub(super) fn has_read(&self) -> bool {
         self.0.state.lock().read >= WINDOW_UPDATE_BYTES
     }
@@ -138,7 +138,7 @@ impl Body for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        // What nobody will read is as good as read.
+        // Discarded data counts as consumed.
         let mut state = self.0.state.lock();
         state.unread = true;
         self.0.stream_waker.ready_list().add_read(state.drain());

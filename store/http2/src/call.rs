@@ -1,7 +1,7 @@
-//! One request, from its head to the end of its answer.
+//! One request, from its headers to the end of its response.
 //!
-//! Calls that come by the thousand have a way of their own; all others go to the same services through the usual routes. Invariant:
-//! which way is taken shows only in how fast the answer comes.
+//! Frequent unary methods take the fast path; all others go through the general routes. Invariant: the two paths differ
+//! only in speed.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -29,7 +29,7 @@ use super::frame::Code;
 use super::machine::{End, Machine, Request};
 use super::ready_list::{ReadyList, StreamWaker};
 
-/// A request that is being worked on.
+/// A request in flight.
 pub(super) struct Call<F: FastPath> {
     stream_waker: Arc<StreamWaker>,
     waker: Waker,
@@ -39,15 +39,15 @@ pub(super) struct Call<F: FastPath> {
 }
 
 enum Work<M> {
-    /// The one message of a frequent call is still coming.
+    /// The message of a fast-path request is still arriving.
     Collecting(M, HeaderMap, Collected),
     Responding(BoxFuture<'static, Result<Bytes, Status>>),
-    /// Some service is to begin its answer; with a head alone when only that was asked for.
+    /// Waiting for the response headers. The flag marks a HEAD request.
     Beginning(BoxFuture<'static, Response<Body>>, bool),
     Streaming(Body),
 }
 
-/// The parts of a message, which most often is one.
+/// The DATA frames of a message; a single frame, the usual case, is not copied.
 #[derive(Default)]
 struct Collected {
     first: Bytes,
@@ -104,12 +104,12 @@ impl<F: FastPath> Call<F> {
         }
     }
 
-    /// Whether what comes is read at once, and not when somebody asks for it.
+    /// Whether body data is consumed on arrival rather than when a service reads it.
     pub(super) fn collects(&self) -> bool {
         self.body_sender.is_none()
     }
 
-    /// Bytes of a message that is not whole yet.
+    /// Bytes buffered for an incomplete message.
     pub(super) fn parts(&self) -> usize {
         match &self.work {
             Work::Collecting(_, _, message) => message.len(),
@@ -117,7 +117,7 @@ impl<F: FastPath> Call<F> {
         }
     }
 
-    /// Takes more of the body. Whether there is something to do now.
+    /// Adds body data. Returns whether the call should be polled now.
     pub(super) fn add(
         &mut self,
         router: &Router<F>,
@@ -126,7 +126,7 @@ impl<F: FastPath> Call<F> {
         ready_list: &ReadyList,
     ) -> bool {
         if let Some(body_sender) = &self.body_sender {
-            // Whoever reads it wakes this when there is an answer.
+            // The service that reads the body wakes this call when it has a response.
             body_sender.push(&data, ended);
             return body_sender.has_read();
         }
@@ -167,7 +167,7 @@ impl<F: FastPath> Call<F> {
         true
     }
 
-    /// Goes on as far as it goes. Ready: it is answered.
+    /// Polls the call. `Ready`: the whole response was handed to the state machine.
     pub(super) fn work(&mut self, stream: u32, machine: &mut Machine) -> Poll<()> {
         self.stream_waker.release();
         if let Some(body_sender) = &self.body_sender {
@@ -203,7 +203,7 @@ impl<F: FastPath> Call<F> {
     }
 }
 
-/// Passes a body on while there is room for more of it.
+/// Forwards a response body while the stream has send capacity.
 fn stream_body(
     body: &mut Body,
     stream: u32,
@@ -235,7 +235,7 @@ fn stream_body(
     Poll::Pending
 }
 
-/// Has a request answered by the routes.
+/// Dispatches a request to the general routes.
 fn route<F: FastPath>(
     router: &Router<F>,
     stream_waker: &Arc<StreamWaker>,
@@ -265,7 +265,7 @@ fn route<F: FastPath>(
     *request.extensions_mut() = router.extensions.clone();
     let answer = router.routes.clone().call(request);
     let answer = async move {
-        // For the head alone, as a stream may go on for ever.
+        // The deadline covers only the response headers, since a stream may run indefinitely.
         match timeout(limit, answer).await {
             Ok(Ok(answer)) => answer,
             Ok(Err::<_, Infallible>(never)) => match never {},

@@ -1,8 +1,7 @@
-//! The task of one connection: reads, has its requests answered, writes.
+//! The task of one connection: reads frames, polls requests, writes responses.
 //!
-//! All requests of a connection are worked on in its one task, so that those that come together are read, answered and written
-//! together; what takes long is offloaded by the services themselves. Invariant: a request whose client has taken it back is dropped
-//! where it is.
+//! All requests of a connection run in this task, so their reads and writes are batched. Services offload slow work
+//! themselves. Invariant: the future of a cancelled request is dropped at once.
 
 use std::collections::HashMap;
 use std::io;
@@ -26,11 +25,11 @@ use super::keepalive::KeepAlive;
 use super::machine::{Event, Limits, Machine};
 use super::ready_list::{ReadyList, StreamWaker};
 
-/// Read at once.
+/// Buffer space reserved for each read.
 const READ_BYTES: usize = 32 << 10;
-/// Times in a row that a connection reads, answers and writes before others have their turn.
+/// Read-poll-write iterations before the task yields.
 const TURNS: usize = 8;
-/// Parts of messages whose rest is still to come, of all requests of a connection together.
+/// Limit on the buffered bytes of incomplete messages per connection.
 const PARTS_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Connection<IO, F: FastPath> {
@@ -38,7 +37,7 @@ pub(super) struct Connection<IO, F: FastPath> {
     inbox: BytesMut,
     machine: Machine,
     calls: HashMap<u32, Call<F>>,
-    /// Bytes in parts of messages.
+    /// Buffered bytes of incomplete messages.
     parts: usize,
     ready_list: Arc<ReadyList>,
     /// Streams that were woken; empty between two turns.
@@ -52,14 +51,14 @@ pub(super) struct Connection<IO, F: FastPath> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Open,
-    /// Answers what was begun, and ends.
+    /// Finishes the requests in flight, then closes.
     Draining,
-    /// Nothing more is heard; what is written is still sent.
+    /// Reads nothing more; flushes pending output.
     Ending,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
-    /// `inbox` holds what has been read of it.
+    /// `inbox` holds the bytes already read from `io`.
     pub(super) fn new(io: IO, inbox: BytesMut, router: Router<F>, stop: Shutdown) -> Self {
         Self {
             io,
@@ -76,7 +75,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         }
     }
 
-    /// Ready when the connection has ended.
+    /// `Ready` when the connection is closed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.ready_list.register(context.waker());
         if self.stage == Stage::Open && self.stop.poll_unpin(context).is_ready() {
@@ -112,12 +111,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         Poll::Pending
     }
 
-    /// What it was read from and written to.
+    /// Returns the underlying transport.
     pub(super) fn into_io(self) -> IO {
         self.io
     }
 
-    /// Reads once, and takes what has come apart. Whether anything came.
+    /// Reads once and decodes the frames. Returns whether anything was received.
     fn receive(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
         let mut received = self.decode_frames();
         if self.stage == Stage::Ending || !self.machine.wants_read() {
@@ -126,7 +125,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         self.inbox.reserve(READ_BYTES);
         match poll_read_buf(Pin::new(&mut self.io), context, &mut self.inbox) {
             Poll::Ready(Ok(0)) => {
-                // The client waits for no answer.
+                // EOF: the client expects no more responses.
                 self.calls.clear();
                 self.stage = Stage::Ending;
             }
@@ -142,7 +141,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         Ok(received)
     }
 
-    /// Whether there was anything.
+    /// Decodes buffered frames. Returns whether there was an event or a failure.
     fn decode_frames(&mut self) -> bool {
         let mut received = false;
         while self.stage != Stage::Ending && self.machine.wants_read() {
@@ -190,7 +189,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
 
     fn pass(&mut self, stream: u32, data: Bytes, ended: bool) {
         let Some(call) = self.calls.get_mut(&stream) else {
-            // It was answered before all was said.
+            // The response completed before the request body did.
             return self.ready_list.add_read(data.len());
         };
         if call.collects() {
@@ -200,7 +199,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         let has_work = call.add(&self.router, data, ended, &self.ready_list);
         self.parts += call.parts();
         if self.parts > PARTS_BYTES_MAX {
-            // Nothing was done for it: the client may try again.
+            // The request was not processed, so the client may retry it.
             self.machine.reset(stream, Code::RefusedStream);
             self.drop_call(stream);
         } else if has_work {
@@ -219,7 +218,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         woken
     }
 
-    /// Goes on with a request as far as it goes.
+    /// Polls one request, and removes it when it is complete.
     fn work(&mut self, stream: u32) {
         let Some(call) = self.calls.get_mut(&stream) else {
             return;
@@ -227,7 +226,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         let machine = &mut self.machine;
         let worked = catch_unwind(AssertUnwindSafe(|| call.work(stream, machine)));
         if worked.is_err() {
-            // The panic itself was told where it happened. It ends this request, and no other of the connection.
+            // The panic hook has reported it. Only this stream is reset.
             self.machine.reset(stream, Code::Internal);
         }
         if worked.is_ok_and(|worked| worked.is_pending()) {

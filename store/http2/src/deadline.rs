@@ -1,16 +1,16 @@
-//! How long a client waits for an answer, as gRPC tells it.
+//! Request deadlines from the `grpc-timeout` header.
 //!
-//! Invariant: what cannot be read is no limit.
+//! Invariant: a malformed value means no deadline.
 
 use std::time::Duration;
 
 use http::HeaderMap;
 use tonic::Status;
 
-/// No number of the header is longer.
+/// gRPC allows at most eight digits.
 const DIGITS_MAX: usize = 8;
 
-/// The limit that a request names.
+/// The timeout of a request, if it has one.
 pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -26,7 +26,7 @@ pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
-/// What a client is told that does not wait any more.
+/// The status for an expired deadline.
 pub(super) fn passed() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }

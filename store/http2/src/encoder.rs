@@ -1,22 +1,22 @@
-//! Header blocks of answers (HPACK, RFC 7541), in plain letters.
+//! HPACK encoder (RFC 7541) for responses, without Huffman coding.
 //!
-//! Two lines are in nearly every answer; the client is asked to remember them, so that they take a byte each from then on.
-//! Invariant: nothing else is ever put into the client's table, so that these two are never pushed out.
+//! Two fields are in nearly every response. They go into the dynamic table and then take one byte each. Invariant:
+//! nothing else is inserted, so these two are never evicted.
 
 use bytes::{BufMut as _, BytesMut};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use super::hpack::TABLE_BYTES;
 
-/// The newest entry of the client's table.
+/// HPACK index of the newest dynamic table entry.
 const NEWEST: usize = 62;
 
-/// A line that is in nearly every answer.
+/// A header field of nearly every response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Common {
-    /// The answer is gRPC.
+    /// `content-type: application/grpc`
     Grpc,
-    /// It went well.
+    /// `grpc-status: 0`
     Fine,
 }
 
@@ -31,16 +31,16 @@ impl Common {
 
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
-    /// In the client's table, newest first.
+    /// The dynamic table, newest first.
     known: Vec<Common>,
-    /// The client wants a smaller table than usual: it is given none.
+    /// The client asked for a table below the default size, so none is used.
     forgets: bool,
-    /// It is yet to be told so.
+    /// A dynamic table size update must start the next block.
     size_update_due: bool,
 }
 
 impl Encoder {
-    /// The size of its table that the client allows.
+    /// Applies the client's SETTINGS_HEADER_TABLE_SIZE.
     pub(super) fn limit(&mut self, bytes: u32) {
         if (bytes as usize) < TABLE_BYTES && !self.forgets {
             self.forgets = true;
@@ -52,25 +52,25 @@ impl Encoder {
     /// Begins a block.
     fn begin(&mut self, block: &mut BytesMut) {
         if std::mem::take(&mut self.size_update_due) {
-            // A table of no size.
+            // Dynamic table size update to zero.
             block.put_u8(0x20);
         }
     }
 
-    /// The head of an answer that is gRPC and has begun well.
+    /// Encodes the headers of a successful gRPC response.
     pub(super) fn grpc_head(&mut self, block: &mut BytesMut) {
         self.begin(block);
         put_status(block, StatusCode::OK);
         self.common(block, Common::Grpc);
     }
 
-    /// The end of one that went well.
+    /// Encodes the trailers of a successful gRPC response.
     pub(super) fn grpc_end(&mut self, block: &mut BytesMut) {
         self.begin(block);
         self.common(block, Common::Fine);
     }
 
-    /// Any head, or with no status any trailers.
+    /// Encodes response headers or, without a status, trailers.
     pub(super) fn lines(
         &mut self,
         block: &mut BytesMut,
@@ -87,7 +87,7 @@ impl Encoder {
             } else if name == "grpc-status" && value == Common::Fine.texts().1 {
                 self.common(block, Common::Fine);
             } else if !is_of_http1(name) {
-                // To be remembered by nobody.
+                // Literal field without indexing.
                 block.put_u8(0);
                 put_texts(block, name.as_str(), value);
             }
@@ -110,7 +110,7 @@ impl Encoder {
     }
 }
 
-/// About one connection of HTTP/1.1, and not allowed in HTTP/2.
+/// Whether this is a connection-specific header, which HTTP/2 forbids.
 pub(super) fn is_of_http1(name: &header::HeaderName) -> bool {
     [
         header::CONNECTION,
@@ -123,7 +123,7 @@ pub(super) fn is_of_http1(name: &header::HeaderName) -> bool {
 }
 
 fn put_status(block: &mut BytesMut, status: StatusCode) {
-    // Places in the table that both sides know from the start.
+    // Indexes in the static table.
     let place = match status.as_u16() {
         200 => 8,
         204 => 9,
@@ -133,7 +133,7 @@ fn put_status(block: &mut BytesMut, status: StatusCode) {
         404 => 13,
         500 => 14,
         _ => {
-            // The name at its place, and a value that nobody remembers.
+            // Indexed name with a literal value, without indexing.
             put_number(block, 0, 4, 8);
             put_text(block, status.as_str().as_bytes());
             return;
@@ -152,7 +152,7 @@ fn put_text(block: &mut BytesMut, text: &[u8]) {
     block.put_slice(text);
 }
 
-/// A number in the low bits of a byte whose upper bits are given, and in more bytes when it does not fit.
+/// Encodes an HPACK integer with a prefix of `prefix_bits`; `upper` holds the other bits of the first byte.
 fn put_number(block: &mut BytesMut, upper: u8, prefix_bits: u32, number: usize) {
     let max = (1_usize << prefix_bits) - 1;
     let low = |bits: usize| u8::try_from(bits & 0xff).unwrap_or_default();
@@ -178,7 +178,7 @@ mod tests {
         let read = decoder.read(block, |field| {
             lines.push(match field {
                 Field::Header(name, value) => format!("{name}: {}", value.to_str().expect("text")),
-                // Statuses are not for requests.
+                // The request decoder does not accept `:status`.
                 _ => "status".to_owned(),
             });
         });
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_answers_take_a_byte_a_line() {
+    fn common_fields_take_one_byte_each() {
         let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new());
         let mut sizes = Vec::new();
         for _ in 0..2 {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_without_a_table_is_told_everything_each_time() {
+    fn a_client_without_a_table_gets_literals_each_time() {
         let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new());
         encoder.limit(0);
         for first in [true, false] {

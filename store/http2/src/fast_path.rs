@@ -34,7 +34,7 @@ pub trait FastPath {
     ) -> BoxFuture<'static, Result<Bytes, Status>>;
 }
 
-/// In the words of the library behind all other calls, which clients may know.
+/// The status for an oversized message. The text is tonic's, as on the general routes, since clients may match it.
 pub fn too_long(len: usize, bytes_max: usize) -> Status {
     Status::out_of_range(format!(
         "Error, decoded message length too large: found {len} bytes, the limit is: {bytes_max} bytes"

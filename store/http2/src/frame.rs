@@ -1,18 +1,18 @@
-//! Frames of HTTP/2 (RFC 9113, sections 4 and 6): their heads, and the short ones that are written whole.
+//! HTTP/2 frames (RFC 9113, sections 4 and 6): the frame header, and writers for control frames.
 //!
-//! Invariant: numbers here are the protocol's.
+//! Invariant: all constants come from the specification.
 
 use bytes::{BufMut, BytesMut};
 
-/// What a client that speaks HTTP/2 sends first.
+/// The client connection preface.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Bytes before a frame's content.
+/// Length of the frame header.
 pub(super) const HEAD_BYTES: usize = 9;
-/// Longest content that each side must take, and that we ask for.
+/// The default SETTINGS_MAX_FRAME_SIZE, which we keep.
 pub(super) const CONTENT_BYTES_MAX: usize = 1 << 14;
-/// Window of a stream and of a connection until something else is said.
+/// Initial flow-control window of streams and connections, in bytes.
 pub(super) const WINDOW: i64 = 65_535;
-/// No window may grow beyond it.
+/// Largest allowed flow-control window.
 pub(super) const WINDOW_MAX: i64 = (1 << 31) - 1;
 
 pub(super) const DATA: u8 = 0;
@@ -26,9 +26,9 @@ pub(super) const GOAWAY: u8 = 7;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 pub(super) const CONTINUATION: u8 = 9;
 
-/// Of DATA and HEADERS.
+/// Flag of DATA and HEADERS.
 pub(super) const END_STREAM: u8 = 0x1;
-/// Of SETTINGS and PING.
+/// Flag of SETTINGS and PING.
 pub(super) const ACK: u8 = 0x1;
 pub(super) const END_HEADERS: u8 = 0x4;
 pub(super) const PADDED: u8 = 0x8;
@@ -41,7 +41,7 @@ pub(super) const INITIAL_WINDOW_SIZE: u16 = 4;
 pub(super) const MAX_FRAME_SIZE: u16 = 5;
 pub(super) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
-/// Why a stream or a connection is ended.
+/// Error code of RST_STREAM and GOAWAY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Code {
     No = 0,
@@ -55,7 +55,7 @@ pub(super) enum Code {
     EnhanceYourCalm = 11,
 }
 
-/// The head of a frame.
+/// A frame header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) len: usize,
@@ -65,7 +65,7 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// The head at the front of what has come, once it is whole.
+    /// Parses the frame header at the start of `bytes`; `None` while it is incomplete.
     pub(super) fn peek(bytes: &[u8]) -> Option<Self> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
         let [a, b, c, kind, flags, d, e, f, g] = *head;
@@ -73,7 +73,7 @@ impl Head {
             len: u32::from_be_bytes([0, a, b, c]) as usize,
             kind,
             flags,
-            // The top bit is reserved, and to be overlooked.
+            // The top bit is reserved and must be ignored.
             stream: u32::from_be_bytes([d & 0x7f, e, f, g]),
         })
     }
@@ -83,16 +83,16 @@ impl Head {
     }
 }
 
-/// Writes the head of a frame with `len` bytes of content.
+/// Writes the header of a frame with `len` bytes of payload.
 pub(super) fn put_head(out: &mut BytesMut, len: usize, kind: u8, flags: u8, stream: u32) {
-    // Length and kind in one: no content is longer than 24 bits can say.
+    // The 24-bit length and the type share one word.
     let len = u32::try_from(len).unwrap_or(u32::MAX >> 8);
     out.put_u32(len << 8 | u32::from(kind));
     out.put_u8(flags);
     out.put_u32(stream);
 }
 
-/// What we ask of a client.
+/// Writes a SETTINGS frame.
 pub(super) fn put_settings(out: &mut BytesMut, settings: &[(u16, u32)]) {
     put_head(out, settings.len() * 6, SETTINGS, 0, 0);
     for (name, value) in settings {
@@ -116,7 +116,7 @@ pub(super) fn put_ping(out: &mut BytesMut, flags: u8, content: [u8; 8]) {
     out.put_slice(&content);
 }
 
-/// Says which streams were looked at, and why the connection ends.
+/// Writes a GOAWAY frame with the last processed stream and the reason.
 pub(super) fn put_goaway(out: &mut BytesMut, last: u32, code: Code, why: &str) {
     put_head(out, 8 + why.len(), GOAWAY, 0, 0);
     out.put_u32(last);

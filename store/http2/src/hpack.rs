@@ -1,7 +1,7 @@
-//! Header blocks of requests (HPACK, RFC 7541).
+//! HPACK decoder (RFC 7541) for requests.
 //!
-//! Judges no request: a field that HTTP/2 does not allow is passed on as such. Invariant: the table is what the sender thinks it
-//! is as long as every block is read to its end, in order; what cannot be read therefore ends the connection.
+//! Does not validate requests: a forbidden field is returned as `Malformed`. Invariant: the dynamic table matches the
+//! sender's only if every block is decoded completely and in order, so a decoding error closes the connection.
 
 use std::collections::VecDeque;
 
@@ -10,14 +10,14 @@ use http::header::{HeaderName, HeaderValue};
 
 use super::huffman;
 
-/// Bytes that a client may have remembered; the protocol's default, which we leave as it is.
+/// Size of the dynamic table: the protocol's default.
 pub(super) const TABLE_BYTES: usize = 4096;
-/// What each entry counts beside its texts.
+/// Per-entry overhead in the table size.
 const ENTRY_BYTES: usize = 32;
-/// No text of a header may be longer.
+/// Length limit of a header name or value.
 const TEXT_BYTES_MAX: usize = 32 << 10;
 
-/// The names that say what is asked for.
+/// Request pseudo-headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pseudo {
     Method,
@@ -26,19 +26,19 @@ pub(super) enum Pseudo {
     Path,
 }
 
-/// One line of a header block.
+/// One header field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Field {
     Pseudo(Pseudo, Bytes),
     Header(HeaderName, HeaderValue),
-    /// Not allowed in a request; only the lengths of its texts matter.
+    /// Not allowed in a request; only the lengths of name and value are kept.
     Malformed {
         name: usize,
         value: usize,
     },
 }
 
-/// The block cannot be read, nor any that follows.
+/// A compression error: neither this block nor any later one can be decoded.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct DecodeError;
 
@@ -54,7 +54,7 @@ impl Field {
             b":authority" => Pseudo::Authority,
             b":path" => Pseudo::Path,
             _ => {
-                // HTTP/2 has names in small letters only, where this library would take capitals too.
+                // HTTP/2 requires lowercase names; the `http` crate would accept uppercase too.
                 let small = !name.iter().any(u8::is_ascii_uppercase);
                 return match (
                     HeaderName::from_bytes(name),
@@ -68,7 +68,7 @@ impl Field {
         Self::Pseudo(pseudo, value)
     }
 
-    /// What it counts in the table, and towards the limit of a request.
+    /// Size in bytes for the dynamic table and the header list limit.
     pub(super) fn size(&self) -> usize {
         let texts = match self {
             Self::Pseudo(pseudo, value) => pseudo.name().len() + value.len(),
@@ -145,7 +145,7 @@ impl Decoder {
                 }
                 0x20.. => {
                     let size = rest.number(5)?;
-                    // Only at the front, and never beyond what we allow.
+                    // A table size update must start the block and stay within our limit.
                     if begun || size > TABLE_BYTES {
                         return Err(DecodeError);
                     }
@@ -197,7 +197,7 @@ impl Decoder {
         }
     }
 
-    /// Forgets the oldest until there is room.
+    /// Evicts the oldest entries until `room` bytes are free.
     fn evict(&mut self, room: usize) {
         while self.bytes + room > self.bytes_max {
             match self.table.pop_back() {
@@ -217,14 +217,14 @@ impl Reader<'_> {
         Ok(*first)
     }
 
-    /// A number that begins in the low bits of the next byte.
+    /// Decodes an HPACK integer with a prefix of `prefix_bits`.
     fn number(&mut self, prefix_bits: u32) -> Result<usize, DecodeError> {
         let max = (1_usize << prefix_bits) - 1;
         let mut number = usize::from(self.byte()?) & max;
         if number < max {
             return Ok(number);
         }
-        // Three bytes more say two million, which nothing here may reach.
+        // Three continuation bytes reach two million, which is beyond every limit here.
         for shift in [0, 7, 14] {
             let byte = self.byte()?;
             number += usize::from(byte & 0x7f) << shift;
@@ -252,7 +252,7 @@ impl Reader<'_> {
     }
 }
 
-/// What both sides know from the start (RFC 7541, appendix A).
+/// The static table (RFC 7541, appendix A).
 static STATIC: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),

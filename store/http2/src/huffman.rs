@@ -1,8 +1,9 @@
-//! Texts in HPACK's Huffman code (RFC 7541, appendix B): reading only, since what we write is short or sent once.
+//! Decoder for HPACK's Huffman code (RFC 7541, appendix B). There is no encoder, because our fields are short or sent
+//! once.
 //!
-//! Invariant: what is not wholly such a text gives nothing, and costs no more than its length.
+//! Invariant: invalid input yields `None`, in time linear in its length.
 
-/// Bits of each byte's code. Codes are in order of length, and of bytes within one length, so these are the whole table.
+/// Code length in bits for each byte. The code is canonical, so the lengths define it.
 const LENGTHS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
     28, 28, 28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5,
@@ -16,12 +17,12 @@ const LENGTHS: [u8; 256] = [
     22, 25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
 ];
 const SHORTEST: usize = 5;
-/// The code that ends a text has this length too, and no text may hold it.
+/// Also the length of the EOS symbol, which no string may contain.
 const LONGEST: usize = 30;
 
 /// The table, by length of code.
 struct Codes {
-    /// The first code that is longer, its bits at the top of 32.
+    /// The first longer code, left-aligned in 32 bits.
     ends: [u64; LONGEST + 1],
     /// The first code of this length.
     first: [u32; LONGEST + 1],
@@ -63,7 +64,7 @@ const fn codes() -> Codes {
     codes
 }
 
-/// The text, unless it is none or longer than `max`.
+/// Decodes a string; `None` if it is invalid or longer than `max` bytes.
 pub(super) fn decode(coded: &[u8], max: usize) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity((coded.len() * 8 / SHORTEST).min(max));
     // Bits that are not decoded yet, at the top.
@@ -77,7 +78,7 @@ pub(super) fn decode(coded: &[u8], max: usize) -> Option<Vec<u8>> {
         }
         let window = bits >> 32;
         let Some(len) = (SHORTEST..=LONGEST).find(|len| window < CODES.ends[*len]) else {
-            // Nothing but ones: the filling of the last byte.
+            // Only one-bits remain: the padding of the last byte.
             return filled(bits, count).then_some(text);
         };
         if len > count {
@@ -94,7 +95,7 @@ pub(super) fn decode(coded: &[u8], max: usize) -> Option<Vec<u8>> {
     }
 }
 
-/// Whether what is left is how a text ends: fewer than eight bits, all ones.
+/// Whether the remaining bits are valid padding: fewer than eight, all ones.
 fn filled(bits: u64, count: usize) -> bool {
     count < 8 && (count == 0 || bits >> (64 - count) == (1 << count) - 1)
 }
@@ -105,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    /// The other direction, for the tests alone.
+    /// An encoder, for tests only.
     fn encode(text: &[u8]) -> Vec<u8> {
         let (mut coded, mut bits, mut count) = (Vec::new(), 0_u64, 0);
         for byte in text {
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_end_is_no_text() {
+    fn invalid_padding_is_rejected() {
         assert_eq!(decode(&[0xff], 9), None, "a whole byte of filling");
         assert_eq!(decode(&[0xff; 4], 9), None, "the code of the end");
         assert_eq!(decode(&[0x00], 9), None, "filled with zeros");
@@ -155,7 +156,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_text_comes_back(text: Vec<u8>) {
+        fn every_string_round_trips(text: Vec<u8>) {
             prop_assert_eq!(decode(&encode(&text), text.len()), Some(text));
         }
     }

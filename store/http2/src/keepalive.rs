@@ -1,7 +1,6 @@
-//! Whether a client is still there: one that says nothing is asked, and one that does not answer is given up, so that its watches
-//! end.
+//! Keepalive: an idle client gets a PING, and is disconnected if it does not respond, which frees its watches.
 //!
-//! Invariant: a client that speaks is never asked.
+//! Invariant: an active client is never pinged.
 
 use std::io;
 use std::pin::Pin;
@@ -12,9 +11,9 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::machine::Machine;
 
-/// Without a word for so long, a client is asked.
+/// Idle time before a PING is sent.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-/// The time that it has to answer.
+/// Time that the client has to respond.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct KeepAlive {
@@ -32,13 +31,13 @@ impl KeepAlive {
         }
     }
 
-    /// The client has said something.
+    /// Records that data arrived from the client.
     #[inline]
     pub(super) fn received(&mut self) {
         self.received = true;
     }
 
-    /// Asks when it is time to. An error: the client is gone.
+    /// Sends a PING when one is due. Fails when the client has timed out.
     pub(super) fn poll(
         &mut self,
         context: &mut Context<'_>,

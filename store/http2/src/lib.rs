@@ -1,13 +1,14 @@
-//! HTTP/2 on the client port.
+//! The HTTP/2 server of the store's client port.
 //!
-//! Most of what a member did for a request was done by the general servers between the socket and its services: tasks, channels and
-//! wake-ups for each. Here one task per connection reads requests that came together, has them answered, and writes the answers
-//! together (docs/decisions/0010). Members speak to each other over tonic's own server, in few long streams. Invariant: everything that a
-//! client may ask for is answered here as there.
+//! With a general-purpose server, most CPU time of a request went into its tasks, channels and wake-ups. Here one task
+//! per connection reads, serves and writes requests in batches (docs/decisions/0010). Peer traffic, which has few long
+//! streams, uses tonic's server.
+//!
+//! Invariant: every request gets the response that tonic's server would give.
 //!
 //! ```text
-//!   socket ─▶ connection ─▶ machine ─▶ call ─┬▶ services::lane     reads and writes of keys
-//!                                             └▶ routes             everything else
+//!   socket ─▶ connection ─▶ machine ─▶ call ─┬▶ FastPath     frequent unary methods
+//!                                            └▶ routes       everything else
 //! ```
 
 mod body;
@@ -38,23 +39,23 @@ use tonic::service::Routes;
 use connection::Connection;
 pub use fast_path::{FastPath, PREFIX_BYTES, too_long};
 
-/// How long a connection is kept for a client that has yet to read its last answers.
+/// How long a closing connection stays open, so that the client can read its last responses.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Who answers the requests of a connection.
+/// Routes the requests of a connection to the services.
 #[derive(Clone)]
 pub struct Router<F> {
     /// Serves every request that the fast path does not.
     pub routes: Routes,
     /// Serves the most frequent unary methods.
     pub fast_path: F,
-    /// Requests of one connection at a time.
+    /// Limit of concurrent streams per connection.
     pub streams_max: u32,
-    /// What is known of the client, for whoever answers it.
+    /// Connection information, such as the client certificate, attached to every request.
     pub extensions: Extensions,
 }
 
-/// Whether what a client has sent first is HTTP/2; none: that cannot be told yet.
+/// Whether `first` starts with the HTTP/2 preface; `None` if more bytes are needed.
 pub fn has_preface(first: &[u8]) -> Option<bool> {
     let preface = frame::PREFACE;
     let here = first.len().min(preface.len());
@@ -64,7 +65,7 @@ pub fn has_preface(first: &[u8]) -> Option<bool> {
     (here == preface.len()).then_some(true)
 }
 
-/// Serves one connection, of which `read` has come already, until it ends. After `stop` it takes on nothing new.
+/// Serves one connection until it closes. `read` holds the bytes already read from `io`. After `stop` it drains.
 pub async fn serve<IO>(
     io: IO,
     read: BytesMut,
@@ -75,16 +76,18 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
     let mut connection = Connection::new(io, read, router, stop);
-    // It has a measure of its own: the runtime's is for tasks that do one thing, and would run out within a turn of thousands.
+    // The connection yields by itself. Tokio's cooperative budget would run out within a batch of thousands of
+    // requests.
     unconstrained(poll_fn(|context| connection.poll(context))).await?;
     let mut io = connection.into_io();
-    // What comes now means nothing. Unread, it would make the system take back answers that the client has yet to get.
+    // Discard further input: closing with unread data sends a TCP reset, which can destroy undelivered responses.
     let (mut rest, until) = ([0; 1024], tokio::time::Instant::now() + LINGER);
     while let Ok(Ok(1..)) = timeout_at(until, io.read(&mut rest)).await {}
     Ok(())
 }
 
-/// For fuzzing: what is read of one connection's bytes, and what would be written for it, if every request were answered.
+/// For fuzzing: feeds `bytes` to a connection and responds to every request. Returns the number of events and of output
+/// bytes.
 #[doc(hidden)]
 pub fn respond_to_all(bytes: &[u8]) -> (usize, usize) {
     let (mut machine, mut inbox, mut events) = (

@@ -1,7 +1,7 @@
-//! One connection of HTTP/2 (RFC 9113) as a state machine: bytes in, events out; answers in, bytes out.
+//! One HTTP/2 connection (RFC 9113) as a state machine without IO: bytes to events, responses to bytes.
 //!
-//! Does no IO, knows no service, and waits for nothing. Invariant: whatever a client sends, this holds no more than the bounds
-//! below, and an answer of any length goes out as the client's windows allow.
+//! Invariant: memory stays within the limits below for any input, and a response of any length is sent as flow control
+//! allows.
 //!
 //! ```text
 //!   bytes ──▶ next ──▶ Request, Data, Gone          (receive.rs, headers.rs)
@@ -24,63 +24,63 @@ use super::outbox::Outbox;
 
 pub(super) use send::End;
 
-/// What a client may send of a request before somebody has read it.
+/// Receive window of a stream, in bytes.
 const STREAM_WINDOW: u32 = 1 << 20;
-/// The same of all requests of a connection together.
+/// Receive window of the connection, in bytes.
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// Headers of one request, as they count in a table. Tokens are the longest.
+/// SETTINGS_MAX_HEADER_LIST_SIZE. Auth tokens are the longest fields.
 const HEADERS_BYTES_MAX: usize = 32 << 10;
-/// Of answers that wait for the client's window, before more is asked for.
+/// Response bytes buffered per stream before its body is no longer polled.
 const PENDING_BYTES: usize = 64 << 10;
-/// Bytes ready to be written, before frames of further data are made, and before more is read from the client.
+/// Output buffered before DATA framing and reading pause.
 const OUT_BYTES: usize = 256 << 10;
-/// Streams gone through that count as one more.
+/// Iterating over this many streams counts as one unit of overhead.
 const STREAMS_PER_OVERHEAD: usize = 16;
-/// Streams that were ended before their clients had said all, and of which more may be on its way.
+/// Streams remembered after we closed them early, since their frames may still be in flight.
 const RECENT_RESETS_MAX: usize = 64;
-/// Asks whether everything that was sent before we said that we leave has come.
+/// Payload of the PING after the first GOAWAY. Its ACK shows that all earlier requests have arrived.
 const LAST_PING: [u8; 8] = *b"leaving!";
 
-/// What a client may do before it is refused.
+/// Per-connection limits.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// Requests at a time.
+    /// Concurrent streams.
     streams: u32,
     /// Frames of one header block.
     block_frames: usize,
-    /// What a client may make us do for nothing, beyond the requests that were answered: each that it takes back counts as one.
+    /// Budget for wasted work, such as rapid resets. A cancelled request costs one; a completed one earns one back.
     overhead: i64,
 }
 
 impl Limits {
-    /// `streams`: requests that the client may have under way.
+    /// `streams`: the limit of concurrent streams.
     pub(super) fn new(streams: u32) -> Self {
         Self {
             streams,
-            // All but the last are full when a client is in its right mind.
+            // A well-behaved client fills all frames but the last.
             block_frames: 16,
             overhead: 10_000,
         }
     }
 }
 
-/// What a client has done.
+/// An event decoded from the client's frames.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// It asks for something.
+    /// A new request.
     Request {
         stream: u32,
         request: Request,
         /// There is no body.
         ended: bool,
     },
-    /// A part of a body. The bytes count against the windows until `consumed` and `consumed_of` say otherwise.
+    /// Body data. It occupies the receive windows until `consumed` and `consumed_of` release it.
     Data {
         stream: u32,
         data: Bytes,
         ended: bool,
     },
-    /// It does not want an answer any more, or has lost the right to one.
+    /// The stream was reset, by the client or for a stream error.
     Gone { stream: u32 },
 }
 
@@ -88,13 +88,13 @@ pub(super) enum Event {
 #[derive(Debug, Default)]
 pub(super) struct Request {
     pub(super) method: Method,
-    /// With the query.
+    /// Path and query.
     pub(super) path: Bytes,
-    /// As the client spells it; etcdctl 3.4 puts a whole URL there.
+    /// Regular header fields. `:authority` is not validated, because etcdctl 3.4 puts a whole URL there.
     pub(super) headers: HeaderMap,
 }
 
-/// The client has broken the protocol: the connection ends.
+/// A connection error: the client violated the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) code: Code,
@@ -112,23 +112,23 @@ impl Failure {
 
 #[derive(Debug)]
 struct Stream {
-    /// The client has said all.
+    /// The client has sent END_STREAM.
     remote_closed: bool,
-    /// What is left of the length that it has announced.
+    /// Bytes remaining of the declared content-length.
     announced: Option<u64>,
-    /// What it may still send.
+    /// Bytes that the client may still send.
     receive_window: i64,
-    /// What was read since it was last told so.
+    /// Bytes consumed since the last WINDOW_UPDATE.
     consumed: u32,
-    /// What it still takes.
+    /// Send window in bytes.
     window: i64,
-    /// What waits to be sent.
+    /// Response data not yet framed.
     pending: VecDeque<Bytes>,
     pending_bytes: usize,
     end: Option<End>,
     /// In `Machine::waiting`.
     waits: bool,
-    /// Somebody wants to know when little is pending.
+    /// The call waits for `pending` to shrink.
     wants_capacity: bool,
 }
 
@@ -147,23 +147,23 @@ pub(super) struct Machine {
     decoder: Decoder,
     encoder: Encoder,
     out: Outbox,
-    /// For header blocks that are being made.
+    /// Buffer for encoding header blocks.
     scratch: BytesMut,
     streams: HashMap<u32, Stream>,
     limits: Limits,
-    /// Newest that the client has begun.
+    /// Highest stream id that the client has opened.
     newest: u32,
     block: Option<Block>,
-    /// The client has said that it speaks HTTP/2, and how.
+    /// Whether the preface, and then the first SETTINGS, have arrived.
     has_preface: bool,
     has_settings: bool,
     receive_window: i64,
     consumed: u32,
     window: i64,
-    /// Of each new stream.
+    /// Initial send window of a new stream.
     stream_window: i64,
     content_max: usize,
-    /// With something to send that only the connection holds back.
+    /// Streams with data that only the connection's window or output buffer holds back.
     waiting: VecDeque<u32>,
     unblocked: Vec<u32>,
     overhead: i64,
@@ -171,13 +171,13 @@ pub(super) struct Machine {
     draining: Draining,
 }
 
-/// How far a connection is in being given up.
+/// Progress of a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Draining {
     No,
-    /// The client is told to begin nothing more, and what it had begun by then may still come.
+    /// The first GOAWAY was sent; requests in flight may still arrive.
     Announced,
-    /// It knows which requests are the last.
+    /// The final GOAWAY, with the last stream id, was sent.
     Gone,
 }
 
@@ -216,19 +216,19 @@ impl Machine {
         }
     }
 
-    /// What is to be written.
+    /// The output buffer.
     #[inline]
     pub(super) fn out(&mut self) -> &mut Outbox {
         &mut self.out
     }
 
-    /// Whether to read more: a client that does not take answers is not heard either.
+    /// Whether to read more. A client that does not read its responses gets backpressure.
     #[inline]
     pub(super) fn wants_read(&self) -> bool {
         self.out.len() < OUT_BYTES * 2
     }
 
-    /// Says that nothing new is to be begun. What was begun is answered.
+    /// Starts a graceful shutdown. Requests in flight are completed.
     pub(super) fn go_away(&mut self) {
         if self.draining == Draining::No {
             self.draining = Draining::Announced;
@@ -244,35 +244,35 @@ impl Machine {
         }
     }
 
-    /// Nothing is left to be done here after `go_away`.
+    /// Whether the graceful shutdown is complete.
     pub(super) fn is_done(&self) -> bool {
         self.draining == Draining::Gone && self.streams.is_empty()
     }
 
-    /// Time has passed.
+    /// Called periodically to reduce the accumulated overhead.
     pub(super) fn relax(&mut self) {
         self.overhead /= 2;
     }
 
-    /// Says why the connection ends.
+    /// Sends GOAWAY for a connection error.
     pub(super) fn fail(&mut self, failure: Failure) {
         self.draining = Draining::Gone;
         frame::put_goaway(self.out.tail(), self.newest, failure.code, failure.why);
     }
 
-    /// Asks the client for a sign of life.
+    /// Sends a keepalive PING.
     pub(super) fn ping(&mut self) {
         frame::put_ping(self.out.tail(), 0, *b"corten!?");
     }
 
-    /// Ends a stream for a reason, and forgets it.
+    /// Sends RST_STREAM and removes the stream.
     pub(super) fn reset(&mut self, stream: u32, code: Code) {
         let open = self.streams.remove(&stream);
         self.record_reset(stream, open.as_ref());
         frame::put_reset(self.out.tail(), stream, code);
     }
 
-    /// Whether a stream that has ended was cut before its client had said all.
+    /// Remembers a stream that was closed before the client's END_STREAM. Returns whether that was the case.
     fn record_reset(&mut self, stream: u32, open: Option<&Stream>) -> bool {
         let is_cut = open.is_some_and(|open| !open.remote_closed);
         if is_cut {

@@ -1,6 +1,6 @@
-//! Bytes on their way to a client: short ones together, long ones as they are.
+//! The output buffer of a connection: short writes are coalesced, long ones queued without a copy.
 //!
-//! Invariant: what is put first leaves first.
+//! Invariant: bytes leave in the order they were added.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -10,19 +10,19 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::io::AsyncWrite;
 
-/// From here on a piece is not worth copying.
+/// Buffers larger than this many bytes are not copied.
 const COPY_MAX: usize = 4096;
-/// Pieces given to the system at once.
+/// Buffers per vectored write.
 const PIECES_MAX: usize = 32;
-/// Space kept between answers.
+/// Capacity retained between responses.
 const KEPT_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     pieces: VecDeque<Bytes>,
-    /// Behind all pieces.
+    /// Coalesced short writes, which follow all queued buffers.
     tail: BytesMut,
-    /// In the pieces.
+    /// Total length of the queued buffers.
     bytes: usize,
 }
 

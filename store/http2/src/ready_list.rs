@@ -1,6 +1,6 @@
-//! Which streams of a connection have something to do: one task polls them all, and only those that were woken.
+//! The ready list of a connection: its task polls only the streams that were woken.
 //!
-//! Invariant: a stream that is woken is polled once more, and is in the list once.
+//! Invariant: a woken stream is in the list once and is polled again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,10 +9,10 @@ use std::task::{Wake, Waker};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// Bytes of bodies that were read and of which the client is not told yet. Much less than its window.
+/// Consumed bytes at which the task is woken to send a WINDOW_UPDATE. Far below the connection's window.
 const WINDOW_UPDATE_BYTES: usize = 256 << 10;
 
-/// What wakes the task of a connection.
+/// The woken streams, and the waker of the connection's task.
 #[derive(Debug, Default)]
 pub(super) struct ReadyList {
     ready_streams: Mutex<Vec<u32>>,
@@ -21,19 +21,19 @@ pub(super) struct ReadyList {
 }
 
 impl ReadyList {
-    /// Who is to be woken.
+    /// Registers the connection's task.
     #[inline]
     pub(super) fn register(&self, waker: &Waker) {
         self.task.register(waker);
     }
 
-    /// The streams that were woken since the last call. Takes an empty list and gives a full one.
+    /// Swaps the empty `list` with the streams woken since the last call.
     #[inline]
     pub(super) fn ready_streams(&self, list: &mut Vec<u32>) {
         std::mem::swap(&mut *self.ready_streams.lock(), list);
     }
 
-    /// Somebody has read so much of a body.
+    /// Records consumed body bytes.
     #[inline]
     pub(super) fn add_read(&self, bytes: usize) {
         if self.read.fetch_add(bytes, Ordering::Relaxed) + bytes >= WINDOW_UPDATE_BYTES {
@@ -69,8 +69,8 @@ impl StreamWaker {
         &self.ready_list
     }
 
-    /// To be called before the stream is polled, so that what wakes it meanwhile is not missed. A swap: what is polled must not be
-    /// looked at before.
+    /// Call before polling the stream, so that no wake-up is lost. The swap's acquire ordering keeps the poll's reads
+    /// after it.
     #[inline]
     pub(super) fn release(&self) {
         self.queued.swap(false, Ordering::AcqRel);

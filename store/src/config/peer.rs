@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_taken_apart_or_refused() {
+    fn peer_urls_are_parsed_or_rejected() {
         let url = PeerUrl::parse("https://10.0.0.1:2380").expect("valid");
         assert_eq!(
             url,

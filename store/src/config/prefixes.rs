@@ -1,16 +1,16 @@
-//! Quotas of prefixes, as text: `/registry/events/=512MiB`.
+//! Parses prefix quotas such as `/registry/events/=512MiB`.
 //!
-//! Invariant: what is not understood is a fault, never a quota of another size.
+//! Invariant: unrecognized input is an error, never a quota of a different size.
 
 use crate::replica::usage::PrefixQuota;
 
-/// So many, since each is compared with every key that changes.
+/// Limited, because every changed key is compared with every prefix.
 const QUOTAS_MAX: usize = 64;
 
 pub(super) fn parse(texts: &[String], faults: &mut Vec<String>) -> Vec<PrefixQuota> {
     let mut quotas: Vec<PrefixQuota> = Vec::new();
     for text in texts {
-        // The last one: keys may hold the sign.
+        // Split at the last `=`, since keys may contain one.
         let parts = text.rsplit_once('=');
         let parsed = parts.and_then(|(prefix, size)| Some((prefix, size_of(size)?)));
         match parsed {

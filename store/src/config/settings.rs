@@ -1,4 +1,4 @@
-//! The values of a configuration as the store uses them, and the checks that stand before.
+//! Validation of the configuration, and the resulting settings.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -205,7 +205,7 @@ impl Config {
             (Some(cert), Some(key)) => {
                 let ca = self.trusted_ca_file.clone();
                 let require_client = ca.is_some();
-                // Without an authority the field is not looked at.
+                // Without a CA file the `ca` field is unused.
                 let files = TlsFiles {
                     ca: ca.unwrap_or_default(),
                     cert: cert.clone(),
@@ -229,7 +229,7 @@ impl Config {
         }
     }
 
-    /// Whose certificates open the peer port.
+    /// The certificates accepted on the peer port.
     pub(crate) fn admitted_peers(&self) -> Admitted {
         Admitted {
             common_names: self.peer_cert_allowed_cn.clone(),

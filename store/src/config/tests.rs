@@ -1,4 +1,4 @@
-//! What is refused, and how values are read.
+//! Parsing and validation of the configuration.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use corten_store_core::compactor::Retention;
 use super::*;
 
 #[test]
-fn a_member_alone_needs_nothing() {
+fn a_single_member_needs_no_settings() {
     let settings = Config::default().check().expect("defaults are usable");
     assert_eq!(settings.cluster.len(), 1);
     assert_eq!(settings.advertise_peer, ["http://127.0.0.1:2380"]);
@@ -71,7 +71,7 @@ fn retention_is_read_as_etcd_reads_it() {
 }
 
 #[test]
-fn flags_of_etcd_that_ask_for_what_is_so_anyhow_are_taken() {
+fn redundant_etcd_flags_are_accepted() {
     #[derive(clap::Parser)]
     struct Args {
         #[command(flatten)]

@@ -1,6 +1,6 @@
-//! How much memory a thread asks for at once, while somebody looks.
+//! Tracks the largest single allocation of each thread.
 //!
-//! Invariant: counting itself allocates nothing.
+//! Invariant: tracking allocates nothing.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -28,7 +28,7 @@ fn note(bytes: usize) {
 unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: the caller's promises are those that are asked for.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
@@ -50,7 +50,7 @@ unsafe impl GlobalAlloc for TrackingAllocator {
     }
 }
 
-/// Runs `work`, and gives the largest piece of memory that this thread asked for meanwhile.
+/// Runs `work` and returns the size in bytes of this thread's largest allocation meanwhile.
 pub(super) fn largest<T>(work: impl FnOnce() -> T) -> (T, usize) {
     LARGEST.set(0);
     let done = work();
@@ -58,7 +58,7 @@ pub(super) fn largest<T>(work: impl FnOnce() -> T) -> (T, usize) {
 }
 
 #[test]
-fn a_large_request_is_seen() {
+fn a_large_allocation_is_recorded() {
     let (_, largest) = largest(|| drop(Vec::<u8>::with_capacity(1 << 20)));
     assert!(largest >= 1 << 20, "{largest}");
 }

@@ -1,4 +1,4 @@
-//! Changes of valid bytes.
+//! Mutations of valid inputs.
 //!
 //! Invariant: the same random numbers give the same bytes.
 
@@ -21,7 +21,7 @@ const EXTREMES: [u64; 10] = [
     u64::MAX,
 ];
 
-/// Words that readers of text get wrong.
+/// Tokens that text parsers often mishandle.
 const WORDS: [&str; 14] = [
     "-9223372036854775808",
     "9223372036854775807",
@@ -91,7 +91,7 @@ fn change(rng: &mut StdRng, bytes: &mut Vec<u8>, corpus: &[Vec<u8>]) {
     }
 }
 
-/// An extreme number in place of what was there, in either order of bytes.
+/// Overwrites bytes with an extreme integer of either endianness.
 fn number(rng: &mut StdRng, bytes: &mut [u8], at: usize) {
     let value = EXTREMES[rng.random_range(0..EXTREMES.len())];
     let width = [2, 4, 8][rng.random_range(0..3)];

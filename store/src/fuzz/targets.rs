@@ -1,6 +1,6 @@
-//! What is fed, and with what.
+//! The fuzz targets and their corpora.
 //!
-//! Invariant: every corpus is made by the code that writes such bytes, so it follows the formats by itself.
+//! Invariant: each corpus is produced by the real encoder, so it follows format changes.
 
 mod bucket;
 mod files;
@@ -270,9 +270,9 @@ fn snapshots_of_etcd_itself() {
     ];
     run("etcd's snapshot", &corpus, nothing, |bytes| {
         let backend = Arc::new(corten_store_core::memory::MemoryBackend::new());
-        // The hash in front of it hides nothing that is read here.
+        // Call the reader directly, without the hash check before it.
         if crate::snapshot::etcd::read(&Bytes::copy_from_slice(bytes), backend.as_ref()).is_ok() {
-            // A key that changes twice at one revision is taken, and cannot be given out again.
+            // A key that changes twice at one revision is imported, but cannot be exported.
             let snapshot = backend.snapshot();
             let export = Export::prepare(snapshot.as_ref(), || true);
             let _ = export.and_then(|export| export.write(std::io::sink()));
@@ -297,7 +297,7 @@ fn packed_and_sealed_backups() {
         for secret in [&Secret::None, &key] {
             if let Ok(content) = corten_store_backup::open(bytes, secret) {
                 let mut sink = std::io::sink();
-                // A few bytes may stand for many: what matters is that they are never held at once.
+                // The input may decompress to much more, which must never be held at once.
                 let _ = std::io::copy(&mut content.take(256 << 20), &mut sink);
             }
         }
@@ -425,7 +425,7 @@ fn the_beginning_of_client_connections() {
     .concat()];
     run("http2", &corpus, nothing, |bytes| {
         let (events, written) = respond_to_all(bytes);
-        // Each takes a frame, and is answered with a few short ones.
+        // Each event needs a frame, and its response is a few short frames.
         assert!(events <= bytes.len() / 9, "{events} events");
         assert!(
             written <= bytes.len() * 12 + 256,

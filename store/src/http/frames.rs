@@ -1,7 +1,6 @@
-//! Cutting streams of bytes: JSON values out of a request's body, gRPC messages out of an answer's.
+//! Stream framing for the gateway: JSON values from a request body, gRPC messages from a response body.
 //!
-//! Knows no message. Invariant: neither keeps more than one value of the largest size that is allowed, and what comes after
-//! an error is not looked at.
+//! Invariant: at most one value of the maximum size is buffered, and input after an error is ignored.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
@@ -12,8 +11,8 @@ use tonic::{Code, Status};
 /// A flag and a length before each gRPC message.
 pub(super) const PREFIX: usize = 5;
 
-/// Finds where a JSON object ends, each byte looked at once however small the pieces are that it comes in: reading from the
-/// front again at each piece would let whoever sends single bytes keep a thread busy for hours.
+/// Finds the end of a JSON object incrementally, visiting each byte once. Rescanning for each chunk would let a client
+/// that sends single bytes occupy a thread for hours.
 #[derive(Default)]
 struct Scan {
     /// Bytes looked at.
@@ -25,7 +24,7 @@ struct Scan {
 }
 
 impl Scan {
-    /// The length up to the end of the object that the buffer begins with, if it is there; an error for what is none.
+    /// The length of the object at the start of the buffer; `None` while incomplete, an error if it is not an object.
     fn end(&mut self, buffer: &[u8]) -> Result<Option<usize>, Status> {
         for byte in &buffer[self.seen..] {
             self.seen += 1;
@@ -91,7 +90,7 @@ impl Values {
         }
     }
 
-    /// Nothing more is looked at.
+    /// Stops reading after an error.
     fn end(&mut self, status: Status) -> Status {
         self.ended = true;
         self.buffer.clear();
@@ -158,14 +157,14 @@ impl Messages {
         }
     }
 
-    /// The next message; none at a good end.
+    /// The next message; `None` after an OK status.
     pub(super) async fn next(&mut self) -> Option<Result<Bytes, Status>> {
         loop {
             if let Some(message) = self.cut() {
                 return Some(Ok(message));
             }
             if self.ended {
-                // A part of a message is no end, whoever sent it.
+                // A partial message at the end of the stream is an error.
                 let cut = !std::mem::take(&mut self.buffer).is_empty();
                 return cut.then(|| Err(Status::internal("the answer ends within a message")));
             }
@@ -205,7 +204,7 @@ impl Messages {
     }
 }
 
-/// A message as gRPC sends it.
+/// Adds the gRPC message prefix.
 pub(super) fn framed(message: &[u8]) -> Result<Bytes, Status> {
     let len = u32::try_from(message.len())
         .map_err(|_| Status::resource_exhausted("the message is too large"))?;
@@ -298,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_in_single_bytes_was_read_again_at_each() {
+    async fn a_body_in_single_bytes_is_scanned_once() {
         let text = format!("{{\"k\":\"{}\"}}", "x".repeat(400_000));
         let pieces: Vec<_> = text.as_bytes().chunks(1).collect();
         let began = std::time::Instant::now();

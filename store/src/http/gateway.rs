@@ -1,9 +1,9 @@
-//! etcd's API as JSON: each call becomes the gRPC call that it stands for, by the descriptors of the API alone.
+//! The JSON gateway: translates each request into its gRPC call, using only the protobuf descriptors.
 //!
-//! Not a second implementation: whatever the services refuse, this refuses. Invariant: what a message looks like in JSON is
-//! proto3's mapping, with fields under their names in the .proto files, as etcd has it; both spellings are read.
+//! The services do all validation. Invariant: messages follow the proto3 JSON mapping and are written with the field
+//! names of the .proto files, as in etcd; camelCase is accepted too.
 //!
-//! A stream's answers are lines of `{"result":...}`, the last perhaps `{"error":...}`.
+//! A streaming response consists of `{"result":...}` lines; the last may be `{"error":...}`.
 
 use std::collections::HashMap;
 
@@ -28,15 +28,15 @@ use super::frames::{Messages, Values, framed};
 use super::json;
 use super::paths::PATHS;
 
-/// Headers that a call keeps: a token, in etcd's spelling and in the web's.
+/// Headers forwarded to the service: the auth token under either name.
 const KEPT: [&str; 2] = ["authorization", "token"];
 
 const READ: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const WRITE: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
-/// Paths and what they stand for.
+/// Maps gateway paths to gRPC methods.
 pub(crate) struct Gateway {
-    /// Of JSON, which is longer than what it stands for: bytes are base64, and names are spelled out.
+    /// Size limit of a JSON value. It exceeds the message limit because of base64 and field names.
     value_bytes_max: usize,
     methods: HashMap<String, Target>,
 }
@@ -47,12 +47,12 @@ struct Target {
 }
 
 impl Gateway {
-    /// For messages of up to so many bytes.
+    /// `message_bytes_max` is the limit of the protobuf message.
     pub(crate) fn new(message_bytes_max: usize) -> Self {
         let pool = DescriptorPool::decode(DESCRIPTORS)
             .expect("the descriptors are made together with the messages");
         let target = |(path, service, name): &(&str, &str, &str)| {
-            // Of several packages, but no name is there twice.
+            // Service names are unique across the packages.
             let service = pool.services().find(|found| found.name() == *service);
             let service = service.expect("a test resolves every path");
             let method = service.methods().find(|method| method.name() == *name);
@@ -120,7 +120,7 @@ impl Gateway {
     }
 }
 
-/// The gRPC call: what says who calls stays.
+/// Builds the gRPC request, keeping the caller's credentials.
 fn grpc(head: request::Parts, uri: Uri, body: Body) -> Request<Body> {
     let mut call = Request::new(body);
     *call.method_mut() = Method::POST;
@@ -144,7 +144,7 @@ async fn one(values: Values, input: &MessageDescriptor) -> Result<Bytes, Status>
     to_frame(input, value.as_deref().unwrap_or(b"{}"))
 }
 
-/// A body of many messages. The first is looked at before the call, so that nonsense gets an answer that says so.
+/// A client-streaming body. The first message is parsed before the call, so that invalid input gets a proper error.
 async fn many(mut values: Values, input: MessageDescriptor) -> Result<Body, Status> {
     let first = match values.next().await.transpose()? {
         Some(value) => Some(to_frame(&input, &value)?),
@@ -160,7 +160,7 @@ async fn many(mut values: Values, input: MessageDescriptor) -> Result<Body, Stat
     Ok(Body::new(StreamBody::new(frames)))
 }
 
-/// The lines of a stream's answer.
+/// The lines of a stream's response.
 fn lines(
     first: Option<Bytes>,
     messages: Messages,
@@ -200,7 +200,7 @@ fn to_json(output: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status
     Ok(text)
 }
 
-/// A refusal, with the fields of both generations of etcd's gateway.
+/// An error body, with the fields of both generations of etcd's gateway.
 fn error(status: &Status) -> serde_json::Value {
     serde_json::json!({
         "error": status.message(),
@@ -244,7 +244,7 @@ impl Gateway {
         to_frame(&input, &text).expect("readable again")
     }
 
-    /// The lines of an answer.
+    /// The lines of a response.
     pub(crate) async fn lines_for_tests(&self, path: &str, body: Body) -> Vec<Bytes> {
         let output = self.methods[path].method.output();
         let lines = lines(None, Messages::new(body), output);

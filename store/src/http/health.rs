@@ -1,7 +1,6 @@
-//! Whether this member is well, as etcd tells it: `/health` for all and sundry, `/livez` and `/readyz` for a supervisor.
+//! etcd's health endpoints: `/health`, `/livez` and `/readyz`. The admin port has Corten's own checks.
 //!
-//! Not the admin port's checks, which are Corten's own. Invariant: a check reads what a client's call would read, and asks
-//! nobody who it is.
+//! Invariant: a check reads what a client request would read, and needs no authentication.
 
 use http::{Response, StatusCode};
 use tonic::body::Body;

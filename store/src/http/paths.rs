@@ -1,6 +1,6 @@
-//! Which path of the JSON gateway is which method: a fact of etcd's API, which its .proto files tell in annotations.
+//! Gateway paths and their gRPC methods, as annotated in etcd's .proto files.
 //!
-//! Invariant: every method of every service is there; the gateway refuses to start with a path to a method that is not.
+//! Invariant: every method has a path; the gateway does not start if a path names an unknown method.
 
 /// Path below `/v3/`, service, method.
 pub(super) const PATHS: &[(&str, &str, &str)] = &[

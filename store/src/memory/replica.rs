@@ -24,7 +24,7 @@ const MEMBER_ID: u64 = 1;
 const TERM: u64 = 1;
 /// How late an expired lease may be noticed.
 const EXPIRY_TICK: Duration = Duration::from_millis(200);
-/// There is no other leader to leave anything to.
+/// Lease checkpoints serve a successor leader, and there is none.
 const NO_CHECKPOINTS: Duration = Duration::MAX;
 
 pub(super) struct MemoryReplica {
@@ -48,7 +48,7 @@ impl MemoryReplica {
             writer: Mutex::new(writer),
             upkeep: Shutdown::new(),
         });
-        // There is nobody to wait for.
+        // A single member can raise the cluster level at once.
         let command = Some(Command::ClusterLevel(ClusterLevel {
             level: level::KNOWN,
         }));

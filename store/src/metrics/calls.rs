@@ -1,8 +1,7 @@
-//! The calls of clients in figures: how many began, how they ended, how long they took, and the bytes of their messages.
-//! Under the names that gRPC's servers in Go and etcd give them, since dashboards and alerts ask for those.
+//! gRPC server metrics: calls started and handled, their latency, and message bytes. The names are those of Go's gRPC
+//! servers and etcd, for existing dashboards and alerts.
 //!
-//! Not what a call did. Invariant: counting costs a few atomic additions, and no lock; what the figures are called is looked
-//! at only when somebody asks for them.
+//! Invariant: recording takes a few atomic additions and no lock; labels are built only at scrape time.
 
 mod report;
 
@@ -19,12 +18,12 @@ use futures::{Stream, StreamExt as _};
 use prost::Message;
 use tonic::{Code, Response, Status};
 
-/// Codes of gRPC, from 0 on.
+/// Number of gRPC status codes.
 const CODES: usize = 17;
-/// Upper bounds in milliseconds of the buckets for how long a call took: those of Prometheus' own libraries.
+/// Upper bounds of the latency buckets in milliseconds: the Prometheus defaults.
 const BUCKETS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
 
-/// How messages go to and fro.
+/// The streaming type of a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Unary,
@@ -34,7 +33,7 @@ enum Kind {
 
 macro_rules! methods {
     ($($service:literal { $($kind:ident $name:literal $method:ident,)+ })+) => {
-        /// What clients call.
+        /// A gRPC method of the client API.
         #[derive(Debug, Clone, Copy)]
         pub(crate) enum Method {
             $($($method,)+)+
@@ -118,7 +117,7 @@ methods! {
     }
 }
 
-/// The figures of all calls. Clones share them.
+/// Statistics of all calls. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Calls(Arc<CallStats>);
 
@@ -143,7 +142,7 @@ impl Default for CallStats {
 struct MethodStats {
     started: AtomicU64,
     handled: [AtomicU64; CODES],
-    /// Calls by how long they took: each in one bucket, those that took longer than all in the last.
+    /// Latency histogram, not cumulative; the last bucket is +Inf.
     took: [AtomicU64; BUCKETS.len() + 1],
     took_micros: AtomicU64,
 }
@@ -153,7 +152,7 @@ fn add(to: &AtomicU64, count: u64) {
 }
 
 impl Calls {
-    /// Counts a call with one answer, and a question of so many bytes.
+    /// Records a unary call and the size of its request.
     pub(crate) async fn unary<A: Message>(
         &self,
         method: Method,
@@ -173,7 +172,7 @@ impl Calls {
         answer
     }
 
-    /// Counts a call with many answers until the last of them is out. What the client sends on is for `received`.
+    /// Records a streaming call until its last response. Request messages are recorded with `received`.
     pub(crate) async fn stream<S>(
         &self,
         method: Method,
@@ -202,7 +201,7 @@ impl Calls {
     }
 }
 
-/// A call under way. However it ends, it is counted then; a call that is dropped was cancelled.
+/// A call in flight. It is recorded on drop, as cancelled unless it completed.
 #[derive(Debug)]
 struct Running<F: Deref<Target = CallStats>> {
     stats: F,
@@ -239,7 +238,7 @@ fn bucket(took: Duration) -> usize {
     BUCKETS.iter().position(fits).unwrap_or(BUCKETS.len())
 }
 
-/// The answers of a stream, counted.
+/// The responses of a stream, counted.
 #[derive(Debug)]
 pub(crate) struct Responses<S> {
     answers: S,
@@ -266,7 +265,8 @@ where
     }
 }
 
-/// Makes what clients call, and is counted, of a service's own methods, which are not: so a service may use another.
+/// Implements a gRPC trait by wrapping a service's inherent methods with metrics. Calls between services are not
+/// counted.
 macro_rules! counted {
     (
         $service:ident as $api:path {

@@ -1,6 +1,6 @@
-//! Since when the log's writer has been waiting for the disk: a call that does not return is in no histogram.
+//! The age of the WAL write in flight. A system call that never returns appears in no histogram.
 //!
-//! Decides nothing. Invariant: what is told is the age of the one batch that is being written now.
+//! Invariant: the reported age is that of the one batch being written now.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use corten_base::clock::{Clock as _, SystemClock};
 use parking_lot::Mutex;
 
-/// How slowly the usual time follows what is seen.
+/// Smoothing divisor of the moving average.
 const INERTIA: u32 = 8;
 
 /// Shared by the writer and those who watch it.
@@ -42,7 +42,7 @@ impl InFlightIo {
         })
     }
 
-    /// What a batch takes on this disk.
+    /// Moving average of the time per batch.
     pub(crate) fn usual(&self) -> Duration {
         self.0.lock().usual
     }

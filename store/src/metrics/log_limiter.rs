@@ -1,13 +1,13 @@
-//! Lines of the log that may come by the thousand, told now and then.
+//! Rate-limited logging.
 //!
-//! Knows nothing of what is told. Invariant: nothing is lost from the count: each line says how many others were not told.
+//! Invariant: each logged line reports how many were suppressed before it.
 
 use std::time::{Duration, Instant};
 
-/// Between two such lines, so that a slow disk does not get the log to write as well.
+/// Minimum interval between lines, so that logging adds little load to a slow disk.
 const EVERY: Duration = Duration::from_secs(10);
 
-/// One kind of line.
+/// The rate limit of one log message.
 #[derive(Debug, Default)]
 pub(crate) struct LogLimiter {
     last_logged: Option<Instant>,
@@ -15,7 +15,8 @@ pub(crate) struct LogLimiter {
 }
 
 impl LogLimiter {
-    /// How many were not told since the last line, if one is due now. Otherwise this one is not told either.
+    /// If a line may be logged now, returns how many were suppressed since the last. Otherwise counts this one as
+    /// suppressed.
     pub(crate) fn due(&mut self, now: Instant) -> Option<u32> {
         let lately = |last_logged| now.saturating_duration_since(last_logged) < EVERY;
         if self.last_logged.is_some_and(lately) {
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_told_is_counted() {
+    fn suppressed_lines_are_counted() {
         let now = SystemClock.now();
         let mut line = LogLimiter::default();
         assert_eq!(line.due(now), Some(0));

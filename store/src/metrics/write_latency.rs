@@ -1,7 +1,7 @@
-//! Where slow writes were while their callers waited: in the log, on their way to the others, in the tables.
+//! Latency breakdown of slow writes: queueing, WAL, commit, apply and response.
 //!
-//! Keeps the times of the last rounds of this member's log and tables, and decides nothing. Invariant: the stages of a write follow
-//! one another without gaps, so that their sum is what its caller has waited.
+//! Keeps the timestamps of recent WAL and apply batches. Invariant: the stages have no gaps, so their sum is the
+//! latency that the caller saw.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use prometheus_client::metrics::family::Family;
 
 use super::log_limiter::LogLimiter;
 
-/// A write that takes longer is slow: where etcd begins to warn as well (its `--warning-apply-duration`).
+/// Threshold of a slow write: the default of etcd's `--warning-apply-duration`.
 const SLOW: Duration = Duration::from_millis(100);
-/// Rounds that are remembered: some seconds of a busy member.
+/// Batches remembered: a few seconds on a busy member.
 const BATCHES_MAX: usize = 4096;
 
-/// What the writer of the log, the tables' thread and those who wait share.
+/// Shared by the WAL flusher, the apply thread and the proposers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WriteLatency(Arc<Shared>);
 
@@ -46,16 +46,16 @@ struct Batch {
     ended: Instant,
 }
 
-/// The last rounds, by index.
+/// Recent batches, ordered by log index.
 #[derive(Debug, Default)]
 struct Batches(VecDeque<Batch>);
 
 impl Batches {
     fn add(&mut self, batch: Batch) {
         match self.0.back() {
-            // Nothing but votes.
+            // The batch held no new entry, only votes.
             Some(last) if last.upto == batch.upto => return,
-            // Entries were given up, and others have their places.
+            // The log was truncated, and indexes are reused.
             Some(last) if last.upto > batch.upto => self.0.clear(),
             _ => {}
         }
@@ -67,19 +67,19 @@ impl Batches {
 
     fn of(&self, index: u64) -> Option<Batch> {
         let at = self.0.partition_point(|batch| batch.upto < index);
-        // What was before the first one that is remembered may have been in any.
+        // An index up to the oldest remembered batch may belong to an evicted one.
         let is_known = at > 0 || self.0.len() < BATCHES_MAX;
         self.0.get(at).filter(|_| is_known).copied()
     }
 }
 
 impl WriteLatency {
-    /// The log has written entries up to one of that index.
+    /// Records that the WAL has written the entries up to index `upto`.
     pub(crate) fn logged(&self, upto: u64, began: Instant) {
         self.add(&self.0.log, upto, began);
     }
 
-    /// The tables have taken entries up to one of that index, and nobody was answered yet.
+    /// Records that the entries up to index `upto` were applied. Called before the responses are sent.
     pub(crate) fn applied(&self, upto: u64, began: Instant) {
         self.add(&self.0.tables, upto, began);
     }
@@ -90,7 +90,7 @@ impl WriteLatency {
         batches.lock().add(batch);
     }
 
-    /// A write has come to its end for the caller, who had asked for it at `asked`.
+    /// Records the completion of a write that was proposed at `asked`.
     pub(crate) fn answered(&self, index: u64, asked: Instant) {
         let now = SystemClock.now();
         let took = now.saturating_duration_since(asked);
@@ -99,7 +99,7 @@ impl WriteLatency {
         }
         self.0.slow.inc();
         let (log, tables) = (self.0.log.lock().of(index), self.0.tables.lock().of(index));
-        // Others may have agreed on it while this member's log is still at it: such a write is only counted.
+        // A quorum may commit an entry before the local WAL has it. Such a write is only counted.
         let (Some(log), Some(tables)) = (log, tables) else {
             return;
         };
@@ -140,8 +140,8 @@ impl WriteLatency {
     }
 }
 
-/// What each stage has taken. The others may have agreed on an entry before this member's own log had it: then the log took no
-/// longer than until the tables began.
+/// The duration of each stage. If a quorum committed the entry before the local WAL had it, the WAL stage stops where
+/// apply begins.
 fn stages(
     asked: Instant,
     log: Batch,
@@ -182,18 +182,18 @@ mod tests {
     }
 
     #[test]
-    fn the_stages_of_a_write_are_all_of_its_time() {
+    fn the_stages_of_a_write_sum_to_its_latency() {
         assert_eq!(millis(10, (20, 50), (60, 100), 105), [10, 30, 10, 40, 5]);
-        // Others had it first: the log was still at work when the tables began.
+        // Committed by the others while the local WAL write was in flight.
         assert_eq!(millis(10, (20, 90), (60, 100), 105), [10, 40, 0, 40, 5]);
-        // Asked of a follower, whose log took it before the answer of the leader came back.
+        // Proposed on a follower, which applied it before the leader's response arrived.
         assert_eq!(millis(10, (20, 50), (60, 100), 300), [10, 30, 10, 40, 200]);
-        // The log was at work when the write came: it joined what was queued.
+        // The write joined a WAL batch that had already begun.
         assert_eq!(millis(30, (20, 50), (60, 100), 105), [0, 20, 10, 40, 5]);
     }
 
     #[test]
-    fn the_round_of_an_entry_is_found_while_it_is_remembered() {
+    fn the_batch_of_an_entry_is_found_until_it_is_evicted() {
         let zero = SystemClock.now();
         let mut batches = Batches::default();
         assert_eq!(batches.of(1), None);
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(upto(&batches, 6), Some(9));
         assert_eq!(batches.of(9), Some(batch(9, zero, 9, 9)));
         assert_eq!(upto(&batches, 10), None);
-        // Entries from 7 on were given up.
+        // Entries from 7 on were truncated.
         batches.add(batch(8, zero, 200, 200));
         assert_eq!(upto(&batches, 9), None);
         for index in 0..BATCHES_MAX as u64 {

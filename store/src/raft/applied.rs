@@ -1,6 +1,6 @@
-//! How far this member has applied the log, who waits for it to get further, and who the members are as of it.
+//! The applied index, its waiters, and the applied membership.
 //!
-//! Not a queue of work. Invariant: a waiter is woken once, when its index is reached, and not by every step before.
+//! Invariant: a waiter is woken once, when its index is reached.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::types::StoredMembership;
 #[derive(Clone, Default)]
 pub(crate) struct AppliedIndex {
     inner: Arc<Mutex<Inner>>,
-    /// The tables take nothing more until others replace them.
+    /// Applying is halted until the damaged tables are replaced.
     halted: Arc<AtomicBool>,
 }
 
@@ -42,7 +42,7 @@ impl AppliedIndex {
         let reached = std::mem::replace(&mut inner.waiters, later);
         drop(inner);
         for waiter in reached.into_values().flatten() {
-            // A waiter that gave up does not mind.
+            // The waiter may have been cancelled.
             let _ = waiter.send(());
         }
     }
@@ -52,22 +52,22 @@ impl AppliedIndex {
         self.halted.store(true, Ordering::Relaxed);
     }
 
-    /// Other tables are there.
+    /// Resumes after the tables were replaced.
     pub(crate) fn resume(&self) {
         self.halted.store(false, Ordering::Relaxed);
     }
 
-    /// Whether the state stands still, and so is of no use to anybody.
+    /// Whether applying is halted, so that the state must not be served.
     pub(crate) fn is_halted(&self) -> bool {
         self.halted.load(Ordering::Relaxed)
     }
 
-    /// The last membership that was applied: committed, and so for good. Empty before the first.
+    /// The last applied, and therefore committed, membership. Empty before the first.
     pub(crate) fn membership(&self) -> Arc<StoredMembership> {
         Arc::clone(&self.inner.lock().membership)
     }
 
-    /// This membership is applied; its index is named afterwards.
+    /// Records an applied membership. Called before `advance` publishes its index.
     pub(crate) fn set_membership(&self, membership: StoredMembership) {
         self.inner.lock().membership = Arc::new(membership);
     }

@@ -1,28 +1,27 @@
-//! Requests that wait are served together: a few rounds at a time, each with everything that came before it began.
+//! Batches waiting requests, with a few batches in flight at a time.
 //!
-//! Knows nothing of what is asked. Invariant: a request is in exactly one round, which begins after the request came.
+//! Invariant: each request is in exactly one batch, which starts after the request arrived.
 
 use std::sync::Arc;
 
 use corten_base::tasks::{TaskKind, spawn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// Requests waiting to be taken into a round.
+/// Capacity of the request queue.
 const QUEUE: usize = 16 * 1024;
-/// Rounds under way at once: while one waits for an answer the next can start, so that a request waits for at most one
-/// round trip and a bit; more would only send more messages.
+/// Batches in flight. With two, a request waits little more than one round trip; more would only add messages.
 const BATCHES_MAX: usize = 2;
 
 /// Why a request was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubmitError {
-    /// More wait than can be queued.
+    /// The queue is full.
     Full,
-    /// No rounds are made any more.
+    /// The batcher has stopped.
     Stopped,
 }
 
-/// Where requests wait; cheap to clone.
+/// Handle for submitting requests; cheap to clone.
 pub(crate) struct Batcher<T> {
     queue: mpsc::Sender<T>,
 }
@@ -36,7 +35,7 @@ impl<T> Clone for Batcher<T> {
 }
 
 impl<T: Send + 'static> Batcher<T> {
-    /// Starts making rounds of at most `most` requests. A round may give its place up before it is over.
+    /// Starts running batches of at most `most` requests. A batch may release its permit early.
     pub(crate) fn start<R>(
         name: &'static str,
         most: usize,
@@ -64,7 +63,7 @@ impl<T: Send + 'static> Batcher<T> {
         Self { queue }
     }
 
-    /// Joins those who wait.
+    /// Queues a request for the next batch.
     pub(crate) fn submit(&self, request: T) -> Result<(), SubmitError> {
         self.queue.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => SubmitError::Full,
@@ -78,12 +77,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_waits_goes_together_within_the_bound() {
+    async fn waiting_requests_are_batched_up_to_the_limit() {
         let (sizes, mut seen) = mpsc::channel(100);
         let rounds = Batcher::start("test", 40, move |together: Vec<u32>, permit| {
             let sizes = sizes.clone();
             async move {
-                // All others come while the first two rounds are under way.
+                // The other requests arrive while the first two batches are in flight.
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
                 drop(permit);
                 sizes.send(together).await.expect("the test listens");

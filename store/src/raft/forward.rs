@@ -1,7 +1,7 @@
-//! A follower's proposals on their way to the leader: one stream per leader, many commands in flight on it.
+//! Forwards a follower's proposals to the leader, pipelined on one stream.
 //!
-//! Does not retry. Invariant: a command whose fate is not known is answered as such; only a command that certainly
-//! never left this member is reported as safe to try again.
+//! Does not retry. Invariant: an unknown outcome is reported as unknown; only a command that was certainly not proposed
+//! is reported as safe to retry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,10 +38,10 @@ pub(crate) enum Attempt {
     Stopped,
 }
 
-/// What applying answered at the leader, and the index of the entry.
+/// The log index of the entry, and the leader's result of applying it.
 pub(crate) type Answer = Result<(u64, pb::RaftReply), Attempt>;
 
-/// The way to the leader of the moment.
+/// Holds the session with the current leader.
 pub(crate) struct Forwarder {
     peers: Arc<Peers>,
     session: Mutex<Option<Arc<Session>>>,
@@ -59,7 +59,7 @@ pub(crate) struct Session {
 
 #[derive(Default)]
 struct Pending {
-    /// In the order they came, which is the order they are answered in when the stream breaks.
+    /// Ordered by arrival, so that they fail in that order when the stream breaks.
     waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
     closed: bool,
 }
@@ -102,7 +102,7 @@ impl Forwarder {
 }
 
 impl Session {
-    /// Sends `command` and waits for what applying it answered. The caller sets the deadline.
+    /// Sends `command` and waits for the result of applying it. The caller sets the deadline.
     pub(crate) async fn propose(&self, command: Bytes) -> Answer {
         let (answer, answered) = oneshot::channel();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -175,7 +175,7 @@ async fn run(
         std::mem::take(&mut pending.waiting)
     };
     for (_, answer) in waiting {
-        // A caller that gave up does not mind.
+        // The caller may have been cancelled.
         let _ = answer.send(Err(left));
     }
 }

@@ -1,7 +1,7 @@
-//! Who this member is: derived once, kept in the data folder, never changed.
+//! The member id and cluster id: derived once, stored in the data directory, never changed.
 //!
-//! Not the membership itself, which is in the log. Invariant: a data folder belongs to one member of one cluster; a
-//! member that finds another identity there does not start.
+//! Invariant: a data directory belongs to one member of one cluster. A member that finds another identity there does
+//! not start.
 
 pub(crate) mod inquiry;
 
@@ -27,7 +27,7 @@ pub(crate) struct Identity {
     pub(crate) member: MemberId,
 }
 
-/// Why a member cannot tell who it is.
+/// Why the identity cannot be established.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file cannot be read or written.
@@ -36,21 +36,21 @@ pub enum IdentityError {
     /// The file is not one of this version.
     #[error("the identity file in {0} is damaged or of another version")]
     Damaged(std::path::PathBuf),
-    /// The folder is another member's.
+    /// The directory is another member's.
     #[error("the data directory belongs to member {found:?}, not to {expected:?}")]
     OtherMember {
-        /// Name in the folder.
+        /// Name in the directory.
         found: String,
         /// Name in the configuration.
         expected: String,
     },
-    /// The cluster has seen this member at work, but its data is not here.
+    /// The member has run in this cluster before, but its data is missing.
     #[error(
         "member {0:?} has worked in this cluster before and its data is gone: an empty member under an old identity \
          would forget what it voted for; remove it from the cluster, add it again, and start it as existing"
     )]
     DataLost(String),
-    /// The cluster has agreed on what this version does not understand.
+    /// The cluster level is higher than this version supports.
     #[error("{0}")]
     Level(String),
     /// Nobody in the cluster knows this member.
@@ -58,7 +58,7 @@ pub enum IdentityError {
     NotAMember(Vec<String>),
 }
 
-/// Id of a founding member.
+/// Id of a member of the initial cluster.
 pub(crate) fn member_id(token: &str, name: &str, peer_urls: &[String]) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
@@ -66,7 +66,7 @@ pub(crate) fn member_id(token: &str, name: &str, peer_urls: &[String]) -> Member
     MemberId(hash(parts.map(str::as_bytes)))
 }
 
-/// Id of a member added later; `salt` differs each time, so that an address is never an old member again.
+/// Id of a member added later. `salt` differs each time, so a reused address gets a new id.
 pub(crate) fn added_member_id(cluster: u64, peer_urls: &[String], salt: u64) -> MemberId {
     let (cluster, salt) = (cluster.to_be_bytes(), salt.to_be_bytes());
     let urls = peer_urls.iter().map(String::as_bytes);
@@ -75,8 +75,7 @@ pub(crate) fn added_member_id(cluster: u64, peer_urls: &[String], salt: u64) -> 
     ))
 }
 
-/// Id of the member that takes the place of one that lost its log: the same however often it is asked for, and never one
-/// that was added by hand.
+/// Id of the replacement for a member that lost its log. Deterministic, and distinct from the ids of added members.
 pub(crate) fn replacement_id(cluster: u64, lost: MemberId) -> MemberId {
     let parts = [cluster.to_be_bytes(), lost.0.to_be_bytes()];
     MemberId(hash([&b"replacement"[..], &parts[0], &parts[1]]))
@@ -102,7 +101,7 @@ fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     u64::from_be_bytes(digest[..8].try_into().expect("eight bytes")).max(1)
 }
 
-/// The members of a cluster that is being founded.
+/// The members of the initial cluster.
 pub(crate) fn founding_members(settings: &Settings) -> BTreeMap<MemberId, Node> {
     let token = &settings.config.initial_cluster_token;
     let member = |(name, urls): (&String, &Vec<String>)| {
@@ -116,7 +115,7 @@ pub(crate) fn founding_members(settings: &Settings) -> BTreeMap<MemberId, Node> 
     settings.cluster.iter().map(member).collect()
 }
 
-/// The identity of a member that founds a cluster.
+/// The identity of a member of the initial cluster.
 pub(crate) fn founding(settings: &Settings) -> Identity {
     let token = &settings.config.initial_cluster_token;
     let name = &settings.config.name;
@@ -126,7 +125,7 @@ pub(crate) fn founding(settings: &Settings) -> Identity {
     }
 }
 
-/// Reads the identity, or finds it out and writes it down.
+/// Loads the identity, or determines and stores it.
 pub(crate) async fn establish(settings: &Settings) -> Result<Identity, IdentityError> {
     let dir = &settings.config.data_dir;
     if let Some((identity, name)) = load(dir)? {
@@ -151,7 +150,7 @@ pub(crate) async fn establish(settings: &Settings) -> Result<Identity, IdentityE
     Ok(identity)
 }
 
-/// Reads the identity of a folder, with the member's name.
+/// Reads the identity of a directory, with the member's name.
 pub(crate) fn load(dir: &Path) -> Result<Option<(Identity, String)>, IdentityError> {
     let data = match std::fs::read(dir.join(FILE)) {
         Ok(data) => data,
@@ -195,7 +194,7 @@ mod tests {
     use crate::config::Config;
 
     #[tokio::test]
-    async fn an_identity_stays_with_its_folder() {
+    async fn an_identity_stays_with_its_data_directory() {
         let dir = tempfile::tempdir().expect("temp dir");
         let config = Config {
             data_dir: dir.path().to_owned(),

@@ -1,7 +1,6 @@
-//! Where the other members are, as this one knew last: for a start at which its log, which says it, cannot be read.
+//! A file with the last known peer URLs, for a start at which the membership in the log is unreadable.
 //!
-//! Not who they are: whoever is asked says that. Invariant: the file is whole or not there; losing it costs a repair, never
-//! more.
+//! Invariant: the file is written atomically. Losing it can prevent a repair, but nothing else.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +14,7 @@ const FILE: &str = "peers";
 /// Peer URLs of each of the others.
 pub(crate) type Peers = BTreeSet<Vec<String>>;
 
-/// Writes them down, unless that is what the file says.
+/// Writes the file if its content differs.
 pub(crate) fn note(dir: &Path, peers: &Peers) -> io::Result<()> {
     if dir.join(FILE).exists() && known(dir) == *peers {
         return Ok(());
@@ -25,7 +24,7 @@ pub(crate) fn note(dir: &Path, peers: &Peers) -> io::Result<()> {
     write_atomically(dir, FILE, text.as_bytes())
 }
 
-/// What the file says; nothing when it cannot be read.
+/// Reads the file; empty if it is unreadable.
 pub(crate) fn known(dir: &Path) -> Peers {
     let text = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
     let urls = |line: &str| line.split_whitespace().map(str::to_owned).collect();
@@ -39,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_says_what_was_noted_last() {
+    fn the_file_holds_the_last_recorded_peers() {
         let dir = tempfile::tempdir().expect("temp dir");
         assert!(known(dir.path()).is_empty());
         let one = vec!["http://10.0.0.2:2380".to_owned()];

@@ -31,7 +31,7 @@ impl LogStore {
     }
 }
 
-/// Entries that are not in memory any more are read where nothing else waits: a slow disk must not hold up heartbeats.
+/// Uncached entries are read on a blocking thread, so that a slow disk does not delay heartbeats.
 async fn read(wal: &Arc<Wal>, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
     if let Some(entries) = wal.read_cached(range.clone(), max_bytes) {
         return Ok(entries);
@@ -175,7 +175,7 @@ mod tests {
     use crate::raft::types::Command;
     use crate::raft::wal::WalOptions;
 
-    /// Says when a file is opened, and opens it when told to.
+    /// A disk that signals each `open` and blocks it until released.
     #[derive(Debug)]
     struct Gated {
         asked: SyncSender<()>,
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn a_slow_read_of_old_entries_held_up_everything_else() {
+    async fn a_slow_read_of_old_entries_does_not_block_the_runtime() {
         let dir = tempfile::tempdir().expect("temp dir");
         let (asked, is_asked) = sync_channel(1);
         let (open, opens) = sync_channel(1);
@@ -239,7 +239,7 @@ mod tests {
             log.limited_get_log_entries(0, 1).await
         });
         is_asked.recv().expect("the file is opened");
-        // The runtime has one thread: it is either at the disk or here.
+        // The runtime has one worker, so this task runs only if the read does not block it.
         let (beat, beats) = sync_channel(1);
         let _beating = spawn("beating", TaskKind::Background, async move {
             beat.send(()).expect("the test waits");

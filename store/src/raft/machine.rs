@@ -1,11 +1,11 @@
-//! The state machine proper: log entries in, store rounds out. Owned by one thread.
+//! The state machine: applies log entries to the store in batches, on one thread. `state_machine` adapts it to
+//! openraft.
 //!
-//! Not responsible for what commands mean (`corten_store_core`) or for openraft's interface (`state_machine`).
-//! Invariant: the applied position and the membership go into the same batch as the rows; replies are given after the
-//! batch is visible and its events are with the watches.
+//! Invariant: the applied position and the membership are written in the same batch as the rows. Replies are sent after
+//! the batch is visible and its events are published to the watches.
 //!
-//! Tables that turn out to be damaged while something is applied are left as they are: the entries that come are passed over, and
-//! applied from the log once other tables are there (`member::repair_self`).
+//! If the tables turn out to be damaged, further entries are skipped, and replayed from the log onto the replacement
+//! tables (`recovery::repair::online`).
 
 use std::io;
 use std::path::PathBuf;
@@ -39,14 +39,14 @@ pub(crate) struct Machine {
     /// Where checkpoints for other members are made.
     outgoing: PathBuf,
     metrics: Metrics,
-    /// The last entry that was passed over, since the tables are damaged.
+    /// The last entry skipped because the tables are damaged.
     halted: Option<LogId>,
 }
 
-/// Entries as openraft gives them, with those who wait for them.
+/// Entries from openraft, each with its responder.
 type Entries = [EntryResponder<TypeConfig>];
 
-/// What entries come to.
+/// The result of applying a batch.
 struct Applying {
     replies: Vec<Applied>,
     membership: Option<StoredMembership>,
@@ -92,7 +92,7 @@ impl Machine {
         self.membership = membership;
     }
 
-    /// The last entry that openraft has given.
+    /// The last entry received from openraft, applied or skipped.
     fn position(&self) -> Option<LogId> {
         self.halted.or_else(|| {
             let at = self.writer.applied()?;
@@ -100,7 +100,7 @@ impl Machine {
         })
     }
 
-    /// Whether entries are passed over.
+    /// Whether entries are being skipped.
     pub(crate) fn is_halted(&self) -> bool {
         self.halted.is_some()
     }
@@ -129,7 +129,7 @@ impl Machine {
             self.set_membership(membership);
         }
         self.engine.publish(done.changes);
-        // Before anybody is woken: a follower's clients ask for it at once.
+        // Record before waking waiters: on a follower they look it up at once.
         self.metrics.write_latency.applied(last.index, began);
         self.applied.advance(last.index);
         for ((_, responder), reply) in entries.into_iter().zip(done.replies) {
@@ -180,7 +180,7 @@ impl Machine {
         })
     }
 
-    /// Leaves entries to the log. Whoever waits for one hears that nothing is known of it.
+    /// Skips entries, which remain in the log. Their proposers get an unknown outcome.
     fn skip_entries(&mut self, entries: Vec<EntryResponder<TypeConfig>>, last: LogId) {
         self.halted = Some(last);
         for (entry, responder) in entries {
@@ -198,7 +198,7 @@ impl Machine {
         self.applied.resume();
     }
 
-    /// A checkpoint of the present state; `None` before anything was applied.
+    /// A checkpoint of the current state; `None` before anything was applied.
     pub(crate) fn checkpoint(&mut self) -> io::Result<Option<(SnapshotMeta, SnapshotDir)>> {
         let meta = self.meta();
         if meta.last_log_id.is_none() {
@@ -206,7 +206,8 @@ impl Machine {
         }
         let dir = SnapshotDir::fresh(&self.outgoing)?;
         match self.tables.checkpoint(&dir) {
-            // It cannot be sent, as it is not there. An error would end this member, and it can still be repaired.
+            // The missing checkpoint just cannot be sent. Returning an error would stop a member that can still be
+            // repaired.
             Err(error) if mark::of(&error).is_some() => {
                 tracing::error!(%error, "cannot create a snapshot")
             }
@@ -215,7 +216,7 @@ impl Machine {
         Ok(Some((meta, dir)))
     }
 
-    /// Replaces damaged tables, or wrong ones, by others that `make` brings to the same position.
+    /// Replaces damaged or diverged tables with ones that `make` brings to the same log position.
     pub(crate) fn replace(
         &mut self,
         aside: PathBuf,
@@ -228,7 +229,7 @@ impl Machine {
         self.tables.replace(&dir, aside).map_err(backend)?;
         self.writer.reload().map_err(backend)?;
         self.resume();
-        // `make` has checked it: what applies next would not follow.
+        // `make` has checked this; otherwise the next entry would not be contiguous.
         assert_eq!(self.position(), Some(at), "the new tables stand elsewhere");
         self.set_membership(read_membership(&self.writer)?);
         self.engine.reset().map_err(backend)?;
@@ -259,7 +260,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         self.applied.close();
-        // Not needed for safety, the log has everything: it only spares the next start from replaying.
+        // Not needed for safety, since the log has everything. It only saves the next start a replay.
         if let Err(error) = self.tables.flush() {
             tracing::warn!(%error, "cannot flush the state at shutdown");
         }

@@ -1,6 +1,6 @@
-//! The mark on a folder whose files are damaged: it outlives a restart, and moves away with the folder.
+//! The marker file of a directory with damaged files. It survives restarts and moves with the directory.
 //!
-//! Says nothing of what is done about it. Invariant: a mark is on the disk before anything is done about the damage.
+//! Invariant: the marker is durable before any repair begins.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -9,15 +9,15 @@ use corten_store_core::backend::BackendError;
 
 use crate::disk::sync_dir;
 
-/// The file that is the mark; it holds what was found.
+/// Name of the marker file, which describes the damage.
 const MARK: &str = "DAMAGED";
 
-/// What a marked folder is said to have.
+/// The error for a marked directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Damaged(pub(crate) String);
 
-/// Marks a folder. One that is marked keeps its first mark.
+/// Marks a directory. One that is marked keeps its first mark.
 pub(crate) fn set(dir: &Path, what: &str) -> io::Result<()> {
     let path = dir.join(MARK);
     let mut file = match std::fs::File::create_new(path) {
@@ -29,7 +29,7 @@ pub(crate) fn set(dir: &Path, what: &str) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// What the mark says, if there is one. One that cannot be read is one.
+/// The text of the marker, if any. An unreadable marker counts as present.
 pub(crate) fn get(dir: &Path) -> Option<String> {
     match std::fs::read_to_string(dir.join(MARK)) {
         Ok(text) => Some(text.trim().to_owned()),
@@ -56,7 +56,7 @@ pub(crate) fn of(error: &BackendError) -> Option<String> {
     damaged.then(|| format!("{}: {source}", error.what))
 }
 
-/// The same of an error that came by way of openraft's interfaces.
+/// Like `of`, for an error that openraft's interfaces wrapped in `io::Error`.
 pub(crate) fn of_io(error: &io::Error) -> Option<String> {
     of(error.get_ref()?.downcast_ref()?)
 }
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_stays_and_keeps_its_first_words() {
+    fn the_first_damage_marker_is_kept() {
         let dir = tempfile::tempdir().expect("temp dir");
         assert_eq!(get(dir.path()), None);
         set(dir.path(), "first").expect("set");
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn only_damage_counts_as_damage() {
+    fn a_full_disk_or_an_unknown_row_is_not_damage() {
         let damaged = BackendError::new("open", Damaged("marked".to_owned()));
         assert_eq!(of(&damaged).as_deref(), Some("open: marked"));
         assert!(of_io(&io::Error::other(damaged)).is_some());

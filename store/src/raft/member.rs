@@ -1,7 +1,6 @@
-//! A member at work: where its proposals and reads go, and what it answers to other members.
+//! A running member: routes proposals and linearizable reads, and handles requests of peers.
 //!
-//! Not consensus (openraft) and not the state (`machine`). Invariant: a proposal whose fate is unknown is never sent a
-//! second time.
+//! Invariant: a proposal with an unknown outcome is never sent again.
 
 mod compactor;
 mod confirm;
@@ -73,9 +72,9 @@ pub(crate) struct Parts {
     pub(crate) incoming: PathBuf,
     pub(crate) quota_bytes: u64,
     pub(crate) disk_reserve: u64,
-    /// A leader that no quorum has answered for this long leads nobody.
+    /// A leader without a quorum acknowledgement for this long counts as having lost its quorum.
     pub(crate) quorum_timeout: Duration,
-    /// Kept while no quorum answers this leader.
+    /// Pauses replication while this leader has no quorum.
     pub(crate) quorum_pause: QuorumPause,
     pub(crate) metrics: Metrics,
 }
@@ -90,7 +89,7 @@ pub(crate) struct Member {
     pub(crate) changes: tokio::sync::Mutex<()>,
     counting: leases::LessorState,
     renewals: Batcher<renewals::Waiting>,
-    /// As leader: whom this member helps to repair itself, since when.
+    /// On the leader: the member being repaired, and since when.
     pub(crate) repairing: Mutex<Option<(MemberId, Instant)>>,
     /// Why this member is damaged and not repaired.
     pub(crate) unrepaired: Mutex<Option<String>>,
@@ -137,7 +136,7 @@ impl Member {
         &self.parts.quorum_pause
     }
 
-    /// Whether this member's data is known to be wrong: the others have found it to be, or its tables take nothing more.
+    /// Whether this member has a CORRUPT alarm, or has halted applying because its tables are damaged.
     pub(crate) fn is_corrupt(&self) -> bool {
         self.applied().is_halted() || self.engine().store().is_corrupt(self.id().0)
     }
@@ -184,7 +183,7 @@ impl Member {
         leader_of(&self.parts.raft)
     }
 
-    /// Agrees on a command and waits until it is applied here.
+    /// Proposes a command and waits until it is applied locally.
     pub(crate) async fn propose(
         &self,
         request: &pb::RaftRequest,
@@ -267,7 +266,7 @@ impl Member {
         match answered.await {
             Ok(Ok(written)) => match written.data {
                 Some(reply) => Ok((written.log_id.index, reply)),
-                // In the log, and passed over by damaged tables.
+                // Committed, but skipped because the tables are damaged.
                 None => Err(Attempt::Unknown),
             },
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(Attempt::NotProposed),
@@ -306,14 +305,14 @@ fn leader_of(raft: &Raft) -> Option<(MemberId, Node)> {
     Some((leader, metrics.membership_config.get_node(&leader)?.clone()))
 }
 
-/// Waits for news about the leader, or a little.
+/// Waits until the leader may have changed, at most `LEADER_POLL`.
 ///
-/// Once consensus has ended there is no news: returning at once would make those who ask again spin.
+/// Also waits after Raft has stopped, so that retrying callers do not spin.
 async fn leader_may_change(raft: &Raft) {
     let mut metrics = raft.server_metrics();
-    // The handle is as old as the member; what has changed since then is no news.
+    // The receiver is as old as the member: mark earlier changes as seen.
     drop(metrics.borrow_and_update());
-    // Both ways out lead to another look.
+    // The caller checks again after either a change or a timeout.
     if let Ok(Err(_)) = timeout(LEADER_POLL, metrics.changed()).await {
         sleep(LEADER_POLL).await;
     }

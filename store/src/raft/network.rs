@@ -1,6 +1,6 @@
 //! openraft's network over the peer service: a pipelined stream for the log, unary calls for the rest.
 //!
-//! Does not decide about retries or back-off: openraft does. Invariant: a call that did not get an answer is an error,
+//! Does not decide about retries or back-off: openraft does. Invariant: a call that did not get a response is an error,
 //! never a guess; pre-votes in particular are asked, not assumed.
 
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::metrics::Metrics;
 use crate::raft::transport::connect::{Client, PeerChannel, Peers};
 use crate::raft::transport::transfer;
 
-/// Answers to small calls; beyond this the member is as good as gone for this election.
+/// Minimum timeout of small RPCs. A slower peer counts as unreachable for this election.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
@@ -76,7 +76,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// One lane to one member.
+/// One channel to one peer.
 pub(crate) struct Link {
     client: Client,
     peer_channel: PeerChannel,
@@ -137,7 +137,7 @@ impl NetStreamAppend<TypeConfig> for Link {
     }
 }
 
-/// What a heartbeat needs, and the next one after it.
+/// The state carried from one heartbeat to the next.
 struct Heartbeat<S> {
     client: Client,
     input: S,

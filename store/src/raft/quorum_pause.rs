@@ -1,8 +1,9 @@
-//! A leader that no quorum answers sends nothing for a while, so that members which still hear it elect another.
+//! Quorum-loss pause: a leader without a quorum stops sending for a while, so that followers which still receive from
+//! it elect another.
 //!
-//! openraft does so with heartbeats (`quorum_loss_probe_interval`) and goes on to send the log; but each entry that a follower
-//! takes puts its next election off as a heartbeat does, and each new connection to one that is not heard brings it one.
-//! Does not decide who leads. Invariant: silence lasts longer than a follower waits before it stands for election.
+//! openraft pauses heartbeats (`quorum_loss_probe_interval`) but keeps replicating. Each entry resets a follower's
+//! election timer, and each reconnection delivers one. Invariant: a pause lasts longer than a follower's election
+//! timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,12 +21,12 @@ const POLLS_PER_ELECTION: u32 = 8;
 /// Election timeouts that one phase lasts: a follower stands for election after at most two, and has one more to win.
 const PHASE: u32 = 3;
 
-/// How long a leader without a quorum says nothing, and then how long it tries again.
+/// The length of a pause, and of the probing phase after it.
 pub(crate) fn phase(election: Duration) -> Duration {
     election * PHASE
 }
 
-/// Whether nothing is to be sent to followers.
+/// Whether replication is paused.
 #[derive(Clone, Default)]
 pub(crate) struct QuorumPause(Arc<AtomicBool>);
 
@@ -35,7 +36,8 @@ impl QuorumPause {
     }
 }
 
-/// Whether it is time for silence, `since_quorum_ack` after a quorum has answered last. The phases are those of openraft's heartbeats.
+/// Whether to pause, given the time since the last quorum acknowledgement. The phases match those of openraft's
+/// heartbeats.
 fn is_due(since_quorum_ack: Duration, election: Duration) -> bool {
     let Some(beyond) = since_quorum_ack.checked_sub(election) else {
         return false;
@@ -81,7 +83,8 @@ pub(crate) async fn run(
 }
 
 impl Member {
-    /// As one of several voters that takes itself for the leader: how long ago a quorum has answered last, if one ever did.
+    /// Time since the last quorum acknowledgement, if there was one. The outer `None`: not the leader, or the only
+    /// voter.
     fn since_quorum_ack(&self) -> Option<Option<Duration>> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -98,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_and_trials_take_turns_once_nobody_answers() {
+    fn pauses_and_probes_alternate_after_quorum_loss() {
         let millis = Duration::from_millis;
         let election = millis(1000);
         let cases = [

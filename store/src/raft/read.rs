@@ -58,7 +58,7 @@ impl ReadGate {
                 });
                 let result = result.await.unwrap_or(Err(ReadError::Timeout));
                 for reader in readers {
-                    // A reader that gave up does not mind.
+                    // The reader may have been cancelled.
                     let _ = reader.send(result.clone());
                 }
             }

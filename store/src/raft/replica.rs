@@ -12,7 +12,7 @@ use corten_store_core::LeaseId;
 use super::member::Member;
 use crate::replica::{Engine, Identity, LeaseTtl, MemberChange, ProposeError, Replica, Status};
 
-/// A replica that agrees with its peers.
+/// A replica backed by Raft.
 pub(crate) struct RaftReplica {
     member: Arc<Member>,
 }

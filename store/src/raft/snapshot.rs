@@ -1,6 +1,6 @@
-//! A snapshot on disk: a folder with the files of a RocksDB checkpoint.
+//! A snapshot on disk: a directory with the files of a RocksDB checkpoint.
 //!
-//! Not responsible for making or sending one. Invariant: a folder is deleted when its last holder lets go, unless it
+//! Not responsible for making or sending one. Invariant: a directory is deleted when its last holder lets go, unless it
 //! was installed; so snapshots never pile up, and a restart clears what a crash left.
 
 use std::io;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Handle on a snapshot's folder; clones share it.
+/// Handle on a snapshot's directory; clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDir {
     inner: Arc<Inner>,
@@ -31,7 +31,7 @@ impl SnapshotDir {
         }
     }
 
-    /// A fresh name under `parent`, which must be a folder of this process alone.
+    /// A fresh name under `parent`, which must be a directory of this process alone.
     pub(crate) fn fresh(parent: &Path) -> io::Result<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         std::fs::create_dir_all(parent)?;
@@ -45,7 +45,7 @@ impl SnapshotDir {
         &self.inner.path
     }
 
-    /// Lets the folder live on: somebody else owns it now.
+    /// Keeps the directory on drop, because its ownership has moved.
     pub(crate) fn keep(&self) {
         self.inner.installed.store(true, Ordering::Relaxed);
     }
@@ -81,7 +81,7 @@ impl Drop for Inner {
     }
 }
 
-/// Empties a folder of snapshots that an earlier process left behind.
+/// Empties a directory of snapshots that an earlier process left behind.
 pub(crate) fn clear(parent: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(parent) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

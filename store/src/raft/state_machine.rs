@@ -24,17 +24,17 @@ use crate::raft::mark;
 const APPLY_MAX: usize = 1024;
 /// Likewise in bytes of commands.
 const APPLY_BYTES_MAX: usize = 4 << 20;
-/// openraft gives one command at a time, and a repair is one more: neither waits for a place.
+/// Queue capacity: one job from openraft and one from a repair, so that sending never blocks.
 const JOBS: usize = 2;
 
-/// What the apply thread is to do.
+/// A job for the apply thread.
 pub(crate) enum Job {
     Run(Box<dyn FnOnce(&mut Machine) + Send>),
-    /// The thread ends, whoever still holds a handle.
+    /// Stops the thread even if handles remain.
     Stop,
 }
 
-/// The machine and what it is to do, for one thread.
+/// The state machine and its job queue.
 pub(crate) struct Applier {
     pub(crate) machine: Machine,
     pub(crate) queue: mpsc::Receiver<Job>,
@@ -70,7 +70,7 @@ pub(crate) struct ApplyThread {
 impl ApplyThread {
     /// Ends the thread, which flushes the state; blocks until it has.
     pub(crate) fn stop(self) -> std::thread::Result<()> {
-        // An error says that it has ended already.
+        // An error means that the thread has already exited.
         let _ = self.jobs.send(Job::Stop);
         self.thread.join()
     }
@@ -81,7 +81,7 @@ pub(crate) struct StateMachine {
     jobs: Jobs,
 }
 
-/// What else may be done on the apply thread, between two things that openraft asks for.
+/// Runs other jobs on the apply thread, between those of openraft.
 #[derive(Clone)]
 pub(crate) struct Jobs {
     queue: mpsc::SyncSender<Job>,
@@ -116,7 +116,7 @@ impl Jobs {
         &self.tables
     }
 
-    /// Runs one thing on the thread. Only one may be asked for besides openraft's, so that the queue has room.
+    /// Runs one job on the apply thread. The queue has room for only one besides openraft's.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Machine) -> T + Send + 'static,
@@ -163,7 +163,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Flusher> {
-        // The log has what tables that are damaged have not: it must stay.
+        // No snapshot while halted: the skipped entries must not be purged from the log.
         let halted = self.jobs.run(|machine| machine.is_halted()).await;
         match halted {
             Ok(true) => None,
@@ -217,7 +217,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Flusher {
         let flushed = offload(move || tables.flush()).await;
         let meta = match flushed.map_err(io::Error::other)? {
             Ok(()) => meta,
-            // Nothing is durable by this, so that nothing is purged; an error would end the member, which is repaired while it runs.
+            // Report an empty snapshot, so that nothing is purged. An error would stop a member that can be repaired
+            // online.
             Err(error) if mark::of(&error).is_some() => SnapshotMeta::default(),
             Err(error) => return Err(io::Error::other(error)),
         };

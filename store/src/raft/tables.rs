@@ -1,7 +1,6 @@
-//! What a member asks of its tables beyond reading and writing them: to be durable, sent away, and replaced.
+//! The interface to the tables (the applied state) beyond reading and writing rows: flush, checkpoint and replacement.
 //!
-//! Not the rows (`corten_store_core::backend`). Invariant: after a crash the tables are those of one batch that was
-//! written, whole, and not older than the last one that was flushed.
+//! Invariant: after a crash the tables are at a batch boundary, no older than the last flush.
 
 use std::path::PathBuf;
 
@@ -9,17 +8,16 @@ use corten_store_core::backend::{Backend, Result};
 
 use super::snapshot::SnapshotDir;
 
-/// What the tables have taken and not yet put in order. The engine slows writes down, and in the end stops them, when it
-/// grows faster than it is worked off.
+/// The compaction backlog. As it grows, the engine throttles and finally stops writes.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Backlog {
-    /// Table files that have come from memory and were not merged yet, of the keyspace that has most.
+    /// Level-0 files of the keyspace that has the most.
     pub(crate) unmerged: u64,
-    /// Bytes to be rewritten until all is in order; an estimate.
+    /// Estimated bytes pending compaction.
     pub(crate) bytes: u64,
-    /// Bytes a second to which writes are held down; 0: they are not.
+    /// Throttled write rate in bytes per second; 0 when not throttled.
     pub(crate) writes_held_to: u64,
-    /// Whether writes wait altogether.
+    /// Whether writes are stopped.
     pub(crate) writes_stopped: bool,
 }
 
@@ -28,13 +26,13 @@ pub(crate) trait Tables: Backend {
     /// Makes everything written so far durable, all keyspaces as one.
     fn flush(&self) -> Result<()>;
 
-    /// Writes the present state to the folder of `target`, sharing files where the file system can.
+    /// Writes the current state to the directory of `target`, sharing files where the file system can.
     fn checkpoint(&self, target: &SnapshotDir) -> Result<()>;
 
     /// Replaces the state by a received one. Readers that began before keep the old state until they end.
     fn install(&self, snapshot: &SnapshotDir) -> Result<()>;
 
-    /// The same for tables that are damaged, which are moved to `aside` once nobody reads them any more.
+    /// Like `install`, but moves the damaged tables to `aside` once their last reader has finished.
     fn replace(&self, snapshot: &SnapshotDir, aside: PathBuf) -> Result<()>;
 
     /// How far the engine is behind.
@@ -43,6 +41,6 @@ pub(crate) trait Tables: Backend {
     /// What was found damaged when something was read or written, if anything was.
     fn damage(&self) -> Option<String>;
 
-    /// Closes the files as soon as the last reader under way has ended; nothing is read or written after.
+    /// Closes the files once the last active reader has finished. Later reads and writes fail.
     fn close(&self);
 }

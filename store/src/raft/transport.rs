@@ -1,7 +1,8 @@
-//! Between members: connections, the peer service, snapshot transfer.
+//! The transport between members: connections, message batching and snapshot transfer. `server::peers` is the receiving
+//! side.
 //!
-//! Not consensus itself. Invariant: both ends have shown a certificate of the same authority (unless the peer URLs are
-//! plain http), and every call names its cluster and its target.
+//! Invariant: both sides present a certificate of the peer CA (unless the peer URLs are plain http), and every call
+//! names its cluster and its target.
 
 pub(crate) mod batch;
 pub(crate) mod connect;

@@ -33,9 +33,9 @@ pub(crate) struct Node {
     pub(crate) peer_urls: Vec<String>,
     /// Where clients reach it; published by the member itself after it started.
     pub(crate) client_urls: Vec<String>,
-    /// Added to stay without a vote; others get theirs as soon as they have caught up.
+    /// Added as a permanent learner. Others are promoted once they have caught up.
     pub(crate) stays_learner: bool,
-    /// Has worked in the cluster; published by the member itself. An empty folder under such an id is a lost one.
+    /// Has run in the cluster; published by the member itself. An empty data directory under this id means lost data.
     pub(crate) started: bool,
     /// The highest cluster level that it understands; published by the member itself.
     pub(crate) max_level: u32,

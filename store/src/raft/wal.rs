@@ -1,10 +1,9 @@
-//! The write-ahead log of one member: votes, log entries, commit positions, in one ordered stream of records.
+//! The write-ahead log (WAL) of a member: votes, entries and commit positions in one ordered stream of records.
 //!
-//! Not a Raft: it stores what it is told, in the order it is told. One thread writes: it takes everything that is
-//! queued, writes it, calls `fdatasync` once, and then completes all callbacks; so proposals in flight share one sync
-//! and a lone proposal waits for nothing. (raft-log 0.4, the alternative, has a fixed linger: measured with 2 KiB
-//! entries, its 50 us linger gave 182 appends/s at one in flight where no linger gave 503, and no linger gave it 534/s
-//! at 128 in flight where lingering gave 23,548.)
+//! One thread does group commit: it writes everything queued, calls `fdatasync` once, and completes the callbacks.
+//! Concurrent proposals share a sync, and a single proposal does not wait. (The alternative, raft-log 0.4, has a fixed
+//! linger. With 2 KiB entries and one in flight it made 182 appends/s with a 50 us linger and 503 without; with 128 in
+//! flight, 23,548 with and 534 without.)
 //!
 //! ```text
 //!  append / save_vote ──▶ State (index, cache, encoded bytes) ──▶ flusher thread ──▶ NNNN.wal
@@ -43,7 +42,7 @@ use crate::priority;
 pub(crate) use flusher::Flusher;
 use state::{Fetched, Location, State};
 
-/// Called with the result of the write that it was handed in with, on the flusher thread: must not block.
+/// Completion callback of a write. It runs on the flusher thread and must not block.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Sizes of a log; the defaults suit a member that has a few hundred MiB to spare.
@@ -51,15 +50,15 @@ pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub(crate) struct WalOptions {
     pub(crate) dir: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
-    /// A new file is begun beyond this size. Space is given back in units of this.
+    /// Segment size in bytes, which is also the unit in which space is freed.
     pub(crate) segment_bytes: u64,
     /// Entries kept in memory for replication and apply; older ones are read back from the files.
     pub(crate) cache_bytes: usize,
     /// Gets the seconds of each sync.
     pub(crate) sync_seconds: Histogram,
-    /// Is told while the disk is waited for.
+    /// Tracks the write in flight.
     pub(crate) in_flight: InFlightIo,
-    /// Is told when entries were written.
+    /// Records the timing of each batch.
     pub(crate) write_latency: WriteLatency,
 }
 
@@ -80,20 +79,20 @@ impl WalOptions {
 /// The log cannot be opened, and why.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The file system refused something.
+    /// A file system operation failed.
     #[error("log directory {dir}")]
     Io {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
-        /// What it said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file of another version, whole as it is.
+    /// An intact segment in the format of another version.
     #[error("log file {file} is of format {format}, which this version does not know")]
     Format {
         /// The file.
         file: PathBuf,
-        /// What it says.
+        /// Its format version.
         format: u32,
     },
     /// A file that was complete once does not read back: the disk lost data.
@@ -255,13 +254,13 @@ impl Wal {
         Ok(())
     }
 
-    /// Keeps the entries that there are for somebody who needs them, until what is given here is dropped. One at a time.
+    /// Defers purging until the guard is dropped. Only one guard may exist at a time.
     pub(crate) fn hold(self: &Arc<Self>) -> PurgeGuard {
         self.shared.state.lock().hold();
         PurgeGuard(Arc::clone(self))
     }
 
-    /// What `read` gives, if no file is needed for it.
+    /// Like `read`, but returns `None` unless the entries are cached.
     pub(crate) fn read_cached(&self, range: Range<u64>, max_bytes: usize) -> Option<Vec<Entry>> {
         let fetched = self.shared.state.lock().fetch(range, max_bytes);
         let cached = |item| match item {
@@ -291,7 +290,7 @@ impl Wal {
 }
 
 impl Wal {
-    /// Writes what is queued and refuses everything after; returns when the files are at rest.
+    /// Writes what is queued, rejects further writes, and waits for the flusher to finish.
     pub(crate) fn close(&self) {
         self.shared.state.lock().close();
         self.shared.work.notify_one();
@@ -310,7 +309,7 @@ impl Drop for Wal {
     }
 }
 
-/// Entries are kept, whatever is purged meanwhile, as long as this lives.
+/// Defers purging while it lives.
 pub(crate) struct PurgeGuard(Arc<Wal>);
 
 impl Drop for PurgeGuard {
@@ -367,7 +366,7 @@ fn decode_entry(payload: Bytes) -> io::Result<Entry> {
     codec::entry(message).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// An error that says where.
+/// Adds the path to an error.
 fn in_file(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

@@ -1,8 +1,8 @@
-//! Comparing the members' content now and then: who differs from the majority has lost or changed data.
+//! The periodic corruption check: the leader compares the key hashes of all members at one revision, and raises the
+//! CORRUPT alarm for those that differ from the majority.
 //!
-//! Not the checksums of log and snapshots, which find damage where it is read; this finds what went wrong unseen. The
-//! leader asks everybody for the hash at one revision. Invariant: hashes are compared only at equal revisions, compacted
-//! and current; nobody is suspected because of lagging or being away.
+//! This finds silent divergence that checksums miss. Invariant: hashes are compared only at equal current and compacted
+//! revisions, so a lagging or unreachable member is never suspected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::raft::transport::connect::PeerChannel;
 use crate::raft::types::MemberId;
 use crate::replica::ProposeError;
 
-/// A member reads all of its keys for an answer; beyond this it is left out of the round.
+/// Hashing reads all keys. A member that takes longer is left out of the comparison.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Compares at intervals, as leader, until `shutdown`.
@@ -60,7 +60,7 @@ async fn compare(member: &Member) {
     }
 }
 
-/// The hash that more than half of those have that answered.
+/// The hash shared by more than half of the members that responded.
 fn majority(hashes: &BTreeMap<MemberId, u32>) -> Option<u32> {
     let mut votes: BTreeMap<u32, usize> = BTreeMap::new();
     for hash in hashes.values() {
@@ -72,7 +72,7 @@ fn majority(hashes: &BTreeMap<MemberId, u32>) -> Option<u32> {
         .map(|(hash, _)| hash)
 }
 
-/// Members that differ from a majority of those that answered. Without one nobody can say who is right.
+/// Members that differ from a majority of those that responded. Without one nobody can say who is right.
 fn suspects(hashes: &BTreeMap<MemberId, u32>) -> Vec<MemberId> {
     match majority(hashes) {
         Some(right) => hashes
@@ -90,7 +90,7 @@ fn suspects(hashes: &BTreeMap<MemberId, u32>) -> Vec<MemberId> {
     }
 }
 
-/// Makes it known to all members; the one concerned stops serving.
+/// Raises the CORRUPT alarm; the suspect stops serving clients.
 async fn raise(member: &Member, suspect: MemberId, revision: i64) {
     tracing::error!(member = %suspect, revision, "this member's keys differ from the others': raising the CORRUPT alarm");
     if let Err(error) = member.set_corrupt(suspect, true).await {
@@ -108,7 +108,7 @@ async fn raise(member: &Member, suspect: MemberId, revision: i64) {
 }
 
 impl Member {
-    /// As leader: the hashes of all members that answer, at one revision. `but` is not asked.
+    /// On the leader: the hashes of all members that respond, at one revision. `but` is not asked.
     async fn hashes(&self, but: Option<MemberId>) -> Option<(i64, BTreeMap<MemberId, u32>)> {
         let index = self.applied().get()?;
         // After the index: so whoever has applied the index has the revision.
@@ -136,8 +136,8 @@ impl Member {
         Some((revision, hashes))
     }
 
-    /// As leader: whether another member may have this one's tables. It reads all of them, and compares the keys with those
-    /// of the others: a copy of a wrong key would make it the majority's.
+    /// On the leader: checks that its own tables are readable and agree with the other members, before they are copied.
+    /// Copying a wrong key would give it a majority.
     pub(super) async fn verify_as_source(&self, to: MemberId) -> Result<(), String> {
         let store = self.engine().store().clone();
         let read = offload(move || store.hash()).await;
@@ -166,7 +166,7 @@ impl Member {
         }
     }
 
-    /// As leader: compares one member with the others now. An alarm of one that agrees goes.
+    /// On the leader: compares one member with the others now, and clears its alarm if it agrees.
     pub(crate) async fn compare_member_here(&self, id: MemberId) -> Result<bool, tonic::Status> {
         let later = |why: &str| tonic::Status::unavailable(why.to_owned());
         let confirmed = self.confirm_leadership().await;
@@ -203,7 +203,7 @@ impl Member {
         self.propose(&request).await.map(drop)
     }
 
-    /// Disarms what is on for members that are none any more: nobody else would.
+    /// Clears the CORRUPT alarms of removed members.
     pub(super) async fn disarm_departed(&self) {
         let membership = self.membership();
         for alarm in self.engine().store().alarms().unwrap_or_default() {
@@ -238,7 +238,7 @@ impl Member {
     }
 }
 
-/// What the hashes say of a member that others are to be copied from.
+/// The result of comparing the source of a repair with the other members.
 #[derive(Debug, PartialEq, Eq)]
 enum Source {
     /// More than half agree with it.
@@ -270,18 +270,18 @@ mod tests {
     }
 
     #[test]
-    fn who_differs_from_the_majority_is_suspected() {
+    fn members_that_differ_from_the_majority_are_suspected() {
         assert!(suspect_ids(&[7, 7, 7]).is_empty());
         assert_eq!(suspect_ids(&[7, 8, 7]), [2]);
         assert_eq!(suspect_ids(&[8, 7, 7, 7, 9]), [1, 5]);
         assert!(suspect_ids(&[7]).is_empty());
-        // Two against each other, or everybody else away: nobody can tell.
+        // Without a majority there is no suspect.
         assert!(suspect_ids(&[7, 8]).is_empty());
         assert!(suspect_ids(&[7, 8, 9]).is_empty());
     }
 
     #[test]
-    fn nobody_is_copied_who_differs() {
+    fn only_a_member_of_the_majority_is_a_repair_source() {
         let of = |hashes: &[u32]| {
             let hashes = (1..).map(MemberId).zip(hashes.iter().copied()).collect();
             classify_source(&hashes, MemberId(1))

@@ -3,12 +3,13 @@
 //! ```text
 //!   at a start:      damaged log ────▶ log    ─▶ a new identity, which joins as a learner
 //!                    damaged tables ─▶ tables ─▶ the leader's state, under the log that is whole
-//!   while it runs:   raft::member::mend swaps the tables without a restart
+//!   while it runs:   damaged tables ─▶ online ─▶ the leader's state, without a restart
 //! ```
 //!
-//! Not the finding (checksums, `recovery::corruption`) and not the leader's part (`recovery::repair::leader`). Invariant:
-//! a member whose log was damaged never takes part under its old id; one whose tables were damaged never applies,
-//! leads or answers with tables that do not belong to its log. Each step may be repeated after a kill.
+//! Checksums and `recovery::corruption` detect the damage; `leader` is the leader's side.
+//!
+//! Invariant: a member whose log was damaged never participates under its old id. One whose tables were damaged never
+//! applies, leads or serves with tables that do not match its log. Every step can be repeated after a kill.
 
 pub(crate) mod fetch;
 mod leader;
@@ -26,20 +27,20 @@ use tonic::{Code, Status};
 /// Why a damaged member is not repaired, now or at all.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The operator said so.
+    /// Repair is disabled.
     #[error("--repair=off: replace this member, or start it with --repair=auto")]
     Off,
-    /// There are no others.
+    /// No other member is known.
     #[error(
         "no other member is known to repair it from: restore a backup; or name the others in --initial-cluster, if there are any"
     )]
     Alone,
-    /// It would go on for ever.
+    /// The last repair was less than an hour ago; the value is in minutes.
     #[error(
         "it was repaired {0} min ago, and is not repaired twice within an hour: look at the memory and the disk of this host"
     )]
     TooSoon(i64),
-    /// The disk would fill up.
+    /// Too many sets of damaged files were already set aside.
     #[error(
         "{0} sets of damaged files lie in its directory (*.corrupt-N): look for the cause, and remove them"
     )]
@@ -49,30 +50,30 @@ pub enum Refusal {
         "no leader answers: a repair needs the others to be a quorum without this member; start them, or recover from a survivor"
     )]
     NoLeader,
-    /// The leader says no.
+    /// The leader rejects the repair permanently.
     #[error("the leader refuses: {0}")]
     Leader(String),
-    /// The leader cannot now.
+    /// A temporary failure.
     #[error("the leader cannot help now: {0}")]
     Later(String),
-    /// The leader does not know these calls.
+    /// The leader does not implement the repair RPCs.
     #[error("the leader runs a version that repairs nobody: upgrade it first")]
     OldLeader,
     /// What the leader sent is damaged, or does not fit.
     #[error("what the leader sent cannot be used: {0}")]
     Unusable(String),
-    /// The disk does not take it.
+    /// A local file operation failed.
     #[error("{0}: {1}")]
     Disk(PathBuf, String),
 }
 
 impl Refusal {
-    /// Whether asking again soon is of no use.
+    /// Whether a prompt retry is pointless.
     pub(crate) fn is_final(&self) -> bool {
         !matches!(self, Self::NoLeader | Self::Later(_) | Self::Unusable(_))
     }
 
-    /// What a leader's answer means.
+    /// Classifies an error status from the leader.
     pub(crate) fn from_leader(status: &Status) -> Self {
         match status.code() {
             Code::Unimplemented => Self::OldLeader,

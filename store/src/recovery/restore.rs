@@ -1,8 +1,7 @@
-//! A data folder for a member of a new cluster, filled from a backup.
+//! Restores a backup into the data directory of a member of a new cluster.
 //!
-//! Not a way back into the old cluster: every member of the new one is restored from the same file, with the same
-//! `--initial-cluster`, and they have new ids. Invariant: the folder appears under its name only when it is whole, synced
-//! and read back.
+//! Every member is restored from the same file with the same `--initial-cluster`, and gets a new id. Invariant: the
+//! directory gets its final name only when it is complete, synced and read back.
 
 use std::fs::File;
 use std::io;
@@ -27,25 +26,25 @@ use crate::raft::wal::{Wal, WalError, WalOptions};
 use crate::rocks::{Rocks, RocksOptions};
 use crate::snapshot::{EtcdError, etcd};
 
-/// What the name of a folder in the making adds to that of the data folder.
+/// Name suffix of a data directory under construction.
 pub(crate) const BUILDING: &str = ".restoring";
 
 /// Why a member cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The configuration is faulty.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The folder has something in it.
+    /// The directory has something in it.
     #[error("the data directory {0} is not empty; a member is never restored over another")]
     NotEmpty(PathBuf),
-    /// The copy cannot be used.
+    /// The rows of the backup cannot be restored.
     #[error("the backup {0} cannot be restored")]
     Backup(PathBuf, #[source] rows::RestoreError),
-    /// The copy cannot be opened.
+    /// The backup cannot be opened.
     #[error("the backup {0} cannot be opened")]
     Open(PathBuf, #[source] OpenError),
-    /// The copy is etcd's, and cannot be used.
+    /// The etcd snapshot cannot be imported.
     #[error("the snapshot {0} cannot be restored")]
     Etcd(PathBuf, #[source] EtcdError),
     /// The state cannot be written or read back.
@@ -54,13 +53,13 @@ pub enum RestoreError {
     /// The log cannot be written.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// The founding members make no membership.
+    /// The initial cluster is not a valid membership.
     #[error("--initial-cluster makes no cluster: {0}")]
     Membership(String),
     /// What was written does not read back as it was read.
     #[error("what was restored does not read back: {0}")]
     ReadBack(String),
-    /// The file system refused something.
+    /// A file system operation failed.
     #[error("cannot restore to {0}")]
     Io(PathBuf, #[source] io::Error),
 }
@@ -105,7 +104,7 @@ pub fn restore(
     })
 }
 
-/// Makes the data folder with the rows that `rows` writes.
+/// Makes the data directory with the rows that `rows` writes.
 fn fill(
     settings: &Settings,
     how: Refounding,
@@ -124,7 +123,7 @@ fn fill(
     })
 }
 
-/// Refuses a folder that holds anything.
+/// Refuses a directory that holds anything.
 pub fn check_empty(dir: &Path) -> Result<(), RestoreError> {
     match is_empty(dir) {
         Ok(true) => Ok(()),
@@ -133,7 +132,7 @@ pub fn check_empty(dir: &Path) -> Result<(), RestoreError> {
     }
 }
 
-/// Makes a folder beside `target` with `fill`, and gives it that name once it is whole. Nothing is left of a failure.
+/// Makes a directory beside `target` with `fill`, and gives it that name once it is whole. Nothing is left of a failure.
 fn build<T>(
     target: &Path,
     fill: impl FnOnce(&Path) -> Result<T, RestoreError>,
@@ -145,7 +144,7 @@ fn build<T>(
     Ok(filled)
 }
 
-/// Makes a folder beside `target` with `fill`. Nothing is left of a failure.
+/// Makes a directory beside `target` with `fill`. Nothing is left of a failure.
 pub(crate) fn build_beside<T, E: From<RestoreError>>(
     target: &Path,
     fill: impl FnOnce(&Path) -> Result<T, E>,
@@ -166,13 +165,13 @@ pub(crate) fn build_beside<T, E: From<RestoreError>>(
     }
 }
 
-/// The folder that a folder is in.
+/// The directory that a directory is in.
 pub(crate) fn parent(dir: &Path) -> &Path {
     let parent = dir.parent().filter(|parent| *parent != Path::new(""));
     parent.unwrap_or(Path::new("."))
 }
 
-/// Makes `dir` the folder of a member that founds a cluster on the state that `fill` makes: the open state and its rows.
+/// Initializes `dir` for a member of a new cluster. `fill` creates the state and returns it with its row count.
 pub(crate) fn found<E: From<RestoreError>>(
     settings: &Settings,
     dir: &Path,
@@ -211,7 +210,7 @@ fn complete(
     })
 }
 
-/// The members of the new cluster, as if founding them had been the first entry of the log.
+/// The encoded membership of the new cluster, as if it were the first log entry.
 fn membership(settings: &Settings) -> Result<Bytes, RestoreError> {
     let members = identity::founding_members(settings);
     let voters = members.keys().copied().collect();
@@ -265,7 +264,7 @@ fn is_empty(dir: &Path) -> io::Result<bool> {
     }
 }
 
-/// Removes a folder; one that is not there is fine.
+/// Removes a directory; one that is not there is fine.
 fn remove(dir: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

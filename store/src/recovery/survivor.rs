@@ -1,7 +1,7 @@
-//! A one-member cluster from what a surviving member has, when a majority is lost for good.
+//! Makes a new one-member cluster from a surviving member, after the majority is permanently lost.
 //!
-//! Not a way around a quorum that is merely away, and not restoring a backup. Invariant: the survivor's folder is not
-//! changed but set aside, and the new cluster has another id, so that members of the old one that come back are refused.
+//! Invariant: the survivor's directory is set aside unchanged, and the new cluster has a new id, so returning members
+//! of the old one are rejected.
 
 mod probe;
 pub(crate) mod replay;
@@ -27,18 +27,18 @@ use crate::recovery::restore::{self, RestoreError, Restored};
 use crate::rocks::{Rocks, RocksOptions};
 use probe::{Answer, Answers};
 
-/// What the operator says.
+/// The operator's options for a recovery.
 #[derive(Debug, Clone, Default)]
 pub struct Recovery {
     /// Names or ids (hexadecimal) of the members that are gone for good.
     pub lost: Vec<String>,
-    /// Goes on although something better may exist.
+    /// Proceed even if acknowledged data may be lost.
     pub accept_data_loss: bool,
     /// How the new cluster begins.
     pub how: Refounding,
 }
 
-/// What was made.
+/// The result of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
     /// The new cluster's only member.
@@ -49,7 +49,7 @@ pub struct Recovered {
     pub last: (u64, u64),
     /// Entries that were in its log and not yet in its state.
     pub replayed: u64,
-    /// Where the survivor's folder is now.
+    /// Where the survivor's directory is now.
     pub set_aside: PathBuf,
     /// Objections that were overruled.
     pub overruled: Vec<Refusal>,
@@ -58,52 +58,52 @@ pub struct Recovered {
 /// Why a member should not, or must not, become a cluster of its own.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The cluster works.
+    /// The cluster has a working quorum.
     #[error("the cluster works: {0} leads it with a quorum; replace single members instead")]
     QuorumAnswers(String),
-    /// The cluster could work.
+    /// Enough voters are alive to form a quorum.
     #[error(
         "{alive} of {voters} voting members are there ({names}), this one counted, which is a quorum: start this member as it \
          is, and restore the connectivity between them"
     )]
     QuorumPossible {
-        /// Voters that answer, and this one.
+        /// Voters that respond, and this one.
         alive: usize,
         /// All voters.
         voters: usize,
-        /// Who answers.
+        /// Names of the voters that respond.
         names: String,
     },
     /// The cluster never had more than this member.
     #[error("this member is the only voter of its cluster: nothing is lost, start it as it is")]
     Alone,
-    /// A member that does not answer may be at work behind a network cut.
+    /// An unreachable member may still run behind a network partition.
     #[error(
         "{0} does not answer, but may be at work where this host cannot see it, and would go on beside the new cluster; make \
          sure that it is gone for good and say so: --lost={0}"
     )]
     NotDeclaredLost(String),
-    /// A member that was said to be gone is not.
+    /// A member that was declared lost responds.
     #[error("{0} was declared lost, but answers: stop it for good first, or recover from it")]
     NotLost(String),
-    /// Another survivor has more.
+    /// Another survivor has a more recent log.
     #[error(
         "{name} has a later log, up to term {theirs_term} index {theirs_index}; this one ends at term {ours_term} index \
          {ours_index}: what is between would be lost; recover from {name} instead"
     )]
     BetterSurvivor {
-        /// Which.
+        /// Its name.
         name: String,
         /// Its last entry.
         theirs_term: u64,
         /// Its last entry.
         theirs_index: u64,
-        /// This member's.
+        /// This member's last entry.
         ours_term: u64,
-        /// This member's.
+        /// This member's last entry.
         ours_index: u64,
     },
-    /// A survivor does not say what it has.
+    /// A survivor does not report its last log entry.
     #[error(
         "{0} is there but does not say how far its log goes; it may have more than this member"
     )]
@@ -122,7 +122,8 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether `--accept-data-loss` overrules it. The others are about two clusters at once, and are never overruled.
+    /// Whether `--accept-data-loss` overrides it. The other refusals guard against split brain and cannot be
+    /// overridden.
     pub fn is_about_data(&self) -> bool {
         matches!(
             self,
@@ -134,13 +135,13 @@ impl Refusal {
 /// Why nothing was recovered. Nothing was changed then.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The configuration is faulty.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// There is no member here.
     #[error("there is no member's data in {0}")]
     NoData(PathBuf),
-    /// The folder is another member's, or its identity is damaged.
+    /// The directory is another member's, or its identity is damaged.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The member runs, or its log is damaged.
@@ -151,7 +152,7 @@ pub enum RecoverError {
     /// The state is damaged.
     #[error("the state cannot be used: use another survivor or a backup")]
     State(#[from] BackendError),
-    /// The log does not go on where the state ends.
+    /// There is a gap between the state and the log.
     #[error("the log begins after {0:?}, where the state ends: use another survivor or a backup")]
     Gap(Option<u64>),
     /// An entry of the log cannot be read.
@@ -165,10 +166,10 @@ pub enum RecoverError {
     /// It would be unsafe.
     #[error("refused: {}{}", list(.0), hint(.0))]
     Refused(Vec<Refusal>),
-    /// The new folder cannot be made.
+    /// The new directory cannot be made.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The new folder cannot take the old one's place.
+    /// The new directory cannot take the old one's place.
     #[error(
         "cannot put the new directory in the place of {0} (a mount point cannot be replaced: use a directory below it)"
     )]
@@ -210,7 +211,7 @@ impl Survivor {
                 expected: settings.config.name.clone(),
             }));
         }
-        // First, since it tells whether the member runs.
+        // First, because the WAL lock shows whether the member is running.
         let wal = Wal::open(WalOptions::new(dir.join("wal")))?;
         let rocks = Arc::new(Rocks::open(&dir.join("state"), RocksOptions::default())?);
         let (store, writer) = Store::open(Arc::clone(&rocks) as Arc<dyn Backend>)?;
@@ -250,7 +251,7 @@ impl Survivor {
     }
 }
 
-/// Makes a one-member cluster of the folder of the member that `config` describes, or says why that would be unsafe. The
+/// Makes a one-member cluster of the directory of the member that `config` describes, or says why that would be unsafe. The
 /// member must not run; afterwards it is started with the same configuration.
 pub async fn recover(config: &Config, recovery: &Recovery) -> Result<Recovered, RecoverError> {
     let settings = config.check()?;
@@ -281,7 +282,7 @@ pub async fn recover(config: &Config, recovery: &Recovery) -> Result<Recovered, 
     })
 }
 
-/// What speaks against it. Pure, but for what was asked before.
+/// The reasons against a recovery, given the peers' responses. Pure.
 fn objections(survivor: &Survivor, answers: &Answers, recovery: &Recovery) -> Vec<Refusal> {
     let membership = survivor.membership.membership();
     let voters: Vec<MemberId> = membership.voter_ids().collect();

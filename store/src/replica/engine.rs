@@ -1,6 +1,7 @@
-//! The state machine of a member as the shell sees it: reads, watches, lease times and the upkeep of all three.
-//! Not the writer: whoever applies entries owns that, and tells the engine what changed.
-//! Invariant: `publish` is called once per committed round, in order, by one thread.
+//! The engine: a member's reads, watches and lease TTLs, and their background work. The code that applies entries owns
+//! the writer and publishes its changes here.
+//!
+//! Invariant: `publish` is called once per committed batch, in order, from one thread.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -38,7 +39,7 @@ struct Inner {
     clock: Box<dyn Clock>,
     /// Leases are counted in time since this.
     origin: Instant,
-    /// Compacted revision: wanted by the log, and given back by `maintain`.
+    /// The compacted revision as requested by the log, and as reclaimed by `maintain`.
     compaction_wanted: watch::Sender<Revision>,
     compaction_done: watch::Sender<Revision>,
 }
@@ -59,7 +60,7 @@ impl Engine {
         let lessor = Mutex::new(Lessor::new(leases, checkpoint_every));
         let watches = Arc::new(Watches::new(store.clone()));
         let origin = clock.now();
-        // What was compacted before the start may not have been given back: one run finds out.
+        // Space compacted before a restart may not be reclaimed yet, so run once.
         let compaction_wanted = watch::Sender::new(store.compacted());
         let compaction_done = watch::Sender::new(Revision::ZERO);
         let inner = Inner {
@@ -77,7 +78,7 @@ impl Engine {
         })
     }
 
-    /// Reads.
+    /// The store, for reads.
     pub fn store(&self) -> &Store {
         &self.inner.store
     }
@@ -95,12 +96,12 @@ impl Engine {
         Ok(())
     }
 
-    /// What is under prefixes with a quota.
+    /// Usage of the prefixes that have a quota.
     pub fn usage(&self) -> Option<&Usage> {
         self.inner.usage.get()
     }
 
-    /// Follows a committed round: events to the watches, leases to the lessor, compaction to the upkeep.
+    /// Publishes a committed batch: events to the watches, leases to the lessor, compaction to the background task.
     pub fn publish(&self, changes: Changes) {
         if !changes.leases.is_empty() {
             let now = self.elapsed();
@@ -133,7 +134,7 @@ impl Engine {
         Ok(())
     }
 
-    /// This member leads: it counts leases from now on, each with what its checkpoint left it, and `grace`.
+    /// Starts expiring leases as the leader. Each gets its checkpointed TTL plus `grace`.
     pub fn promote(&self, grace: Duration) {
         let now = self.elapsed();
         self.inner.lessor.lock().promote(now, grace);
@@ -144,7 +145,7 @@ impl Engine {
         self.inner.lessor.lock().demote();
     }
 
-    /// Leases whose time left is to go through the log now, in one command.
+    /// Leases whose remaining TTL is due for a checkpoint, in one command.
     pub fn due_checkpoints(&self) -> Vec<(LeaseId, i64)> {
         let now = self.elapsed();
         self.inner.lessor.lock().due_checkpoints(now)
@@ -156,7 +157,7 @@ impl Engine {
         self.inner.lessor.lock().keep_alive(id, now)
     }
 
-    /// What a lease has left.
+    /// The granted and remaining TTL of a lease.
     pub fn lease_ttl(&self, id: LeaseId) -> Option<LeaseTtl> {
         let remaining = self.inner.lessor.lock().remaining(id, self.elapsed())?;
         Some(LeaseTtl {
@@ -182,7 +183,7 @@ impl Engine {
             .await;
     }
 
-    /// The upkeep: brings watchers up from history and gives back compacted space. Runs until `shutdown`.
+    /// Background work: catches up lagging watchers from history and reclaims compacted space. Runs until `shutdown`.
     pub async fn maintain(self, shutdown: Shutdown) {
         tokio::select! {
             biased;

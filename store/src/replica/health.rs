@@ -1,15 +1,14 @@
-//! Whether a replica can serve clients: the checks behind `/livez` and `/readyz`, named as in etcd.
+//! The checks behind `/livez` and `/readyz`, named as in etcd. `http::health` and `services::health` expose them.
 //!
-//! Not how it is told (`http::health`, `services::health`), and not the admin port's checks. Invariant: a check reads what a
-//! client's call would read.
+//! Invariant: a check reads what a client request would read.
 
 use corten_proto::etcd::etcdserverpb::{AlarmType, RangeRequest};
 
 use super::{ProposeError, Replica};
 
-/// The checks of `/livez`, in the order in which they are told.
+/// The checks of `/livez`, in output order.
 pub(crate) const LIVEZ: &[&str] = &["serializable_read"];
-/// The same of `/readyz`.
+/// The checks of `/readyz`, in output order.
 pub(crate) const READYZ: &[&str] = &[
     "data_corruption",
     "serializable_read",
@@ -17,7 +16,7 @@ pub(crate) const READYZ: &[&str] = &[
     "non_learner",
 ];
 
-/// Whether clients are served: as `/readyz` has it, and by a leader.
+/// Passes if all `/readyz` checks pass and a leader is known.
 pub(crate) async fn ready(replica: &dyn Replica) -> Result<(), String> {
     if replica.status().leader == 0 {
         return Err(ProposeError::NoLeader.to_string());
@@ -51,7 +50,7 @@ pub(crate) async fn check(replica: &dyn Replica, name: &str) -> Result<(), Strin
     }
 }
 
-/// What a client that reads one key goes through.
+/// Reads one key as a client would.
 pub(crate) async fn read(replica: &dyn Replica, serializable: bool) -> Result<(), ProposeError> {
     if replica.is_corrupt() {
         return Err(ProposeError::Corrupt);

@@ -1,9 +1,7 @@
-//! How many bytes live under some prefixes, and whether more may come: a quota for one kind of keys, so that it does not
-//! fill the store for all others.
+//! Prefix quotas: limit the bytes under a key prefix, so that one kind of key cannot fill the store.
 //!
-//! Counts what can be read at the newest revision, keys and values; not history, which compaction bounds, and not how the
-//! engine packs it. Invariant: what was admitted and is under way counts as if it were there, so that no burst of this
-//! member's clients gets past a limit unseen.
+//! Usage is the size of keys and values at the current revision, without history or storage overhead. Invariant:
+//! admitted requests in flight count as applied, so a burst on this member cannot bypass a limit.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -12,30 +10,30 @@ use corten_proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, requ
 use corten_proto::etcd::mvccpb::{KeyValue, event::EventType};
 use corten_store_core::{Changes, Error, Store};
 
-/// Keys read at once when everything is counted anew: a page of the largest values stays below 200 MiB.
+/// Keys read at once when everything is counted again: a page of the largest values stays below 200 MiB.
 const PAGE: i64 = 128;
 
-/// A limit for the keys that begin with something.
+/// The quota of a key prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PrefixQuota {
-    /// What keys begin with.
+    /// The key prefix.
     pub prefix: Bytes,
     /// Bytes of keys and values.
     pub limit: u64,
 }
 
-/// One prefix, with what is there.
+/// The usage counters of one prefix.
 #[derive(Debug)]
 struct Counter {
     quota: PrefixQuota,
-    /// Signed, since a recount and what happens meanwhile may cross.
+    /// Signed, because a recount can race with updates.
     used: AtomicI64,
     /// Admitted and not yet applied.
     in_flight: AtomicI64,
     refused: AtomicU64,
 }
 
-/// What is shown of one prefix.
+/// The usage of one prefix, for metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PrefixUsage {
     /// The prefix, as text.
@@ -103,7 +101,7 @@ impl Usage {
         Ok(usage)
     }
 
-    /// Counts everything anew: after the content was replaced. Blocks.
+    /// Counts everything again: after the content was replaced. Blocks.
     pub fn recount(&self, store: &Store) -> Result<(), Error> {
         for counter in &self.counters {
             let mut used = 0;
@@ -129,7 +127,7 @@ impl Usage {
         Ok(())
     }
 
-    /// Follows a committed round.
+    /// Updates the counters for a committed batch.
     pub fn follow(&self, changes: &Changes) {
         if self.counters.is_empty() {
             return;
@@ -183,7 +181,7 @@ impl Usage {
                 continue;
             }
             if !counter.fits(whole) {
-                // Near the limit what counts is what comes on top: replacing a value by one as large must go on.
+                // Near the limit only net growth counts, so that a value can be replaced by one of equal size.
                 let growth = needs(&|put| growth(store, put));
                 if growth > 0 && !counter.fits(growth) {
                     counter.refused.fetch_add(1, Ordering::Relaxed);
@@ -197,7 +195,7 @@ impl Usage {
         Ok(held)
     }
 
-    /// All prefixes, for those who look.
+    /// The usage of all prefixes.
     pub fn report(&self) -> Vec<PrefixUsage> {
         let show = |counter: &Counter| PrefixUsage {
             prefix: String::from_utf8_lossy(&counter.quota.prefix).into_owned(),
@@ -250,7 +248,7 @@ fn cost(ops: &[RequestOp], prefix: &[u8], grows: &dyn Fn(&PutRequest) -> i64) ->
         .fold(0, i64::saturating_add)
 }
 
-/// What a put adds to what is there.
+/// The net growth of a put, in bytes.
 fn growth(store: &Store, put: &PutRequest) -> i64 {
     if put.ignore_value {
         return 0;

@@ -1,6 +1,6 @@
-//! The watch hub in its shell: a lock around it, wake-ups for streams, reads of history for those behind.
-//! Not the protocol of the Watch service, and no decision about who gets what.
-//! Invariant: the lock is never held over a read of history or an await.
+//! The shell around the core's watch hub: locking, waking streams, and reading history for lagging watchers.
+//!
+//! Invariant: the lock is never held across a history read or an await.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -91,7 +91,7 @@ impl Watches {
         self.behind.notify_one();
     }
 
-    /// Serves watchers that are behind, for ever. Cancel-safe: what was read and not supplied is read again.
+    /// Serves watchers that are behind, forever. Cancel-safe: what was read and not supplied is read again.
     pub(super) async fn catch_up(self: &Arc<Self>) {
         loop {
             self.behind.notified().await;
@@ -138,7 +138,7 @@ impl Watches {
 }
 
 impl Subscription {
-    /// Adds a watcher; 0 lets the hub number it. Gives its number and the present revision.
+    /// Adds a watcher; 0 lets the hub number it. Returns its number and the current revision.
     pub fn watch(&self, watch: i64, request: Request) -> Result<(i64, Revision), Refused> {
         let mut state = self.watches.state.lock();
         let watch = state.hub.watch(self.id, watch, request)?;
@@ -154,7 +154,7 @@ impl Subscription {
         self.watches.state.lock().hub.cancel(self.id, watch)
     }
 
-    /// Asks for the revision up to which everything was sent; `poll` gives it when it is so.
+    /// Requests a progress notification; `poll` returns it once all earlier events were sent.
     pub fn request_progress(&self) {
         self.watches.state.lock().hub.request_progress(self.id);
         self.waker.notify_one();

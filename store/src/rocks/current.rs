@@ -1,7 +1,7 @@
-//! Which folder holds the state: the one that `CURRENT` names.
+//! The `CURRENT` file, which names the directory that holds the state.
 //!
-//! Opens nothing. Invariant: folders are deleted only beside the one that `CURRENT` names; so a `CURRENT` that was changed
-//! or lost costs no state.
+//! Invariant: other directories are deleted only when the named one exists, so a damaged or lost `CURRENT` loses no
+//! state.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -12,16 +12,16 @@ use super::io_failed;
 use crate::disk::sync_dir;
 use crate::raft::mark::Damaged;
 
-/// Names the folder with the state.
+/// Names the directory with the state.
 const CURRENT: &str = "CURRENT";
 /// Where a new `CURRENT` is written before it replaces the old one.
 const CURRENT_NEW: &str = "CURRENT.new";
-/// Prefix of folders with a state.
+/// Prefix of directories with a state.
 const STATE_PREFIX: &str = "db-";
-/// Of the first state.
+/// Number of the first state directory.
 const FIRST: u64 = 1;
 
-/// Finds out which folder holds the state, and clears away those that do not. None at all is a state that begins.
+/// Determines the current state directory and deletes the others. Without any, a new state begins.
 pub(crate) fn settle(dir: &Path) -> Result<u64> {
     let named = |what: &str, path: &Path| io_failed(format!("{what} {}", path.display()));
     let found = numbers(dir).map_err(named("list", dir))?;
@@ -69,7 +69,7 @@ pub(super) fn current(dir: &Path) -> io::Result<Option<u64>> {
     }
 }
 
-/// Makes another folder the state.
+/// Makes another directory the state.
 pub(super) fn set_current(dir: &Path, number: u64) -> io::Result<()> {
     let new = dir.join(CURRENT_NEW);
     let mut file = std::fs::File::create(&new)?;
@@ -79,7 +79,7 @@ pub(super) fn set_current(dir: &Path, number: u64) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// A number that has a next one.
+/// Parses a number that can be incremented without overflow.
 fn number(text: &str) -> Option<u64> {
     text.parse().ok().filter(|number| *number < u64::MAX)
 }
@@ -100,7 +100,7 @@ fn invalid(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// A `CURRENT` that says nothing, or what cannot be, is damage like any other.
+/// An empty or invalid `CURRENT` counts as damage.
 fn failed(dir: &Path, error: io::Error) -> BackendError {
     let what = format!("read {}", dir.join(CURRENT).display());
     match error.kind() {

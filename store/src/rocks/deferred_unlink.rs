@@ -1,8 +1,7 @@
-//! Holds the table files of an open database, so that their space is not freed all at once when the engine deletes them
-//! (`crate::gradual_delete` says why).
+//! Keeps the SST files of an open database open, so that RocksDB's unlink does not free their space at once (see
+//! `gradual_delete`).
 //!
-//! The engine neither knows nor cares: it deletes names, and names are gone at once. Invariant: a file is freed when it has
-//! no name any more, neither here nor in a checkpoint; until then it is only held.
+//! Invariant: a file is freed only after its last link is gone, including those in checkpoints.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -13,19 +12,19 @@ use std::time::{Duration, SystemTime};
 
 use crate::gradual_delete;
 
-/// How often the folder is looked at. Tables that come and go in between are small.
+/// Interval of the directory scan. Files that come and go between two scans are small.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How the engine names its tables.
+/// File extension of RocksDB's tables.
 const TABLE: &str = "sst";
 
-/// Holds the tables of a folder as long as it lives.
+/// Keeps the SST files of a directory open while it lives.
 pub(super) struct DeferredUnlink {
     /// Dropping it ends the thread.
     _until: Option<Sender<()>>,
 }
 
 impl DeferredUnlink {
-    /// Begins to hold what is in `dir` and what comes. Without a thread nothing is held, and nothing else is lost.
+    /// Starts tracking `dir`. If the thread cannot start, files are simply freed at once.
     pub(super) fn begin(dir: &Path) -> Self {
         let (until, ended) = channel();
         let tables = Tables {
@@ -60,12 +59,12 @@ fn run(mut tables: Tables, ended: &Receiver<()>) {
 
 struct Tables {
     dir: PathBuf,
-    /// When the folder had changed last, as of the last look.
+    /// The directory's modification time at the last scan.
     seen: Option<SystemTime>,
     /// It may have changed once more within the same tick of the file system's clock.
     again: bool,
     held: BTreeMap<OsString, File>,
-    /// Gone from the folder, but not from all others.
+    /// Unlinked here, but still linked elsewhere.
     elsewhere: Vec<File>,
 }
 
@@ -114,7 +113,7 @@ impl Tables {
         }
     }
 
-    /// The database is closed, and its folder deleted or not.
+    /// Releases all files after the database was closed.
     fn end(self) {
         for file in self.held.into_values().chain(self.elsewhere) {
             gradual_delete::free(file);
@@ -122,7 +121,7 @@ impl Tables {
     }
 }
 
-/// A file to hold; nothing when the file system does not count names, so that their end could not be seen.
+/// Opens a file to track; `None` if the file system does not report link counts.
 fn open(path: &Path) -> Option<File> {
     let file = File::options().write(true).open(path).ok()?;
     (!gradual_delete::is_unlinked(&file)).then_some(file)
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_freed_bit_by_bit_when_its_last_name_is_gone() {
+    fn an_sst_file_is_freed_gradually_after_its_last_unlink() {
         let dir = tempfile::tempdir().expect("temp dir");
         let copies = tempfile::tempdir().expect("temp dir");
         let (one, two) = (dir.path().join("1.sst"), dir.path().join("2.sst"));
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_made_within_a_tick_of_the_clock_is_not_overlooked() {
+    fn an_sst_file_created_within_one_mtime_tick_is_tracked() {
         let dir = tempfile::tempdir().expect("temp dir");
         let mut tables = tables(dir.path());
         tables.look();

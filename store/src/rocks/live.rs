@@ -1,7 +1,7 @@
 //! One open RocksDB, and views of it.
 //!
-//! Not responsible for which folder is the state. Invariant: a view keeps its database open; a retired database deletes
-//! its folder when the last view of it is gone.
+//! Not responsible for which directory is the state. Invariant: a view keeps its database open; a retired database deletes
+//! its directory when the last view of it is gone.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,18 +26,18 @@ pub(super) struct Live {
     pub(super) number: u64,
     path: PathBuf,
     retired: AtomicBool,
-    /// Where the folder goes once it is retired; nowhere: it is deleted.
+    /// Where the directory moves when it is retired. If unset, it is deleted.
     aside: OnceLock<PathBuf>,
     /// What the engine found wrong with its files.
     damage: OnceLock<String>,
-    /// Lets go when this is dropped: after the folder was deleted.
+    /// Dropped after the directory was deleted.
     _tables: DeferredUnlink,
 }
 
 impl Live {
     pub(super) fn open(path: &Path, number: u64, options: &RocksOptions) -> Result<Self> {
         let settings = options.database();
-        // Found in an earlier life. Merging would meet it again, and then nothing could be written any more.
+        // Damage found by an earlier process. A compaction would hit it again and make the database read-only.
         let marked = mark::get(path);
         let families = options.families(marked.is_none());
         let opened = DB::open_cf_descriptors(&settings, path, families);
@@ -82,7 +82,7 @@ impl Live {
         }
     }
 
-    /// The folder goes when the last holder goes: to `aside`, or away.
+    /// When the last holder drops it, the directory is moved to `aside` or deleted.
     pub(super) fn retire(&self, aside: Option<PathBuf>) {
         if let Some(aside) = aside {
             // Retired once.
@@ -131,7 +131,7 @@ impl Live {
             .map_err(self.failed("flush"))
     }
 
-    /// Rewrites the tables without what is gone; not those that are damaged, as after that they could not be written to.
+    /// Compacts the tables to drop deleted rows. Skipped for damaged tables, which it would make read-only.
     pub(super) fn reclaim(&self) -> Result<()> {
         if let Some(damage) = self.damage() {
             return Err(BackendError::new(
@@ -147,7 +147,7 @@ impl Live {
         Ok(())
     }
 
-    /// A figure of the engine for each keyspace. What cannot be read counts as nothing: figures are for people and quotas.
+    /// A RocksDB property for each keyspace. Unreadable values count as zero, since they serve only metrics and quotas.
     fn property_values(&self, name: &'static str) -> impl Iterator<Item = u64> {
         Keyspace::ALL.into_iter().map(move |space| {
             self.db
@@ -243,7 +243,7 @@ impl View {
             return Ok(None);
         }
         let mut options = self.read_options();
-        // Unless told otherwise, RocksDB takes a scan for one within the prefix of its start.
+        // By default RocksDB limits a scan to the prefix of its start key.
         options.set_total_order_seek(true);
         if let Some(to) = to {
             options.set_iterate_upper_bound(to);
@@ -257,7 +257,7 @@ impl View {
         Ok(Some(rows))
     }
 
-    /// The first row of a range. Within the versions of one key, filters tell most files that have none.
+    /// The first row of a range. Within the versions of one key, Bloom filters rule out most files.
     pub(super) fn first(
         &self,
         space: Keyspace,
@@ -284,7 +284,7 @@ impl View {
         Ok(copied)
     }
 
-    /// For looks at the versions of single keys: making a cursor takes longer than moving one.
+    /// For repeated single-key lookups: seeking an iterator is cheaper than creating one.
     pub(super) fn into_seeker(self) -> OwnedSeeker {
         let mut options = self.read_options();
         options.set_prefix_same_as_start(true);
@@ -327,7 +327,7 @@ impl View {
     }
 }
 
-/// Whether a range ends with the versions of the key that it begins in: `to` is what they begin with, counted up.
+/// Whether a range covers only the versions of one key, which is when `to` is their common prefix incremented.
 fn is_one_key(space: Keyspace, from: &[u8], to: Option<&[u8]>) -> bool {
     let key = key_part(from);
     let counted_up = |to: &[u8]| match (to.split_last(), key.split_last()) {
@@ -373,7 +373,7 @@ impl Read for View {
 struct Rows<'a> {
     /// `None` is an empty range.
     rows: Option<DBRawIterator<'a>>,
-    /// Hears of damage. After the rows: dropped last.
+    /// Records damage. Declared after the rows, so dropped last.
     live: Arc<Live>,
 }
 

@@ -33,19 +33,19 @@ impl RocksOptions {
         // Without RocksDB's log, a flush of one column family alone would tear batches apart on a crash.
         options.set_atomic_flush(true);
         options.set_max_background_jobs(2);
-        // Spreads write-back, so that the Raft log's sync does not wait behind a burst of table writes. Not past the page cache: what was
-        // just written is read again by compactions, and each such read went to the disk then (docs/performance.md).
+        // Spreads write-back, so that the WAL fsync does not wait behind a burst of table writes. No direct IO:
+        // compactions reread fresh files, and each such read then went to the disk (docs/performance.md).
         options.set_bytes_per_sync(1 << 20);
         options.set_db_write_buffer_size(self.memtable_bytes);
         options.set_keep_log_file_num(2);
         options.set_stats_dump_period_sec(0);
-        // It writes warnings while it holds the lock that every question about sizes takes: on a disk that hangs, metrics and
-        // status would hang with it.
+        // RocksDB logs warnings under the mutex that property reads take, so a stalled disk would also block metrics
+        // and status.
         options.set_log_level(rocksdb::LogLevel::Error);
         options
     }
 
-    /// `merging`: whether tables are merged in the background.
+    /// `merging`: whether background compaction is enabled.
     pub(super) fn families(&self, merging: bool) -> Vec<ColumnFamilyDescriptor> {
         let cache = Cache::new_lru_cache(self.cache_bytes);
         let family = |space: Keyspace| {
@@ -78,12 +78,12 @@ impl RocksOptions {
     }
 }
 
-/// Bits per version in the filters of table files: about one in a hundred files is looked into for nothing.
+/// Bloom filter bits per version: about 1 % false positives.
 const FILTER_BITS: f64 = 10.0;
 /// Part of a memtable's memory that its filter takes.
 const MEMTABLE_FILTER: f64 = 0.05;
 
-/// Filters that know which keys have versions in a file, so that the first write of a key looks into none.
+/// Prefix Bloom filters by user key, so that the first write of a key reads no file.
 fn filter_by_key(options: &mut Options, blocks: &mut BlockBasedOptions) {
     let all_versions =
         SliceTransform::create("corten.versions-of-key", key_part, Some(has_revision));
@@ -93,7 +93,7 @@ fn filter_by_key(options: &mut Options, blocks: &mut BlockBasedOptions) {
     blocks.set_whole_key_filtering(false);
 }
 
-/// What all rows of one user's key begin with, and no others.
+/// The row prefix shared by exactly the versions of one user key.
 pub(super) fn key_part(row: &[u8]) -> &[u8] {
     &row[..row.len().saturating_sub(REVISION_BYTES)]
 }

@@ -36,7 +36,7 @@ fn rows(
 }
 
 #[test]
-fn a_snapshot_does_not_move() {
+fn a_snapshot_is_isolated_from_later_writes() {
     let dir = tempfile::tempdir().expect("temp dir");
     let rocks = Rocks::open(dir.path(), small()).expect("open");
     put(&rocks, Keyspace::Key, b"a", b"1");
@@ -58,7 +58,7 @@ fn unflushed_rows_go_together_and_flushed_rows_stay() {
     put(&rocks, Keyspace::Key, b"kept", b"1");
     put(&rocks, Keyspace::Meta, b"position", b"1");
     rocks.flush().expect("flush");
-    // A copy of the folder is what a power cut would leave: nothing that is only in memory.
+    // A copy of the directory is what a power cut would leave: nothing that is only in memory.
     put(&rocks, Keyspace::Key, b"lost", b"1");
     put(&rocks, Keyspace::Meta, b"position", b"2");
     let copy = tempfile::tempdir().expect("temp dir");
@@ -130,9 +130,9 @@ fn an_installed_snapshot_holds_every_keyspace_and_replaces_the_state() {
     );
 }
 
-/// A flipped bit made another number of it, whose folder was then made anew; the state itself was cleared away.
+/// Regression: a flipped bit named another directory, which was created while the real state was deleted.
 #[test]
-fn a_changed_current_deleted_the_tables() {
+fn a_damaged_current_file_does_not_delete_the_tables() {
     let dir = tempfile::tempdir().expect("temp dir");
     let rocks = Rocks::open(dir.path(), small()).expect("open");
     put(&rocks, Keyspace::Key, b"k", b"1");
@@ -142,7 +142,7 @@ fn a_changed_current_deleted_the_tables() {
     std::fs::write(&file, "3\n").expect("changed");
     let refused = Rocks::open(dir.path(), small()).err().expect("refused");
     assert!(mark::of(&refused).is_some(), "it is damage: {refused}");
-    // Lost, it is found out: there is one state.
+    // A lost `CURRENT` is recovered when there is only one state.
     std::fs::remove_file(&file).expect("removed");
     let rocks = Rocks::open(dir.path(), small()).expect("open");
     assert_eq!(rows(&rocks, Keyspace::Key, b"", None).len(), 1);

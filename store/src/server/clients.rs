@@ -1,6 +1,6 @@
-//! Clients' connections: HTTP/2 by our own server, HTTP/1.1 by hyper, told apart by their first bytes.
+//! Client connections: HTTP/2 goes to our own server and HTTP/1.1 to hyper, selected by the first bytes.
 //!
-//! Knows nothing of what is served. Invariant: after `stop` no connection is taken on, and none outlives the task that took it on.
+//! Invariant: after `stop` no connection is accepted, and none outlives the accepting task.
 
 use std::io;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use crate::services::fast_path::KvFastPath;
 /// Routes client requests to the services of this member.
 pub(super) type Router = http2::Router<KvFastPath>;
 
-/// Whoever connects and says nothing is not waited for.
+/// A connection that sends nothing for this long is closed.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Enough for the first request, most often.
 const FIRST_BYTES: usize = 1024;
 
-/// Cuts what is left when the task that accepts is dropped.
+/// Closes the remaining connections when the accepting task is dropped.
 struct CloseOnDrop(Shutdown);
 
 impl Drop for CloseOnDrop {
@@ -37,7 +37,7 @@ impl Drop for CloseOnDrop {
     }
 }
 
-/// Serves whoever comes in, until `stop`; then waits until all are answered.
+/// Accepts connections until `stop`, then waits for them to drain.
 pub(super) async fn serve<I, IO>(incoming: I, router: Router, stop: Shutdown)
 where
     I: Stream<Item = io::Result<IO>> + Send + 'static,

@@ -32,7 +32,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Who is answered on a socket, and by whom.
+/// What a socket serves.
 #[derive(Clone)]
 pub(crate) enum Protocol {
     /// gRPC, and HTTP/1.1 or HTTP/2 for health, metrics and the JSON gateway.
@@ -177,7 +177,7 @@ fn tls_incoming(listener: TlsListener) -> TlsIncoming {
     ))
 }
 
-/// Serves whoever comes in, until `stop`.
+/// Accepts connections until `stop`.
 pub(crate) async fn serve<I, IO>(incoming: I, wire: Protocol, stop: Shutdown)
 where
     I: Stream<Item = io::Result<IO>> + Send + 'static,

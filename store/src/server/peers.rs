@@ -39,8 +39,8 @@ type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// The member that is served, once it has been opened.
 pub(crate) type Opened = Arc<OnceLock<Arc<Member>>>;
 
-/// The service of one member. It listens before the member is opened, so that others can tell one that is starting from
-/// one that is busy.
+/// The peer service. It listens before the member is opened, so that peers can distinguish a starting member from a
+/// busy one.
 pub(crate) struct PeerService {
     opened: Opened,
 }
@@ -77,7 +77,7 @@ impl PeerService {
     }
 }
 
-/// The counters for the member that calls. It has no id in what older versions send, as etcd has it for some messages.
+/// The traffic counters for the caller. Older versions send no member id, like etcd for some messages.
 fn traffic<T>(member: &Member, request: &Request<T>) -> Traffic {
     let source = request.metadata().get(SOURCE_KEY);
     let id = source.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
@@ -302,7 +302,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
-        // Asked by members that do not know the cluster yet; the answer holds nothing secret to a peer certificate.
+        // Asked by members that do not know the cluster yet; the response holds nothing secret to a peer certificate.
         drop(request);
         // One that is starting knows no cluster.
         let known = self.opened.get().map(|member| member.members_message());
@@ -393,7 +393,7 @@ async fn take_forwarded(
     received: Counter,
     results: mpsc::Sender<pb::ForwardedResult>,
 ) {
-    // As many permits as the result channel has places, so that a callback never finds it full.
+    // As many permits as the result channel has capacity, so that a callback never finds it full.
     let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
     while let Ok(Some(message)) = commands.message().await {
         received.inc_by(message.encoded_len() as u64);
@@ -433,7 +433,7 @@ fn forwarded_result(id: u64, result: ClientWriteResult<TypeConfig>) -> pb::Forwa
                 let reply = Bytes::from(reply.encode_to_vec());
                 (written.log_id.index, Outcome::Response(reply))
             }
-            // In the log, and passed over by damaged tables.
+            // Committed, but skipped because the tables are damaged.
             None => (0, Outcome::Failure(UnknownOutcome.into())),
         },
         Err(ClientWriteError::ForwardToLeader(_)) => (0, Outcome::Failure(NotLeader.into())),

@@ -1,7 +1,7 @@
-//! Opens a member's data and sets consensus going.
+//! Opens a member's data and starts Raft.
 //!
-//! The order matters and is all here: peer port, identity, log, state, consensus, bootstrap. Invariant: nothing is
-//! answered to another member before the vote and the log are loaded, but that this one is starting.
+//! The order matters: peer port, identity, log, state, Raft, bootstrap. Invariant: until the vote and the log are
+//! loaded, peers learn only that this member is starting.
 
 mod open;
 
@@ -41,10 +41,10 @@ use crate::recovery::repair::peers::persist_peers;
 use crate::replica::Engine;
 use crate::server::peers::{Opened, PeerService};
 
-/// How often the size of the log is looked at.
+/// How often the size of the log is checked.
 const LOG_CHECK: Duration = Duration::from_secs(1);
 
-/// What `start` has set going.
+/// The running parts of a member.
 pub(super) struct Started {
     pub(super) member: Arc<Member>,
     pub(super) apply: ApplyThread,
@@ -52,7 +52,7 @@ pub(super) struct Started {
     pub(super) wal: Arc<Wal>,
 }
 
-/// Everything that is spawned from here on runs where this does.
+/// Starts the member. All its tasks are spawned on the caller's runtime.
 pub(super) async fn start(
     settings: Settings,
     peer_sockets: Vec<BoundSocket>,
@@ -77,7 +77,7 @@ pub(super) async fn start(
     let (member, wal, apply) = match Box::pin(begin(settings, metrics, &opened)).await {
         Ok(begun) => begun,
         Err(error) => {
-            // The addresses must be free when the caller hears of it.
+            // The addresses must be released before the error is returned.
             background.trigger();
             peers.join(super::DRAIN).await;
             return Err(error);
@@ -97,7 +97,7 @@ pub(super) async fn start(
 
 type Begun = (Arc<Member>, Arc<Wal>, ApplyThread);
 
-/// From here on the member takes part.
+/// Opens the data and joins consensus.
 async fn begin(
     settings: &Settings,
     metrics: &Metrics,
@@ -109,7 +109,7 @@ async fn begin(
     let begun = Box::pin(open(settings, identity, wal, metrics)).await?;
     // Nobody else sets it.
     let _ = opened.set(Arc::clone(&begun.0));
-    // A member that came later, or came back under a new id, founds nothing.
+    // A member that was added later, or rejoined under a new id, does not bootstrap.
     let founds = identity == identity::founding(settings);
     if settings.config.initial_cluster_state == ClusterState::New && founds {
         bootstrap(settings, &begun.0).await?;
@@ -143,7 +143,7 @@ pub(crate) struct State {
     applier: Applier,
 }
 
-/// What a member holds of its state, besides whoever applies.
+/// The member's handles on its state, apart from the applier.
 pub(crate) struct Handles {
     machine: StateMachine,
     engine: Engine,
@@ -191,12 +191,12 @@ impl State {
         Ok(Self { handles, applier })
     }
 
-    /// The last entry in it.
+    /// The last applied index.
     fn applied(&self) -> Option<u64> {
         self.handles.applied.get()
     }
 
-    /// What is used, and what is to be run.
+    /// Splits into the handles and the applier, which the caller must run.
     pub(crate) fn split(self) -> (Handles, Applier) {
         (self.handles, self.applier)
     }
@@ -232,7 +232,7 @@ pub(crate) async fn agree(
         incoming: handles.incoming,
         quota_bytes: settings.config.quota_backend_bytes,
         disk_reserve: settings.config.disk_reserve_bytes,
-        // Twice what it takes to notice, and to elect another.
+        // Twice the time to detect a lost leader and elect another.
         quorum_timeout: 4 * settings.election,
         quorum_pause,
         metrics: metrics.clone(),
@@ -250,7 +250,7 @@ fn raft_config(settings: &Settings) -> openraft::Config {
         election_timeout_max: election,
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: Some(millis(quorum_pause::phase(settings.election))),
-        // A restarted leader must be elected anew: the commit position on disk lags (it is never synced for its own
+        // A restarted leader must be elected again: the commit position on disk lags (it is never synced for its own
         // sake), so a restored leader would serve reads from before writes that it had acknowledged.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.config.snapshot_count),
@@ -261,14 +261,14 @@ fn raft_config(settings: &Settings) -> openraft::Config {
         max_payload_entries: 1024,
         install_snapshot_timeout: 60_000,
         backoff: "50ms 100ms ...1s".to_owned(),
-        // A follower that lost its log despite the check of identities must not end the leader too: the others hold
-        // what was committed, and it gets that back.
+        // A follower that lost its log despite the identity check must not crash the leader. The others hold the
+        // committed entries and replicate them again.
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     }
 }
 
-/// Founds the cluster, unless that has been done. Every founding member does, with the same members.
+/// Bootstraps the cluster unless that was done. Every initial member does so, with the same membership.
 pub(crate) async fn bootstrap(settings: &Settings, member: &Arc<Member>) -> Result<(), StoreError> {
     match member
         .raft()
@@ -280,7 +280,7 @@ pub(crate) async fn bootstrap(settings: &Settings, member: &Arc<Member>) -> Resu
     }
 }
 
-/// Starts what a member does besides answering.
+/// Starts the background tasks of a member.
 pub(crate) fn spawn_background(
     settings: &Settings,
     member: &Arc<Member>,

@@ -1,9 +1,8 @@
-//! The thread that consensus has for itself.
+//! The dedicated Raft thread.
 //!
-//! Agreeing on a write goes through a dozen tasks of one member: on threads shared with clients they wait behind clients'
-//! requests, and on idle ones each step wakes another thread. On one thread they follow each other, and a heartbeat is as
-//! good as on time however many clients ask. Not for serving clients. Invariant: whatever is spawned by what runs here
-//! stays here.
+//! A write passes through a dozen tasks. On shared threads they queue behind client requests, and on idle ones each
+//! step wakes another thread. On one thread they run back to back, and heartbeats stay on time under client load.
+//! Invariant: tasks spawned from this runtime stay on it.
 
 use std::io;
 
@@ -13,7 +12,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::StoreError;
 use crate::priority;
 
-/// A runtime of one thread (and others for work that blocks), which ends with this.
+/// A runtime with one worker and a blocking pool, shut down on drop.
 pub(super) struct Threads(Option<Runtime>);
 
 impl Threads {
@@ -22,15 +21,15 @@ impl Threads {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("consensus")
-            // Those for work that blocks are started by one that may have gone first.
+            // Blocking threads would otherwise inherit the worker's raised priority.
             .on_thread_start(move || priority::set(usual))
             .enable_all()
             .build()?;
         Ok(Self(Some(runtime)))
     }
 
-    /// Lets the thread run before others when processors are scarce. Called once the tables are open: whoever merges them was started
-    /// by then, with the priority of all others.
+    /// Raises the priority of the thread. Called after the tables are open, so that RocksDB's background threads do not
+    /// inherit it.
     pub(super) async fn raise_priority(&self) {
         let first = async {
             priority::raise_priority();
@@ -58,7 +57,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        // Waiting is not allowed where this is dropped, and what matters has been stopped by then.
+        // Blocking is not allowed in an async context, and the important tasks have already stopped.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }

@@ -1,12 +1,11 @@
-//! Who asks, and whether it may: the same few steps for every service.
+//! Authentication and authorization for all services. The rules are in `corten_store_core::auth`.
 //!
-//! Not the rules (`corten_store_core::auth`). Writes are only marked with who asks here; they are judged when they are
-//! applied. Invariant: while auth is off a request costs one load more, and once it is on no write and no linearizable read
-//! gets past without a judgement on a state at least as new as the request.
+//! Writes are only tagged with their user here, and authorized when they are applied. Invariant: with auth disabled a
+//! request costs one extra load. With auth enabled, every write and linearizable read is authorized against a state at
+//! least as new as the request.
 //!
-//! A member may lag behind the change that made a user, so a token that is not known is looked at once more after a read
-//! barrier; it may lag behind the enabling of auth, so what was refused as nobody's is asked once more with its sender; and
-//! a request that was judged at an old revision is judged anew, a few times.
+//! A member may lag. So an unknown token is checked again after a read barrier, an untagged write that was rejected is
+//! proposed again with its user, and a request with an old auth revision is retried a few times.
 
 use std::time::Duration;
 
@@ -23,9 +22,9 @@ use tonic::{Extensions, Request, Status};
 use super::context::{Context, refused};
 use super::tokens;
 
-/// Where clients put their token: etcd's own, and those that come through its gateway.
+/// Metadata keys of the token: from etcd's clients, and through the gateway.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-/// What a gRPC message may be beyond the request limit.
+/// Bytes by which a gRPC message may exceed the request limit.
 const MESSAGE_SLACK_BYTES: usize = 512 * 1024;
 /// Attempts while users and roles keep changing.
 const ATTEMPTS: usize = 3;
@@ -37,7 +36,7 @@ pub struct Options {
     pub request_bytes_max: usize,
     /// Operations that a transaction may have, as etcd counts them.
     pub txn_ops_max: usize,
-    /// How long a token is good.
+    /// Lifetime of an auth token.
     pub token_ttl: Duration,
     /// Cost of bcrypt.
     pub bcrypt_cost: u32,
@@ -54,18 +53,18 @@ impl Default for Options {
     }
 }
 
-/// Who asks, found out before: the sender of a call that goes on for longer than a token is good.
+/// A user who was authenticated earlier, for a call that may outlive its token.
 #[derive(Clone)]
 struct Authenticated(String);
 
 impl Options {
-    /// What a gRPC message may be: more than a request, so that one just too large gets etcd's text.
+    /// The gRPC message limit. It exceeds the request limit, so that a slightly oversized request gets etcd's error.
     pub fn message_bytes_max(&self) -> usize {
         self.request_bytes_max + MESSAGE_SLACK_BYTES
     }
 }
 
-/// What a request said about its sender besides its message.
+/// The metadata and extensions of a request, which identify its sender.
 pub(super) struct Origin {
     metadata: MetadataMap,
     extensions: Extensions,
@@ -98,7 +97,7 @@ impl Origin {
             .find_map(|key| self.metadata.get(*key)?.to_str().ok())
     }
 
-    /// Cheap, and no promise that the name is known.
+    /// A cheap test; it does not validate the credentials.
     fn has_credentials(&self) -> bool {
         let over_tcp = || self.extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
         self.known().is_some()
@@ -116,7 +115,7 @@ impl Origin {
     }
 }
 
-/// Who asks; nobody while auth is off.
+/// The user making a request; none while auth is disabled.
 #[derive(Debug, Default)]
 pub(super) struct Requester {
     pub(super) user: String,
@@ -137,7 +136,7 @@ impl Requester {
 pub(super) struct Permit(Option<u64>);
 
 impl Context {
-    /// Whether a request may be answered from here. `check` may be asked several times.
+    /// Authorizes a request that is served locally. `check` may be called several times.
     pub(super) async fn permit(
         &self,
         origin: &Origin,
@@ -167,7 +166,7 @@ impl Context {
         }
     }
 
-    /// To be asked after what was permitted has been read: a permission revoked meanwhile may have come first.
+    /// Call after the read: fails if permissions changed meanwhile.
     pub(super) fn confirm(&self, permit: Permit) -> Result<(), Status> {
         let enabled = self.store().auth_enabled();
         match permit.0 {
@@ -177,19 +176,19 @@ impl Context {
         }
     }
 
-    /// Passes root.
+    /// Requires the root role.
     pub(super) async fn permit_root(&self, origin: &Origin) -> Result<(), Status> {
         let permit = self.permit(origin, |_, auth, caller| auth.check_root(caller));
         permit.await.map(drop)
     }
 
-    /// Passes whoever has said who it is.
+    /// Requires any authenticated user.
     pub(super) async fn permit_authenticated(&self, origin: &Origin) -> Result<(), Status> {
         let permit = self.permit(origin, |_, auth, caller| auth.check_known(caller));
         permit.await.map(drop)
     }
 
-    /// Proposes what a client wants, marked with who that is. Applying judges it.
+    /// Proposes a client's command, tagged with its user. It is authorized when applied.
     pub(super) async fn propose_for(
         &self,
         origin: &Origin,
@@ -202,7 +201,7 @@ impl Context {
             return self.propose(command).await;
         }
         match self.propose(command.clone()).await {
-            // Auth was on, and this member had yet to learn it. Certainly without effect, and now it knows.
+            // This member did not know yet that auth is enabled. The command had no effect, so it is safe to retry.
             Err(status) if self.unmarked(&status) => {
                 Box::pin(self.propose_marked(origin, command)).await
             }
@@ -210,7 +209,7 @@ impl Context {
         }
     }
 
-    /// Was something refused because nobody was said to want it?
+    /// Whether a command was rejected because it named no user.
     fn unmarked(&self, status: &Status) -> bool {
         self.store().auth_enabled() && status.message() == refused(Error::UserEmpty).message()
     }
@@ -232,14 +231,14 @@ impl Context {
                 ..Default::default()
             };
             match self.propose_request(request).await {
-                // Certainly without effect; and the entry is applied here, so what made it old is known here as well.
+                // The command had no effect, and the newer auth revision is now applied here too: retry.
                 Err(status) if left > 0 && status.message() == old.message() => {}
                 result => return result,
             }
         }
     }
 
-    /// Finds out who asks once and for all, for a call that may wait: what it may do is still judged at each step.
+    /// Authenticates once, for a call that may wait long. Each step is still authorized.
     pub(super) async fn identify(&self, mut origin: Origin) -> Result<Origin, Status> {
         let user = self.requester(&origin).await?.user;
         if !user.is_empty() {
@@ -248,7 +247,7 @@ impl Context {
         Ok(origin)
     }
 
-    /// Finds out who asks: by token, or else by certificate.
+    /// Authenticates by token, or else by client certificate.
     pub(super) async fn requester(&self, origin: &Origin) -> Result<Requester, Status> {
         let auth = self.store().auth();
         if !auth.is_enabled() {
@@ -277,9 +276,9 @@ impl Context {
         }
     }
 
-    /// A token for a user, if the password is its.
+    /// Checks a password and issues a token.
     pub(super) async fn login(&self, name: &str, password: String) -> Result<String, Status> {
-        // Whoever was told that a user is there must be able to log in as it, at any member.
+        // Once the creation of a user is acknowledged, logging in must work on every member.
         self.read_barrier().await?;
         let auth = self.store().auth();
         if !auth.is_enabled() {
@@ -291,7 +290,7 @@ impl Context {
         }
         let hash = user.password_hash.clone();
         self.passwords().verify(password, hash).await?;
-        // Of the state that the password was compared with: if it has changed meanwhile, the token is void from the start.
+        // Issued from the state that the password was checked against, so a concurrent password change invalidates it.
         let ttl = self.options().token_ttl;
         tokens::issue(&auth, name, now(), ttl).ok_or_else(|| refused(Error::AuthFailed))
     }

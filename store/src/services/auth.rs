@@ -14,13 +14,14 @@ use super::access::Origin;
 use super::context::{Context, refused};
 use crate::metrics::calls::counted;
 
-/// As long as what it makes.
+/// The output length of the HMAC.
 const TOKEN_KEY_BYTES: usize = 32;
 
 pub(super) struct Auth(pub(super) Context);
 
 impl Auth {
-    /// Agrees on a change. That root asks is looked at first as well, so that nobody else costs a hash or an entry.
+    /// Proposes an auth change. The root role is checked first too, so that other users cost neither a hash nor a log
+    /// entry.
     async fn change(
         &self,
         origin: &Origin,
@@ -141,7 +142,7 @@ impl Auth {
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
         let (origin, request) = Origin::split(request);
         self.0.read_barrier().await?;
-        // Everybody may look at itself.
+        // Users may read their own record.
         let permit = self.0.permit(&origin, |_, auth, caller| {
             let own = caller.user == request.name && !caller.user.is_empty();
             auth.check_root(caller).or_else(|error| match error {
@@ -233,7 +234,7 @@ impl Auth {
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
         let (origin, request) = Origin::split(request);
         self.0.read_barrier().await?;
-        // Everybody may look at the roles it has.
+        // Users may read their own roles.
         let permit = self.0.permit(&origin, |_, auth, caller| {
             let own = auth.has_role(caller.user, &request.role);
             auth.check_root(caller).or_else(|error| match error {

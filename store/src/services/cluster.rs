@@ -1,6 +1,6 @@
 //! The Cluster service: the members and their changes.
 //! Not how a change is agreed on.
-//! Invariant: the answer to a change lists the members after it.
+//! Invariant: the response to a change lists the members after it.
 
 use corten_proto::etcd::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,

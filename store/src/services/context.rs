@@ -1,6 +1,6 @@
 //! What all services share: the replica, headers, and how refusals become gRPC statuses.
 //! No service logic.
-//! Invariant: a header's revision is the one its answer was made at, never a later one.
+//! Invariant: a header's revision is the one its response was made at, never a later one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -71,7 +71,7 @@ impl Context {
         self.replica().engine().store()
     }
 
-    /// A header for an answer made at a revision.
+    /// A header for a response made at a revision.
     pub(super) fn header(&self, revision: i64) -> Option<ResponseHeader> {
         let identity = self.replica().identity();
         Some(ResponseHeader {
@@ -87,12 +87,12 @@ impl Context {
         self.header(header.as_ref().map_or(0, |header| header.revision))
     }
 
-    /// A header for an answer that is not about keys.
+    /// A header for a response that is not about keys.
     pub(super) fn header_now(&self) -> Option<ResponseHeader> {
         self.header(self.store().revision().get())
     }
 
-    /// Proposes a command on nobody's behalf and turns a refusal into its status.
+    /// Proposes a command without a user, and maps a rejection to its status.
     pub(super) async fn propose(
         &self,
         command: Command,
@@ -104,7 +104,7 @@ impl Context {
         .await
     }
 
-    /// The same with a request that says more. Sets its level.
+    /// Like `propose`, for a complete request. Sets its cluster level.
     pub(super) async fn propose_request(
         &self,
         mut request: RaftRequest,
@@ -159,7 +159,7 @@ impl Context {
         Err(refused(Error::NoSpace))
     }
 
-    /// Refuses a put below a prefix whose quota is used up. What it gives is held until the put is applied.
+    /// Rejects a put that exceeds a prefix quota. Hold the reservation until the put is applied.
     pub(super) fn admit_put(&self, put: &PutRequest) -> Result<Reservation<'_>, Status> {
         match self.replica().engine().usage() {
             Some(usage) => usage.admit_put(self.store(), put).map_err(over_quota),
@@ -189,7 +189,7 @@ impl Context {
             .map_err(refused)
     }
 
-    /// Ends with an error while no leader is known: what clients ask for with the `hasleader` metadata.
+    /// Fails while no leader is known, for clients that send the `hasleader` metadata.
     pub(super) fn require_leader(&self) -> Result<(), Status> {
         if self.replica().status().leader == 0 {
             Err(ProposeError::NoLeader.into())
@@ -204,15 +204,15 @@ impl Context {
     }
 }
 
-/// The code is that of a full store, which clients take for what it is: trying again at once does not help.
+/// Uses the status code of a full store, so that clients do not retry at once.
 fn over_quota(error: OverQuota) -> Status {
     Status::resource_exhausted(error.to_string())
 }
 
-/// Between two lines about tables that cannot be read: every read of a client may meet them.
+/// Minimum interval between log lines about unreadable tables, which every client read may hit.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Tells an operator what only the client would hear otherwise.
+/// Logs an error that otherwise only the client would see.
 fn log_error(error: &Error) {
     static LAST_LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
     let now = SystemClock.now();

@@ -1,7 +1,7 @@
-//! etcd's Election service: a lock whose holder says something that all can hear.
+//! etcd's Election service: a lock whose holder publishes a value. `lock_queue` orders the candidates.
 //!
-//! Not the order of the candidates; that is `line`'s. Invariant: a leader is named by its key and the revision that created
-//! it, so that one that was deposed changes nothing, not even under the same lease.
+//! Invariant: a leader is identified by its key and that key's create revision, so a deposed leader changes nothing,
+//! even with the same lease.
 
 use std::convert::Infallible;
 
@@ -23,12 +23,12 @@ use super::context::Context;
 use super::lock_queue::{Caller, KeyWatch, QueueEntry, QueueRequest, all, below};
 use crate::metrics::calls::counted;
 
-/// Answers that wait for the client's window; what waits longer is with the hub.
+/// Responses buffered per stream; further events wait in the watch hub.
 const RESPONSES_MAX: usize = 8;
 
 pub(super) struct Election(pub(super) Context);
 
-/// Leaders, one after the other.
+/// The response stream of `Observe`.
 type Leaders = ReceiverStream<Result<LeaderResponse, Status>>;
 
 counted! {
@@ -114,7 +114,7 @@ impl Election {
         let (origin, request) = Origin::split(request);
         let place = place(request.leader)?;
         let caller = Caller::new(&self.0, origin).await?;
-        // Whoever does not lead has nothing to resign from, which is no fault.
+        // Resigning without being the leader is not an error.
         let header = caller.remove(&place).await?.header;
         Ok(Response::new(ResignResponse { header }))
     }
@@ -129,7 +129,7 @@ fn place(leader: Option<LeaderKey>) -> Result<QueueEntry, Status> {
     })
 }
 
-/// Somebody who wants to hear what the leaders say.
+/// One `Observe` stream.
 struct Observer {
     caller: Caller,
     prefix: Bytes,
@@ -148,7 +148,7 @@ impl Observer {
         let _ = self.answers.send(Err(status)).await;
     }
 
-    /// Tells the present leader, what it says later, and its successors. Some that lead for a moment may be left out.
+    /// Sends the current leader, its later values, and its successors. Short-lived leaders may be skipped.
     async fn notify(&self) -> Result<Infallible, Status> {
         let mut last = None;
         loop {
@@ -173,7 +173,7 @@ impl Observer {
         }
     }
 
-    /// Tells what a leader says until its key is deleted, or has changed more often than is remembered.
+    /// Sends a leader's values until its key is deleted or the needed history is compacted.
     async fn notify_until_deleted(
         &self,
         news: &KeyWatch,

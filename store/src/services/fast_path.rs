@@ -1,7 +1,6 @@
-//! The calls that come by the thousand, from bytes to bytes: reads and writes of keys.
+//! The KV fast path: Range, Put, DeleteRange and Txn from bytes to bytes, without tonic's layers.
 //!
-//! The same service as behind all other calls, without the layers that a call of any kind goes through. Invariant: the answer is the
-//! one that the service gives there.
+//! Invariant: it calls the same service as the general routes, and gives the same responses.
 
 use std::sync::Arc;
 
@@ -19,10 +18,10 @@ use super::kv::Kv;
 use super::reject_if_corrupt;
 use crate::offload::offload;
 
-/// Answers from this size on are encoded where they hold nobody up.
+/// Responses of this many bytes or more are encoded on a blocking thread.
 const LONG_BYTES: usize = 64 << 10;
 
-/// One of those calls.
+/// A method served by the fast path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Call {
     Range,
@@ -31,7 +30,7 @@ pub(crate) enum Call {
     Txn,
 }
 
-/// Answers them. Clones are the same.
+/// The fast path into the KV service; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct KvFastPath {
     kv: Arc<Kv>,
@@ -79,7 +78,7 @@ impl FastPath for KvFastPath {
         Box::pin(async move {
             reject_if_corrupt(&kv.0)?;
             let message = unprefixed(message, kv.0.options().message_bytes_max())?;
-            // The methods that clients call, which are counted.
+            // Call through the gRPC trait, which records metrics.
             let kv = kv.as_ref();
             match call {
                 Call::Range => {
@@ -95,7 +94,7 @@ impl FastPath for KvFastPath {
     }
 }
 
-/// The message within its frame, which is all that a call of one message sends.
+/// Strips the gRPC prefix from the single message of a unary request.
 fn unprefixed(mut frame: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
     let Some([is_compressed, len @ ..]) = frame.first_chunk::<PREFIX_BYTES>().copied() else {
         return Err(Status::internal("corten: the request has no message"));

@@ -1,7 +1,7 @@
-//! gRPC's health checks, for the clients, probes and load balancers that know them.
+//! The gRPC health service, over the checks of `replica::health`.
 //!
-//! Not the checks themselves (`replica::health`). Invariant: a member serves when `/readyz` says so and a leader is known; it
-//! tells that to anybody, and shows nothing of what is stored.
+//! Invariant: a member is serving when `/readyz` passes and a leader is known. The service is unauthenticated and
+//! reveals no stored data.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::replica::health;
 
 /// The only name that is known, as in etcd: the server as a whole.
 const ALL: &str = "";
-/// Between two looks for a client that watches. Of a quorum that is lost nothing tells but a read that fails.
+/// Poll interval of `Watch`. Only a failing read reveals a lost quorum.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Health(pub(super) Context);
@@ -50,7 +50,7 @@ impl Health {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Responses>, Status> {
         if request.get_ref().service != ALL {
-            // It might come to be known: the protocol keeps such streams open.
+            // The protocol keeps the stream of an unknown service open.
             let unknown = stream::once(async { Ok(answer(ServingStatus::ServiceUnknown)) });
             return Ok(Response::new(Box::pin(unknown.chain(stream::pending()))));
         }

@@ -84,7 +84,7 @@ impl Kv {
         }
     }
 
-    /// Also a step of other services.
+    /// Also called by other services.
     pub(super) async fn txn(
         &self,
         request: Request<TxnRequest>,

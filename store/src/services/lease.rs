@@ -21,16 +21,16 @@ use super::access::{Origin, Permit};
 use super::context::{Context, mismatch, refused};
 use crate::metrics::calls::counted;
 
-/// The shortest time to live that is granted: etcd's, at its default election timeout.
+/// Minimum TTL in seconds: etcd's at its default election timeout.
 const TTL_MIN: i64 = 2;
 /// Renewals answered but not yet taken by the client.
 const RESPONSES_MAX: usize = 16;
-/// The time to live told of a lease that does not exist.
+/// The TTL reported for a lease that does not exist.
 const TTL_UNKNOWN: i64 = -1;
 
 pub(super) struct Lease(pub(super) Context);
 
-/// Answers to renewals.
+/// Responses to renewals.
 type Renewals = ReceiverStream<Result<LeaseKeepAliveResponse, Status>>;
 
 counted! {
@@ -46,7 +46,7 @@ counted! {
 }
 
 impl Lease {
-    /// Also a step of other services.
+    /// Also called by other services.
     pub(super) async fn lease_grant(
         &self,
         request: Request<LeaseGrantRequest>,
@@ -156,7 +156,8 @@ impl Lease {
 }
 
 impl Lease {
-    /// Whether who asks may read all that hangs on a lease, or on any: that a lease lives says something about its keys.
+    /// Requires read permission on all keys attached to the lease, or to any lease. A live lease reveals something
+    /// about its keys.
     async fn permit_reading(&self, origin: &Origin, id: Option<LeaseId>) -> Result<Permit, Status> {
         let check = |store: &Store, auth: &Auth, caller: Caller<'_>| {
             if auth.check_root(caller).is_ok() {
@@ -201,7 +202,7 @@ async fn keep_alive(
     }
 }
 
-/// One renewal. As with revoking, whoever may not write all that hangs on the lease may not keep it.
+/// Renews one lease. Like revoking, it needs write permission on all attached keys.
 async fn renew(
     context: &Context,
     origin: &Origin,

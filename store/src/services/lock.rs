@@ -1,6 +1,6 @@
-//! etcd's Lock service.
+//! etcd's Lock service. `lock_queue` orders the waiters.
 //!
-//! Not the order of those who wait; that is `line`'s. Invariant: a lock is held exactly as long as its key exists.
+//! Invariant: a lock is held exactly as long as its key exists.
 
 use corten_proto::etcd::v3lockpb::{
     LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server,

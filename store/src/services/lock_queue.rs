@@ -1,8 +1,7 @@
-//! Keys that stand in line below a name: what locks and elections are made of, as in etcd's concurrency recipes.
+//! The queue of keys under a name that implements locks and elections, as in etcd's concurrency recipes.
 //!
-//! Not another way to the store: each step is a call of the KV or the Lease service in the caller's name, and is judged as
-//! such. Invariant: the key that was created first is at the head, and each of the others waits for the one before it alone,
-//! so that whoever leaves wakes one.
+//! Each step calls the KV or Lease service as the caller, and is authorized there. Invariant: the oldest key is the
+//! head, and each waiter watches only its predecessor, so a release wakes one waiter.
 
 mod steps;
 
@@ -29,55 +28,55 @@ use steps::{
     always, before, created, delete, found, if_created, oldest, own_key, put, read, revision,
 };
 
-/// Time to live of a lease that is granted to whoever names none: that of etcd's sessions.
+/// TTL in seconds of the lease granted to a caller without one, as for etcd's sessions.
 const SESSION_TTL: i64 = 60;
 /// About the bytes taken from the hub at once.
 const POLL_BYTES_MAX: usize = 64 * 1024;
 
-/// Somebody who stands in line, or looks at it.
+/// An authenticated client that joins or observes a queue.
 pub(super) struct Caller {
     context: Context,
     origin: Origin,
 }
 
-/// What somebody wants a place for.
+/// A request to join a queue.
 pub(super) struct QueueRequest {
     pub(super) name: Bytes,
-    /// The place goes with it; 0: one is granted.
+    /// The entry is attached to this lease; 0 grants a new one.
     pub(super) lease: i64,
-    /// What the key is to say; none leaves what it said before.
+    /// The value of the key; `None` keeps the previous one.
     pub(super) value: Option<Bytes>,
 }
 
-/// A key in line.
+/// A key in a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct QueueEntry {
     pub(super) key: Bytes,
-    /// Its create revision, which tells it from a later place under the same key.
+    /// Its create revision, which distinguishes it from a later entry with the same key.
     pub(super) created: i64,
     pub(super) lease: i64,
 }
 
-/// A place at the head, with the header of the answer that said so.
+/// An entry at the head, with the response header that showed it there.
 pub(super) struct Acquired {
     pub(super) place: QueueEntry,
     pub(super) header: Option<ResponseHeader>,
 }
 
-/// A place that was just taken, or found.
+/// An entry that was just created or found.
 struct Enqueued {
     held: Acquired,
     prefix: Bytes,
     at_head: bool,
-    /// An earlier call was told that it holds this place: it stays, whatever becomes of this call.
+    /// An earlier call acquired this entry, so it stays even if this call is cancelled.
     was_held: bool,
 }
 
-/// What happens to some keys.
+/// A watch on some keys.
 pub(super) struct KeyWatch(Subscription);
 
 impl Caller {
-    /// Refuses a token that is not good. From then on the caller may wait for longer than a token lives.
+    /// Authenticates the caller once, so that it may wait beyond the lifetime of its token.
     pub(super) async fn new(context: &Context, origin: Origin) -> Result<Self, Status> {
         let origin = context.identify(origin).await?;
         let context = context.clone();
@@ -88,10 +87,10 @@ impl Caller {
         &self.context
     }
 
-    /// Stands in line until the place is at the head. Whoever stops waiting leaves the line.
+    /// Joins the queue and waits to reach its head. Cancelling the call removes the entry.
     pub(super) async fn acquire(self, queue_request: QueueRequest) -> Result<Acquired, Status> {
         let (answer, answered) = oneshot::channel();
-        // In a task of its own: a call that is dropped half-way could not take back what it has put.
+        // A separate task, because a dropped future could not remove its key.
         spawn(
             "lock-queue",
             TaskKind::Connection,
@@ -109,7 +108,7 @@ impl Caller {
         let mut taken = match self.take(queue_request).await {
             Ok(taken) => taken,
             Err(status) => {
-                // Whoever has gone needs no answer, here and below.
+                // Here and below, the caller may have been cancelled.
                 let _ = answer.send(Err(status));
                 return;
             }
@@ -119,7 +118,7 @@ impl Caller {
             let waited = tokio::select! {
                 biased;
                 () = answer.closed() => Err(Status::cancelled("the caller has gone")),
-                // Cancel-safe: it only looks.
+                // Cancel-safe: it only reads.
                 waited = self.until_head(&taken.prefix, &place) => waited,
             };
             match waited {
@@ -136,7 +135,7 @@ impl Caller {
         }
     }
 
-    /// Takes a place at the end, or finds that of an earlier call with the same lease.
+    /// Appends an entry, or finds that of an earlier call with the same lease.
     async fn take(&self, queue_request: QueueRequest) -> Result<Enqueued, Status> {
         let lease = self.lease(queue_request.lease).await?;
         let prefix = below(&queue_request.name);
@@ -185,7 +184,7 @@ impl Caller {
         Ok(granted.into_inner().id)
     }
 
-    /// Waits until nobody is before a place. Fails once the place is gone, as it is when its lease has ended.
+    /// Waits until the entry is the head. Fails if it is deleted, for example because its lease expired.
     async fn until_head(
         &self,
         prefix: &Bytes,
@@ -211,20 +210,20 @@ impl Caller {
         }
     }
 
-    /// Gives a place up if it is still there. What cannot be removed now ends with its lease.
+    /// Removes an entry, best effort. Otherwise it expires with its lease.
     async fn leave(&self, place: &QueueEntry) {
         if let Err(status) = self.remove(place).await {
             tracing::debug!(%status, "cannot remove an abandoned lock queue entry");
         }
     }
 
-    /// Removes a place, if it is there.
+    /// Removes an entry if it exists.
     pub(super) async fn remove(&self, place: &QueueEntry) -> Result<TxnResponse, Status> {
         let removal = if_created(&place.key, place.created, delete(&place.key));
         self.txn(removal).await
     }
 
-    /// Gives a place another value.
+    /// Changes the value of an entry.
     pub(super) async fn set_value(
         &self,
         place: &QueueEntry,
@@ -240,7 +239,7 @@ impl Caller {
         }
     }
 
-    /// The key at the head of a line, as an answer with one key or none.
+    /// The head of a queue, as a response with at most one key.
     pub(super) async fn head(
         &self,
         prefix: &Bytes,
@@ -250,7 +249,7 @@ impl Caller {
         Ok((response.header, head))
     }
 
-    /// Deletes a key, whoever stands there.
+    /// Deletes a key regardless of its owner.
     pub(super) async fn delete(&self, key: &Bytes) -> Result<TxnResponse, Status> {
         self.txn(always(vec![delete(key)])).await
     }
@@ -264,7 +263,7 @@ impl Caller {
         Ok(kv.txn(self.origin.again(request)).await?.into_inner())
     }
 
-    /// What happens to keys after a revision at which the caller was allowed to read them.
+    /// Watches keys after a revision at which the caller was authorized to read them.
     pub(super) fn follow(
         &self,
         spans: impl IntoIterator<Item = Span>,
@@ -289,7 +288,7 @@ impl Caller {
 }
 
 impl KeyWatch {
-    /// Waits for something, which is never nothing. Cancel-safe: what was not given is given the next time.
+    /// Waits for a non-empty batch of watch output. Cancel-safe.
     pub(super) async fn next(&self) -> Vec<Output> {
         loop {
             let news = self.0.poll(POLL_BYTES_MAX);

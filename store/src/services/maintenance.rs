@@ -28,12 +28,12 @@ use crate::snapshot::etcd::export::{Export, ExportError};
 /// The etcd whose API this is: clients choose features by it. Upstream's API server asks for at least 3.4.31 / 3.5.13
 /// before it uses progress requests.
 pub(crate) const ETCD_VERSION: &str = "3.6.5";
-/// Pieces of a backup read ahead of the client.
+/// Snapshot chunks read ahead of the client.
 const CHUNKS_MAX: usize = 4;
 
 pub(super) struct Maintenance(pub(super) Context);
 
-/// A backup, piece by piece.
+/// The chunks of a snapshot.
 type Responses = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 counted! {
@@ -225,7 +225,7 @@ fn stream(
     pieces: &mpsc::Sender<Result<SnapshotResponse, Status>>,
 ) -> Result<(), ExportError> {
     let snapshot = context.store().backend().snapshot();
-    // Clients show by it how far they are.
+    // Clients show progress by the remaining bytes.
     let sink = |mut remaining: u64| {
         move |blob: Bytes| {
             remaining = remaining.saturating_sub(blob.len() as u64);

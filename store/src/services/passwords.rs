@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::context::refused;
 
-/// Hashes under way at once; more wait.
+/// Concurrent bcrypt computations; further ones wait.
 const CONCURRENCY_MAX: usize = 2;
 
 /// Makes and compares hashes.
@@ -36,12 +36,12 @@ impl Passwords {
         })
     }
 
-    /// Passes the password that the hash was made of.
+    /// Succeeds if the password matches the hash.
     pub(super) async fn verify(&self, password: String, hash: String) -> Result<(), Status> {
         let same = self.slow(move || bcrypt::non_truncating_verify(password, &hash));
         match same.await? {
             Ok(true) => Ok(()),
-            // A hash that cannot be read is nobody's.
+            // A malformed hash matches no password.
             Ok(false) | Err(_) => Err(refused(Error::AuthFailed)),
         }
     }

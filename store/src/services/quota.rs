@@ -1,13 +1,13 @@
-//! The limit of the store's size, and the end of the disk, looked at for every request that makes the store grow.
+//! Checks every request that grows the store against the size quota and the free disk space.
 //!
-//! Not the alarm's effect: while NOSPACE is on, applying refuses puts on every member alike. Invariant: between two
-//! questions to the engine, what was written is added to its last answer, so no burst gets past the limit unseen.
+//! The NOSPACE alarm itself is enforced at apply time, on all members alike. Invariant: bytes written since the last
+//! size sample are added to it, so a burst cannot bypass the limit.
 
 use parking_lot::Mutex;
 
 use corten_store_core::Store;
 
-/// The last answer of the engine, and what had been written by then.
+/// The last size sample, and the bytes written by then.
 #[derive(Default)]
 pub(super) struct Quota {
     sample: Mutex<Option<Sample>>,
@@ -22,7 +22,7 @@ struct Sample {
     written: u64,
 }
 
-/// What a byte takes on disk until the engine has settled: in the log, and in a table file.
+/// Disk bytes per written byte before compaction: one in the log and one in a table file.
 const DISK_PER_BYTE: u64 = 2;
 
 impl Quota {
@@ -41,7 +41,7 @@ impl Quota {
             (limit == 0 || sample.allocated.saturating_add(more) <= limit)
                 && more.saturating_mul(DISK_PER_BYTE) <= sample.room
         };
-        // The estimate only grows: asking anew is needed exactly when it says no.
+        // The estimate only grows, so a new sample is needed only when it rejects.
         if sample.is_some_and(fits) {
             return true;
         }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_is_held_against_what_was_written() {
+    fn the_quota_counts_bytes_written_since_the_last_sample() {
         let (store, mut writer) = Store::open(Arc::new(MemoryBackend::new())).expect("opened");
         let quota = Quota::default();
         let endless = || u64::MAX;

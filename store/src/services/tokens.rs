@@ -1,10 +1,10 @@
-//! Tokens: what a user shows after it has shown its password once.
+//! Stateless auth tokens.
 //!
-//! Not kept anywhere, unlike etcd's: a token says whose it is and how long, sealed with a key that all members have in
-//! their state. So every member checks it alone, giving one out is no log entry, and a member that restarts or comes late
-//! knows them all. The price: it is compared with the wall clock, so members' clocks must agree to seconds, and its time
-//! does not start over when it is used; etcd's clients fetch a new one by themselves.
-//! Invariant: a token is void once its user is gone or has another password, and once auth was disabled.
+//! Unlike etcd's, they are not stored: a token holds the user and the expiry, signed with an HMAC key in the replicated
+//! state. Every member verifies it locally, issuing needs no log entry, and restarts lose nothing. In return, member
+//! clocks must agree within seconds, and use does not extend a token; etcd's clients fetch a new one automatically.
+//!
+//! Invariant: a token is invalid once its user is deleted or changes the password, and once auth was disabled.
 //!
 //! ```text
 //!   base64url( version (1)  end, seconds since 1970 (8)  since (8)  name  HMAC-SHA256 (32) )
@@ -21,7 +21,7 @@ const VERSION: u8 = 1;
 const HEAD: usize = 1 + 8 + 8;
 const SEAL: usize = 32;
 
-/// A token for a user that has just proved who it is; none if it is not there any more.
+/// Issues a token for an authenticated user; `None` if the user no longer exists.
 pub(crate) fn issue(auth: &Auth, user: &str, now: i64, ttl: Duration) -> Option<String> {
     let ttl = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
     let since = auth.user(user)?.since;
@@ -33,18 +33,18 @@ pub(crate) fn issue(auth: &Auth, user: &str, now: i64, ttl: Duration) -> Option<
     Some(sealed(auth, token))
 }
 
-/// What a token says, with the seal that makes it one.
+/// Appends the HMAC to the content of a token and encodes it.
 pub(crate) fn sealed(auth: &Auth, mut text: Vec<u8>) -> String {
     let seal = hmac::sign(&key(auth), &text);
     text.extend_from_slice(seal.as_ref());
     URL_SAFE_NO_PAD.encode(text)
 }
 
-/// Whose token this is, if it is good.
+/// The user of a valid token.
 pub(crate) fn check(auth: &Auth, token: &str, now: i64) -> Option<String> {
     let token = URL_SAFE_NO_PAD.decode(token).ok()?;
     let (text, seal) = token.split_at_checked(token.len().checked_sub(SEAL)?)?;
-    // Without a key anybody could make a seal.
+    // With an empty key anybody could sign.
     if auth.token_key().is_empty() || hmac::verify(&key(auth), text, seal).is_err() {
         return None;
     }
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_for_its_time_and_nobody_can_change_it() {
+    fn a_token_is_valid_until_it_expires_and_cannot_be_modified() {
         let users = Users::new();
         let token = users.token(1_000);
         assert_eq!(users.owner(&token, 1_299).as_deref(), Some("ada"));

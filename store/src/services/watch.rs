@@ -21,24 +21,24 @@ use super::context::Context;
 use crate::metrics::calls::counted;
 use crate::replica::watches::Subscription;
 
-/// Answers that wait for the client's window. Small: what waits longer belongs in the hub, which is bounded.
+/// Responses buffered per stream. Small, because the backlog belongs in the watch hub, which limits it.
 const RESPONSES_MAX: usize = 8;
 /// About the bytes taken from the hub at once.
 const POLL_BYTES_MAX: usize = 1024 * 1024;
-/// How often idle watchers that asked for it are told the revision. Upstream's API server relies on about this.
+/// Interval of progress notifications for idle watchers. Upstream's API server relies on about this value.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// How often a stream that requires a leader looks for one.
 const LEADER_CHECK: Duration = Duration::from_secs(1);
-/// Looks without a leader before such a stream ends; an election in between must not cut watches.
+/// Checks without a leader before such a stream is closed, so that an election does not cancel watches.
 const LEADERLESS_CHECKS_MAX: u32 = 3;
-/// The watch id in answers that concern no single watcher.
+/// The watch id in responses that concern no single watcher.
 const NO_WATCH: i64 = -1;
 /// Metadata by which a client asks that its stream ends when the leader is lost.
 const REQUIRE_LEADER: &str = "hasleader";
 
 pub(super) struct Watch(pub(super) Context);
 
-/// What a stream tells.
+/// The response stream of `Watch`.
 type Responses = ReceiverStream<Result<WatchResponse, Status>>;
 
 counted! {
@@ -96,7 +96,7 @@ impl Stream {
         mut requests: Streaming<WatchRequest>,
         leader_check: Option<tokio::time::Interval>,
     ) {
-        // Neither end is an error here: the client went, or the server tells it why it stops.
+        // Both outcomes are normal: the client disconnected, or it was sent the reason for closing.
         let _: Result<(), Gone> = self.serve(&mut requests, leader_check).await;
     }
 
@@ -118,7 +118,7 @@ impl Stream {
                         self.context.calls().received(request.encoded_len());
                         self.handle(request).await?;
                     }
-                    // The client sends no more but may still listen, as etcd's clients do not, but others may.
+                    // The client has half-closed and may still read. etcd's clients do not, but others may.
                     Ok(None) => open = false,
                     Err(_) => return Err(Gone),
                 },
@@ -164,7 +164,7 @@ impl Stream {
 
     async fn create(&self, create: &WatchCreateRequest) -> Result<(), Gone> {
         let wanted = wanted(create);
-        // At its creation alone: a watch under way outlives the permission.
+        // Authorized only at creation: a running watch outlives a revoked permission.
         let permit = self.context.permit(&self.origin, |_, auth, caller| {
             auth.check_read(caller, &wanted.span)
         });

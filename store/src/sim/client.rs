@@ -1,6 +1,6 @@
-//! What clients ask of a member, and what they were told: through the etcd services, without a socket in between.
+//! Simulated client requests and their outcomes, through the etcd services without sockets.
 //!
-//! Does not judge. Invariant: an operation whose answer did not come in time stays unknown, whatever comes later.
+//! Invariant: the outcome of an operation that timed out stays unknown, even if a response arrives later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(super) enum KvRequest {
     },
 }
 
-/// What was answered.
+/// The outcome of a request.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Outcome {
     Put {
@@ -62,11 +62,11 @@ pub(super) enum Outcome {
         any: bool,
     },
     Compacted,
-    /// What the status said.
+    /// The message of the error status.
     Failed(String),
 }
 
-/// One request and what became of it; times are of the world.
+/// One request and its outcome, in simulated time.
 #[derive(Debug, Clone)]
 pub(super) struct Operation {
     pub(super) client: usize,
@@ -84,7 +84,7 @@ pub(super) struct Change {
     pub(super) value: Option<String>,
 }
 
-/// What comes out of the hosts.
+/// An event from a host.
 #[derive(Debug)]
 pub(super) enum HostEvent {
     Answer {
@@ -96,7 +96,7 @@ pub(super) enum HostEvent {
         life: u32,
         changes: Vec<Change>,
     },
-    /// To a holder of leases, and to which of its questions.
+    /// A response for a lease holder, with the number of its request.
     Held {
         holder: (usize, u64),
         answer: super::holders::Answer,
@@ -112,10 +112,10 @@ pub(super) enum HostEvent {
     },
 }
 
-/// Where news is put, in the order it happens.
+/// Host events in the order they happened.
 pub(super) type Inbox = Arc<Mutex<Vec<HostEvent>>>;
 
-/// Asks a member; the answer comes as news.
+/// Sends a request to a member; the response arrives in `inbox`.
 pub(super) fn ask(served: &Served, operation: usize, ask: KvRequest, inbox: Inbox) {
     let routes = served.routes.clone();
     spawn("client", TaskKind::Background, async move {

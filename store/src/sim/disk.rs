@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::disk::{Disk, DiskFile};
 
-/// What a disk writes whole or not at all.
+/// The unit of atomic disk writes, in bytes.
 const SECTOR: usize = 512;
 
 /// One host's storage; clones are the same.
@@ -30,13 +30,13 @@ struct State {
     durable_names: BTreeMap<PathBuf, u64>,
     next_file: u64,
     faults: Faults,
-    /// Something was done to it since the process started that may stop it.
+    /// A fault that may stop the process was injected since it started.
     harmed: bool,
     dead: bool,
     log: Vec<String>,
 }
 
-/// What goes wrong while the process runs.
+/// The active faults.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Faults {
     /// No file may be made or grow.
@@ -89,7 +89,7 @@ impl SimDisk {
         })))
     }
 
-    /// Changes what goes wrong.
+    /// Changes the active faults.
     pub(crate) fn fault(&self, change: impl FnOnce(&mut Faults)) {
         let mut state = self.0.lock();
         change(&mut state.faults);
@@ -100,7 +100,7 @@ impl SimDisk {
         self.0.lock().faults.full
     }
 
-    /// Whether something was done to it since the process started that may stop it.
+    /// Whether a fault that may stop the process was injected since it started.
     pub(super) fn is_harmed(&self) -> bool {
         self.0.lock().harmed
     }
@@ -120,7 +120,7 @@ impl SimDisk {
         self.0.lock().dead = true;
     }
 
-    /// What is on the disk after power was lost; or, with `kept`, after the process alone was.
+    /// Resets the disk to its content after a power loss or, with `kept`, after a process crash.
     pub(crate) fn restart(&self, kept: bool) {
         let mut state = self.0.lock();
         let state = &mut *state;
@@ -133,7 +133,7 @@ impl SimDisk {
         }
     }
 
-    /// Flips a bit of a log file, between its first byte and the last one that is not zero. Gives how to undo it.
+    /// Flips a bit of a log file, between its first byte and the last one that is not zero. Returns how to undo it.
     pub(super) fn flip(&self) -> Option<(PathBuf, usize, u8)> {
         let mut state = self.0.lock();
         let state = &mut *state;
@@ -225,7 +225,7 @@ impl State {
         self.names = self.durable_names.clone();
         let Self { files, rng, .. } = self;
         for file in files.values_mut() {
-            // One crash is mostly clean in one way: the writes in flight were lost, or kept, or anything.
+            // Each crash picks a mode: writes in flight are all lost, all kept, or mixed.
             let mood = rng.random_range(0..3);
             for pending in std::mem::take(&mut file.pending) {
                 let keep = match mood {
@@ -280,7 +280,7 @@ impl Disk for SimDisk {
     }
 
     fn lock(&self, _: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        // One process per host is the simulation's own doing.
+        // No real lock: the simulation runs one process per host.
         self.step()?;
         Ok(Box::new(()))
     }
@@ -378,7 +378,7 @@ impl DiskFile for SimFile {
         state.step()?;
         if std::mem::take(&mut state.faults.sync_fails) {
             state.log.push("sync failed".to_owned());
-            // As Linux has it: what was to be written counts as clean, is still read, and is gone with the power.
+            // As on Linux: after a failed fsync the pages count as clean, stay readable, and are lost with the power.
             state.file(self.1)?.pending.clear();
             return Err(io::Error::other("the disk reports an error"));
         }
@@ -400,7 +400,7 @@ impl DiskFile for SimFile {
         let mut state = self.0.0.lock();
         state.step()?;
         if state.faults.full {
-            // As the host's disk: the log goes on without.
+            // Like `HostDisk`: the log continues without preallocation.
             return Ok(());
         }
         let len = usize::try_from(bytes).map_err(io::Error::other)?;
@@ -446,7 +446,7 @@ mod tests {
         Wal::open(options).expect("open")
     }
 
-    /// Appends an entry of several sectors; gives whether it became durable.
+    /// Appends an entry of several sectors; returns whether it became durable.
     fn append(wal: &Wal, index: u64) -> bool {
         let (done, durable) = mpsc::channel();
         let entry = Entry {
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_after_a_failed_sync_took_what_the_disk_had_lost_for_written() {
+    fn entries_read_after_a_failed_sync_are_made_durable() {
         for seed in 0..20 {
             let disk = SimDisk::new(seed);
             let wal = open(&disk);
@@ -470,7 +470,7 @@ mod tests {
             assert!(!append(&wal, 1));
             drop(wal);
             disk.restart(true);
-            // The process alone has ended: what it wrote last is still read. So a leader may count it as stored here.
+            // Only the process exited, so its last write is still readable and a leader may count it as stored.
             let wal = open(&disk);
             assert_eq!(wal.bounds().1, Some(LogId::new_term_index(1, 1)));
             assert!(append(&wal, 2));

@@ -1,7 +1,6 @@
-//! What breaks in a run, and when it is made good again.
+//! Fault injection: which faults occur in a run, and when they heal.
 //!
-//! Does not look at what members do. Invariant: everything that breaks has an end, so that a run can be asked in the end
-//! whether all is well again.
+//! Invariant: every fault heals, so that liveness can be checked at the end of a run.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use rand::Rng;
 use super::net::HostId;
 use super::world::World;
 
-/// Something that is to happen later.
+/// A scheduled action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Act {
     Boot(HostId),
@@ -25,7 +24,7 @@ pub(super) enum Act {
 const QUIET_MAX_MS: u64 = 700;
 
 impl World {
-    /// Does what is due, and breaks something now and then.
+    /// Runs the actions that are due, and injects a fault now and then.
     pub(super) fn disturb(&mut self) {
         let now = self.now;
         let due: Vec<Act> = self
@@ -45,7 +44,7 @@ impl World {
         self.break_something();
     }
 
-    /// Ends everything that was broken.
+    /// Heals all faults.
     pub(super) fn heal_all(&mut self) {
         self.breaking = false;
         self.ambush = None;
@@ -174,8 +173,8 @@ impl World {
         }
     }
 
-    /// An election, and a host that loses power as soon as it has a new term; it is back before the election is over, while
-    /// two hosts do not hear each other.
+    /// Forces an election in which `host` loses power as soon as it has a new term. It restarts before the election is
+    /// over, while two hosts are partitioned.
     fn arm_trigger(&mut self, host: HostId, other: HostId) {
         let terms = self.active().into_iter().map(|id| self.term(id));
         let newest = terms.max().unwrap_or_default();
@@ -192,7 +191,7 @@ impl World {
         }
     }
 
-    /// Springs the ambush, if there is one on this host and it is time.
+    /// Cuts the power of the armed host once its term has risen.
     pub(super) fn fire_trigger(&mut self, id: HostId) {
         let Some((host, term)) = self.ambush else {
             return;
@@ -216,7 +215,7 @@ impl World {
         term.flatten().is_some()
     }
 
-    /// Two sides that do not hear each other.
+    /// Partitions the hosts into two sides.
     fn part(&mut self) {
         let sides: Vec<bool> = self.hosts.iter().map(|_| false).collect();
         let sides: Vec<bool> = sides.into_iter().map(|_| self.rng.random()).collect();
@@ -241,12 +240,12 @@ impl World {
             .fault(|faults| faults.fuse = Some(steps));
     }
 
-    /// A bit of the log changes while the host is down: the member must not start, or not miss anything. Then the operator
-    /// brings the bit back.
+    /// Flips a bit of the log while the host is down: the member must refuse to start, or lose nothing. Then the bit is
+    /// restored.
     fn flip(&mut self, id: HostId) {
         self.crash(id, true, "killed, and a bit flips");
         let host = &mut self.hosts[id];
-        // A start, which brings the end of the log in order; then everything in it counts.
+        // Opening the log once recovers its tail; after that nothing in it may be lost.
         let Ok(before) = host.read_log() else {
             return;
         };

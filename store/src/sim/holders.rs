@@ -1,6 +1,6 @@
-//! Clients that hold leases: each gets one, hangs a key on it, renews it for a while and lets it go, as the owners of locks do.
+//! Simulated lease holders: each gets a lease, attaches a key, renews for a while and stops, like the owner of a lock.
 //!
-//! Does not judge (`invariants::leases`). Invariant: the number of a lease is never used again, so that what is gone stays gone.
+//! `invariants::leases` checks the results. Invariant: lease ids are never reused.
 
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ use super::world::World;
 
 /// Holders in every run.
 pub(super) const HOLDERS: usize = 5;
-/// Who has no answer after this goes on without.
+/// Request timeout.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Seconds that leases are granted for: from the shortest that there is.
+/// Range of lease TTLs in seconds, starting at the minimum.
 const TTL: std::ops::RangeInclusive<i64> = 2..=6;
 /// Renewals of one lease.
 const RENEWALS_MAX: u32 = 6;
@@ -35,7 +35,7 @@ pub(super) enum Request {
         lease: i64,
         ttl: i64,
     },
-    /// Puts the lease's key; the value is never used again, not even by who repeats this.
+    /// Puts the lease's key. The value is unique, even across retries.
     Hang {
         lease: i64,
         value: u64,
@@ -69,7 +69,7 @@ enum Stage {
 pub(super) struct Holder {
     stage: Stage,
     next: Duration,
-    /// What is under way: when it began, and its number.
+    /// The request in flight, with its start time and number.
     waiting: Option<(Duration, u64, Request)>,
 }
 
@@ -84,7 +84,7 @@ impl Holder {
 }
 
 impl World {
-    /// Lets the holders go on, as long as things break; after that their leases are to end.
+    /// Advances the holders during the fault phase. After it their leases must expire.
     pub(super) fn hold_leases(&mut self) {
         for number in 0..self.holders.len() {
             let holder = &mut self.holders[number];
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    /// A holder has an answer.
+    /// A holder has a response.
     pub(super) fn held(&mut self, (number, asked): (usize, u64), answer: Answer) {
         let Some((began, waited, request)) = self.holders[number].waiting else {
             return;
@@ -142,7 +142,7 @@ impl World {
             }
             (Request::Renew { lease }, Answer::Lives(ttl)) => {
                 verdict = self.leases.promise(lease, began, ttl);
-                // Often late: only then does it show when a lease is given less time than its holder was told.
+                // Often renew late: only that reveals a lease which expires before its granted TTL.
                 let latest = u64::try_from(ttl).unwrap_or(0) * 900;
                 let earliest = if self.rng.random() { latest / 2 } else { 50 };
                 self.holders[number].next = self.now + self.millis(earliest, latest);
@@ -159,7 +159,7 @@ impl World {
                 if let Answer::Hangs { revision } = answer {
                     self.hung(lease, value, began, revision);
                 }
-                // Or it may hang: who renews finds out whether the lease lives, at least.
+                // The key may or may not be attached; a renewal at least shows whether the lease lives.
                 Stage::Holds(lease, self.rng.random_range(0..=RENEWALS_MAX))
             }
             // Whether a grant took effect is unknown: the next one has another number.
@@ -171,7 +171,7 @@ impl World {
         }
     }
 
-    /// An acknowledged put, judged like those of all other clients.
+    /// Records an acknowledged put, to be checked like those of other clients.
     fn hung(&mut self, lease: i64, value: u64, began: Duration, revision: i64) {
         self.operations.push(Operation {
             client: usize::MAX,
@@ -185,7 +185,7 @@ impl World {
     }
 }
 
-/// Unlike the values of all other clients.
+/// A value that no other client writes.
 fn value_of(number: u64) -> String {
     format!("held.{number}")
 }

@@ -64,7 +64,7 @@ pub(super) struct Host {
     pub(super) paused: bool,
     /// No member any more; it never comes back.
     pub(super) retired: bool,
-    /// One in so many ticks, the log is written.
+    /// The log is flushed on one in this many ticks.
     pub(super) disk_pace: u32,
 }
 
@@ -150,7 +150,7 @@ impl Host {
         }
     }
 
-    /// The process ends at once; with `power`, so does the machine's memory.
+    /// Kills the process. With `power`, the page cache is lost too.
     pub(super) fn crash(&mut self, power: bool) {
         self.disk.kill();
         self.net.gone(self.id, power && self.rng.random_bool(0.5));
@@ -280,7 +280,7 @@ async fn live(life: Life) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Tells when a runtime has nothing to do.
+/// Detects when a runtime is idle.
 #[derive(Default)]
 struct IdleDetector {
     parks: AtomicU32,

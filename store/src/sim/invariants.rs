@@ -1,7 +1,6 @@
-//! What must hold in every run, one file for each.
+//! The invariants of every run, one per file, each with its source.
 //!
-//! Each says what it is about, and where it comes from. Invariant: a check knows only what clients were told and what
-//! members showed, never what the simulation did to them.
+//! A check sees only client responses and the members' visible state, never the injected faults.
 
 pub(super) mod acknowledged;
 pub(super) mod agreement;
@@ -13,5 +12,5 @@ pub(super) mod refused;
 pub(super) mod revisions;
 pub(super) mod watches;
 
-/// What was found to be wrong.
+/// `Err` describes a violation.
 pub(super) type Verdict = Result<(), String>;

@@ -39,7 +39,7 @@ pub(super) enum Request {
     Remove(u64),
 }
 
-/// Members as listed: id, peer URL, whether it votes. None: no answer.
+/// Members as listed: id, peer URL, whether it votes. None: no response.
 pub(super) type Listed = Option<Vec<(u64, String, bool)>>;
 
 /// The operator.
@@ -53,7 +53,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    /// One who is at work, or one who is not.
+    /// With `works` false, the operator does nothing.
     pub(super) fn new(works: bool) -> Self {
         Self {
             stage: Stage::Rests,
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    /// The operator has an answer.
+    /// The operator has a response.
     pub(super) fn listed(&mut self, number: u64, members: Listed) {
         if number != self.operator.asked || !self.operator.waiting {
             return;

@@ -1,8 +1,8 @@
-//! The network between simulated hosts: connections of bytes, as TCP gives them, with everything that may happen to them.
+//! The simulated network: TCP-like byte streams between hosts, with delays, partitions and resets.
 //!
-//! Knows no messages. A message is lost with its connection; what is held by a partition arrives when it ends, unless
-//! somebody has lost patience; connections do not wait for each other, so messages on different ones overtake. Invariant: bytes
-//! of one direction of one connection arrive once, in order, or the connection breaks.
+//! Data is lost only with its connection. Data held by a partition arrives when it heals, unless a side timed out.
+//! Different connections may overtake each other. Invariant: the bytes of one direction arrive once and in order, or
+//! the connection breaks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -22,7 +22,7 @@ use tonic::transport::server::Connected;
 use crate::config::peer::PeerUrl;
 use crate::raft::transport::dial::{Connection, Dial};
 
-/// Bytes under way in one direction before the writer has to wait.
+/// Bytes in flight in one direction before the writer blocks.
 const WINDOW: usize = 256 * 1024;
 /// Connections that wait to be accepted.
 const BACKLOG: usize = 64;
@@ -43,7 +43,7 @@ struct State {
     dials: Vec<Pending>,
     /// Directions in which nothing arrives now.
     held: BTreeSet<(HostId, HostId)>,
-    /// Hosts whose packets nobody answers: no power.
+    /// Powered-off hosts, which respond to no packet.
     dark: BTreeSet<HostId>,
     slowest: Duration,
     log: Vec<String>,
@@ -95,7 +95,7 @@ impl Net {
         let (sender, receiver) = mpsc::channel(BACKLOG);
         let mut state = self.0.lock();
         state.dark.remove(&host);
-        // Whoever still talks to the process before hears that there is none.
+        // Connections to the previous process are reset.
         for pair in state.pairs(|pipe| pipe.from == host || pipe.to == host) {
             state.break_pair(pair);
         }
@@ -103,7 +103,7 @@ impl Net {
         receiver
     }
 
-    /// The way from `host` to the others.
+    /// The dialer of `host`.
     pub(super) fn dialer(&self, host: HostId) -> Arc<dyn Dial> {
         Arc::new(Dialer {
             net: self.clone(),
@@ -111,7 +111,7 @@ impl Net {
         })
     }
 
-    /// Holds back, or lets go, what goes from one host to another.
+    /// Blocks or unblocks traffic from one host to another.
     pub(super) fn hold(&self, from: HostId, to: HostId, held: bool) {
         let mut state = self.0.lock();
         if held {
@@ -133,7 +133,7 @@ impl Net {
         self.0.lock().slowest = slowest;
     }
 
-    /// Breaks one connection between two hosts, with all that is under way on it.
+    /// Breaks one connection between two hosts, losing its data in flight.
     pub(super) fn cut_one(&self, a: HostId, b: HostId) {
         let mut state = self.0.lock();
         let pairs = state.pairs(|pipe| {
@@ -147,7 +147,7 @@ impl Net {
         state.break_pair(pair);
     }
 
-    /// A host is gone: its process alone, whose kernel says so, or with the power, when nobody says anything.
+    /// A host crashed. Its kernel resets the connections, unless it lost power (`silently`).
     pub(super) fn gone(&self, host: HostId, silently: bool) {
         let mut state = self.0.lock();
         state.listening.remove(&host);

@@ -1,8 +1,7 @@
-//! The clock and the randomness of a thread that simulates: what libc answers there is decided here.
+//! Overrides libc's clock and randomness on simulation threads.
 //!
-//! So nothing that runs on the thread can know the real time or a real random number, whichever crate it comes from: hash
-//! maps, jitter, deadlines. Other threads get what the kernel says. Invariant: an answer depends on the seed and on the
-//! simulated time alone.
+//! No crate on such a thread can see real time or real random numbers, whether for hash maps, jitter or deadlines.
+//! Other threads get the kernel's. Invariant: every value depends only on the seed and the simulated time.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,13 +12,13 @@ thread_local! {
     static RANDOM: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Makes this thread one that simulates. There is no way back: a thread has one life.
+/// Turns this thread into a simulation thread, permanently.
 pub(super) fn enter(seed: u64) {
     RANDOM.set(Some(seed));
     NOW.set(Some(Duration::ZERO));
 }
 
-/// Sets what this thread's clocks show: time since some start, and since 1970.
+/// Sets this thread's monotonic and wall clocks.
 pub(super) fn set_time(now: Duration, wall: Duration) {
     NOW.set(Some(now));
     WALL.set(wall);

@@ -1,8 +1,8 @@
-//! Running seeds: a bounded number among the unit tests, any number with `make sim`, one again by its number.
+//! Runs seeds: a few among the unit tests, any number with `make sim`, or one again by its number.
 //!
-//! Each run is a process and a thread of its own, because tokio counts its runtimes per process, and the clock and the randomness
-//! are the thread's. Environment: `CORTEN_SIM_SEED` runs one seed, `CORTEN_SIM_SEEDS` so many, from `CORTEN_SIM_FROM` on;
-//! `CORTEN_SIM_LOG` is where one run's log goes. Invariant: a run is told nothing but its seed.
+//! Each run has its own process and thread, because tokio numbers runtimes per process and the simulated clock and
+//! randomness are per thread. `CORTEN_SIM_SEED` runs one seed; `CORTEN_SIM_SEEDS` runs that many from `CORTEN_SIM_FROM`
+//! on; `CORTEN_SIM_LOG` is the log file of a run. Invariant: the seed is a run's only input.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,7 +14,7 @@ use super::world::{Plan, Report, World};
 
 /// Seeds that every `make test` runs.
 const SEEDS: u64 = 4;
-/// A run takes some ten seconds of a processor. One that is not done by then does not end: something spins without letting the clock go on.
+/// A run takes about ten CPU seconds. One that exceeds this limit spins without letting the clock advance.
 const LIMIT: Duration = Duration::from_secs(300);
 /// Lines of the log that are shown of a run that failed.
 const SHOWN: usize = 60;
@@ -41,7 +41,7 @@ fn log_of(seed: u64) -> PathBuf {
     std::env::temp_dir().join(format!("corten-sim-{seed}.log"))
 }
 
-/// Runs one seed in a process of its own; gives the summary, or what went wrong.
+/// Runs one seed in a process of its own; returns the summary, or what went wrong.
 fn run_apart(seed: u64, log: &Path) -> Result<String, String> {
     let own = std::env::current_exe().expect("a path");
     let child = Command::new(own)
@@ -81,7 +81,7 @@ fn run_seeds(from: u64, count: u64) {
             match run_apart(seed, &log) {
                 Ok(summary) => {
                     println!("{summary}");
-                    // Of no use: the seed gives it again.
+                    // The seed reproduces the log.
                     let _ = std::fs::remove_file(log);
                 }
                 Err(why) => {
@@ -151,7 +151,7 @@ fn the_same_seed_twice_gives_the_same_log() {
     let seed = 7;
     let run = |name: &str| {
         let path = dir.path().join(name);
-        // How it ends is the concern of others.
+        // Only the log matters here; other tests check the result.
         let _ = run_apart(seed, &path);
         std::fs::read_to_string(path).expect("a log")
     };

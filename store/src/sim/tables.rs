@@ -25,7 +25,7 @@ const ROWS: &str = "rows";
 
 type Rows = BTreeMap<(Keyspace, Bytes), Bytes>;
 
-/// What is on the disk, and what would follow.
+/// The flushed rows, and the batches written since.
 #[derive(Default)]
 pub(super) struct StoredTables {
     flushed: Rows,
@@ -33,7 +33,7 @@ pub(super) struct StoredTables {
 }
 
 impl StoredTables {
-    /// Decides how much of what was not flushed is there after all. Gives what is.
+    /// Decides how many unflushed batches survive the crash.
     pub(super) fn crash(&mut self, rng: &mut StdRng) {
         let keep = rng.random_range(0..=self.written.len());
         self.written.truncate(keep);
@@ -170,7 +170,7 @@ impl Tables for SimTables {
         for ((space, key), value) in &rows {
             batch.put(*space, key.clone(), value.clone());
         }
-        // One rename decides.
+        // Atomic, like the rename in the real engine.
         platter.flushed = rows;
         drop(platter);
         self.memory.write(batch)?;

@@ -30,7 +30,7 @@ use crate::raft::identity::{self, Identity};
 
 /// How far time moves at once.
 const TICK: Duration = Duration::from_millis(2);
-/// Few, so that clients meet.
+/// Few keys, so that clients conflict.
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 /// How often members' rows are compared.
 const COMPARE_EVERY: Duration = Duration::from_millis(250);
@@ -43,7 +43,7 @@ pub(super) struct Plan {
     pub(super) clients: usize,
     /// Whether members are replaced.
     pub(super) replaces: bool,
-    /// How long things break.
+    /// Duration of the fault phase.
     pub(super) trouble: Duration,
 }
 
@@ -63,9 +63,9 @@ impl Plan {
 
 struct Client {
     next: Duration,
-    /// Operation under way.
+    /// The operation in flight.
     waiting: Option<usize>,
-    /// What it last saw of each key: for comparing.
+    /// The last revision it saw of each key, for compare-and-swap.
     seen: [i64; KEYS.len()],
 }
 
@@ -261,7 +261,7 @@ impl World {
         self.log.push(format!("{at:>6} {what}"));
     }
 
-    /// The first one ends the run.
+    /// Records a violation; the first one stops the run.
     pub(super) fn violation(&mut self, what: String) {
         self.note(format!("VIOLATION {what}"));
         self.violation.get_or_insert(what);

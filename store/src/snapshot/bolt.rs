@@ -1,7 +1,6 @@
-//! Reading a bbolt file, the format of etcd's own snapshots: buckets of ordered pairs on pages.
+//! Reads a bbolt file: buckets of ordered key-value pairs on pages. `etcd` interprets the pairs.
 //!
-//! Not writing one (`write`), and not what the pairs mean (`etcd`). Invariant: whatever the bytes are, reading ends: pages lie within
-//! the file, and no more are read than there are.
+//! Invariant: reading terminates for any input, since pages must lie within the file and no more are read than it has.
 //!
 //! ```text
 //!   page    id (8) flags (2) count (2) further pages (4), then:
@@ -22,7 +21,7 @@ use bytes::{Buf as _, Bytes};
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// Where the mark of the first meta page is.
+/// Offset of the magic number in the first meta page.
 const MAGIC_AT: u64 = 16;
 const PAGE_HEAD: usize = 16;
 const META_LEN: usize = 64;
@@ -33,20 +32,20 @@ const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 /// In a leaf's element: the value is a bucket.
 const IS_BUCKET: u32 = 0x01;
-/// Sizes that a page may have.
+/// Supported page sizes, as powers of two.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 9..=16;
 /// A tree of this depth would hold more than any disk.
 const DEPTH_MAX: u32 = 32;
-/// The longest run of pages that belong together: one pair is at most this large in etcd, by far.
+/// Size limit of a page with its overflow pages; far above etcd's largest pair.
 const RUN_BYTES_MAX: u64 = 32 << 20;
 
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BoltError {
-    /// The disk.
+    /// Reading failed.
     #[error("cannot read the file")]
     Io(#[from] io::Error),
-    /// It is no such file, or it was changed.
+    /// It is not a bbolt file, or it is damaged.
     #[error("the bbolt file is damaged: {0}")]
     Damaged(&'static str),
 }
@@ -55,7 +54,7 @@ type Result<T> = std::result::Result<T, BoltError>;
 
 const CUT: BoltError = BoltError::Damaged("something lies beyond its page");
 
-/// Where the bytes are.
+/// Random access to the bytes of a file.
 pub(crate) trait Source {
     fn len(&self) -> io::Result<u64>;
     fn read(&self, at: u64, len: usize) -> io::Result<Bytes>;
@@ -77,21 +76,21 @@ impl Source for File {
 pub(super) struct Bolt<'a> {
     source: &'a dyn Source,
     page_bytes: u64,
-    /// Pages that there are.
+    /// Number of pages.
     pages: u64,
     root: u64,
 }
 
-/// Pairs of their own within the file.
+/// A bucket: a named set of pairs.
 #[derive(Debug, Clone)]
 pub(super) enum Bucket {
-    /// A tree from this page on.
+    /// A tree with its root at this page.
     Tree(u64),
-    /// One page, within another.
+    /// An inline bucket: one leaf stored within its parent's page.
     Inline(Bytes),
 }
 
-/// Whether a file has bbolt's mark.
+/// Whether a file has bbolt's magic number.
 pub(super) fn is_bolt(source: &dyn Source) -> io::Result<bool> {
     if source.len()? < MAGIC_AT + META_LEN as u64 {
         return Ok(false);
@@ -212,7 +211,7 @@ impl<'a> Bolt<'a> {
         }
     }
 
-    /// A page with those that belong to it.
+    /// Reads a page with its overflow pages.
     fn read(&self, id: u64) -> Result<Bytes> {
         if id >= self.pages {
             return Err(BoltError::Damaged("a page beyond its end"));

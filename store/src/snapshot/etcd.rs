@@ -1,8 +1,7 @@
-//! The content of etcd's own snapshots: its keys with their history, its leases, its users and roles. Ours are made alike
-//! (`export`).
+//! Imports an etcd snapshot: keys with their history, leases, users and roles. `export` writes the same format.
 //!
-//! Not its members, alarms and log, which a new cluster does not want. Invariant: nothing is taken from a file whose SHA-256, which
-//! ends it, does not match.
+//! Members, alarms and the log are skipped, since a new cluster has its own. Invariant: nothing is imported unless the
+//! SHA-256 at the end of the file matches.
 
 pub(crate) mod export;
 mod users;
@@ -23,7 +22,7 @@ const HASH_LEN: u64 = 32;
 /// The file itself is a multiple of this.
 const BLOCK: u64 = 512;
 const CHUNK: usize = 1 << 20;
-/// A row's name: revision, `_`, number within it; and `t` when it deletes.
+/// Length of a row key: revision, `_`, sub-revision. A tombstone appends `t`.
 const NAME_LEN: usize = 17;
 const DELETES: u8 = b't';
 const FINISHED: &[u8] = b"finishedCompactRev";
@@ -34,10 +33,10 @@ const AUTH_REVISION: &[u8] = b"authRevision";
 const OWN: &str = "corten";
 const OWN_LEVEL: &[u8] = b"level";
 const OWN_HEAD: &[u8] = b"auth";
-/// Before a user's name: since when its tokens are good.
+/// Key prefix, before the user name, of the auth revision since which that user's tokens are valid.
 const OWN_USER: &[u8] = b"user/";
 
-/// Why a snapshot of etcd is not taken.
+/// Why an etcd snapshot cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdError {
     /// The file cannot be read, or it is damaged.
@@ -81,7 +80,7 @@ pub(crate) fn is_snapshot(file: &File) -> io::Result<bool> {
     bolt::is_bolt(file)
 }
 
-/// Fills an empty backend. Gives the number of rows. Blocks.
+/// Fills an empty backend. Returns the number of rows. Blocks.
 pub(crate) fn import(file: &File, backend: &dyn Backend) -> Result<u64, EtcdError> {
     check_hash(file)?;
     read(file, backend)
@@ -138,7 +137,7 @@ pub(crate) fn read(source: &dyn Source, backend: &dyn Backend) -> Result<u64, Et
     Ok(importer.finish(compacted)?)
 }
 
-/// What was to be compacted, whether or not that had been done.
+/// The compacted revision, whether the compaction was finished or only scheduled.
 fn compacted(bolt: &Bolt<'_>) -> Result<Revision, EtcdError> {
     let mut compacted = Revision::ZERO;
     each(bolt, "meta", |name, value| {
@@ -161,7 +160,7 @@ fn each(
     }
 }
 
-/// The name of a row.
+/// Encodes a row key.
 fn name(revision: Revision, sub: u64, deletes: bool) -> Vec<u8> {
     let mut name = Vec::with_capacity(NAME_LEN + 1);
     name.extend_from_slice(&revision.get().to_be_bytes());
@@ -171,7 +170,7 @@ fn name(revision: Revision, sub: u64, deletes: bool) -> Vec<u8> {
     name
 }
 
-/// Revision, number within it, and whether it deletes.
+/// Parses a row key into revision, sub-revision and tombstone flag.
 fn parse(name: &Bytes) -> Result<(Revision, u32, bool), EtcdError> {
     let odd = || EtcdError::Row("a revision");
     let (mut revision, rest) = name.split_at_checked(NAME_LEN).ok_or_else(odd)?;
@@ -283,7 +282,7 @@ pub(crate) mod tests {
     fn keys_keep_their_history_and_their_leases() {
         let backend = Arc::new(MemoryBackend::new());
         let rows = read(&Bytes::from(snapshot(false)), backend.as_ref()).expect("read");
-        // Two for each change, the lease, what hangs on it, and the head.
+        // Two rows per change, plus the lease, its attached key, and the head.
         assert_eq!(rows, 5 * 2 + 1 + 1 + 1);
         let (store, _) = Store::open(backend).expect("opened");
         assert_eq!(store.revision(), Revision::new(6));
@@ -316,7 +315,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_an_etcd_with_a_raised_revision_was_refused() {
+    fn a_snapshot_with_a_bumped_revision_is_imported() {
         let raised = [
             (name(2, 0, false), kv("a", 2, 2, 1, 0)),
             (name(1_000, 0, false), Vec::new()),
@@ -334,7 +333,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_a_whole_file_is_taken() {
+    fn only_an_intact_file_is_imported() {
         let mut file = snapshot(false);
         let whole = Bytes::from(file.clone());
         assert!(matches!(check_hash(&whole), Err(EtcdError::NoHash)));

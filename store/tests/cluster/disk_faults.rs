@@ -389,7 +389,7 @@ async fn a_member_that_cannot_write_its_log_ends_and_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_after_a_failed_sync_took_what_the_disk_had_lost_for_written() {
+async fn entries_read_after_a_failed_sync_are_made_durable() {
     let (disk, mut processes) = start(&[]);
     lead(&processes, 2).await;
     put(&processes, 2, "before", b"v").await;

@@ -1,7 +1,7 @@
-//! Backups in a folder.
+//! Backups in a local directory.
 //!
-//! Invariant: a name appears by a rename of a synced file, and the folder is synced after; so neither a crash nor a power
-//! cut leaves half a file under a name, and none takes back what was reported as written.
+//! Invariant: a file is synced, renamed, and then its directory is synced. A crash or power loss therefore leaves no
+//! partial file under a final name, and loses nothing that was reported as written.
 
 use std::fs::File;
 use std::io::{self, Read, Write as _};
@@ -20,7 +20,7 @@ pub(super) fn list(dir: &Path) -> Result<Vec<Item>, LocationError> {
     let mut items = Vec::new();
     for item in std::fs::read_dir(dir).map_err(fail)? {
         let item = item.map_err(fail)?;
-        // Not what symbolic links lead to, and not what has gone meanwhile.
+        // Does not follow symbolic links; skips files that were removed meanwhile.
         let Ok(meta) = item.metadata() else { continue };
         let Ok(name) = item.file_name().into_string() else {
             continue;
@@ -58,7 +58,7 @@ pub(super) fn put(dir: &Path, name: &str, content: &[u8]) -> Result<(), Location
 pub(super) fn open(dir: &Path, name: &str) -> Result<impl Read + Send + use<>, LocationError> {
     let path = dir.join(name);
     let file = File::open(&path).map_err(failed("open", path))?;
-    // What was just written is to be read from the disk, not from memory. Only advice: nothing depends on it.
+    // Drop the page cache, so that verification reads from the disk. Best effort.
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     Ok(file)
 }

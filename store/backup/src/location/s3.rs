@@ -47,13 +47,13 @@ const RETRY: RetryConfig = RetryConfig {
 /// Why a bucket cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum S3Error {
-    /// The address is not one.
+    /// The `s3://` address is invalid.
     #[error("{0:?} is not an address as in s3://bucket/prefix")]
     Address(String),
-    /// The endpoint is not one.
+    /// The endpoint URL is invalid.
     #[error("{0:?} is not an endpoint as in https://host:port")]
     Endpoint(String),
-    /// Nothing to sign with.
+    /// No credentials were given.
     #[error(
         "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a file with them"
     )]
@@ -61,7 +61,7 @@ pub enum S3Error {
     /// The file of credentials cannot be used.
     #[error("cannot use the credentials in {0}")]
     Credentials(PathBuf, #[source] io::Error),
-    /// Certificates of authorities cannot be read.
+    /// The CA certificates cannot be read.
     #[error("cannot read the CA certificates for the endpoint ({0})")]
     CaCertificates(String, #[source] io::Error),
     /// A setting cannot be sent in an HTTP header.
@@ -85,11 +85,11 @@ pub enum S3Error {
 /// How to reach a bucket.
 #[derive(Debug, Clone, Default)]
 pub struct S3Options {
-    /// `https://host:port` of a server other than Amazon's; buckets are then parts of the path.
+    /// `https://host:port` of a server other than Amazon's; selects path-style requests.
     pub endpoint: Option<String>,
-    /// Part of each signature.
+    /// The region, which is part of each signature.
     pub region: String,
-    /// Authorities of the endpoint's certificate, PEM; those of the system otherwise.
+    /// CA certificates (PEM) for the endpoint; default: those of the system.
     pub ca_file: Option<PathBuf>,
 }
 

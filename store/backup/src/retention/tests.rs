@@ -1,4 +1,4 @@
-//! What may go, as tables and against random histories.
+//! Retention rules, as table tests and against random histories.
 
 use proptest::prelude::*;
 
@@ -79,7 +79,7 @@ fn a_clock_that_stepped_back_costs_no_backup_that_is_needed() {
 }
 
 #[test]
-fn only_what_was_left_long_ago_is_cleared() {
+fn only_stale_files_are_cleared() {
     let now = Timestamp::from_second(1_000_000).expect("in range");
     let item = |name: &str, hours: i64| Item {
         name: name.to_owned(),

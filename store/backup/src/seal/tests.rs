@@ -1,4 +1,4 @@
-//! The envelope against everything that can happen to a file.
+//! The envelope under bit flips, truncation, reordering and wrong keys.
 
 use std::io::{Read as _, Write as _};
 
@@ -94,14 +94,14 @@ fn chunks_cannot_change_places_or_files() {
         assert!(open(&file, &key(1)).is_err(), "{order:?}");
     }
     assert!(open(&[header, part(0), part(2)].concat(), &key(1)).is_err());
-    // The same content under the same key is another file.
+    // The same content under the same key gives a different ciphertext.
     let other = seal(&content(3 * CHUNK_BYTES), &key(1));
     let mixed = [header, &other[HEADER_BYTES..]].concat();
     assert!(open(&mixed, &key(1)).is_err());
 }
 
 #[test]
-fn a_wrong_key_is_told_from_damage_and_from_a_missing_one() {
+fn a_wrong_key_is_distinguished_from_damage_and_from_a_missing_key() {
     let sealed = seal(b"content", &key(1));
     let words = |secret: &Secret| open(&sealed, secret).expect_err("does not open");
     assert!(
@@ -118,7 +118,7 @@ fn a_wrong_key_is_told_from_damage_and_from_a_missing_one() {
 }
 
 #[test]
-fn a_header_cannot_ask_for_work_without_end() {
+fn the_iteration_count_of_a_header_is_limited() {
     let passphrase = Secret::passphrase(b"0123456789abcdef".to_vec()).expect("long enough");
     let mut sealed = seal(b"content", &passphrase);
     sealed[9..13].copy_from_slice(&u32::MAX.to_be_bytes());

@@ -1,7 +1,7 @@
-//! The member that a backup is taken from.
+//! The client for the member that a backup is taken from.
 //!
-//! Invariant: everything of one backup comes from one member: only a member knows the hash of what it sent. Tokens end, and
-//! a large backup may take longer: whoever has a password logs in anew for each request.
+//! Invariant: all requests of one backup go to the same member, since only that member knows the hash of what it sent.
+//! A token may expire during a large backup, so a password login is repeated for each request.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -22,15 +22,15 @@ use tonic::{Request, Status, Streaming};
 
 use crate::rows;
 
-/// A member that does not answer for this long is passed over for the next.
+/// After this timeout the next endpoint is tried.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A silent connection is probed this often.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// The field of a request that carries a token.
+/// gRPC metadata key of the auth token.
 const TOKEN: &str = "token";
 
-/// Who asks, on a cluster with users (`etcdctl auth enable`). Shows no password when printed.
+/// Credentials for a cluster with auth enabled. `Debug` omits the password.
 #[derive(Clone)]
 pub struct Login {
     /// A user with the role root.
@@ -58,7 +58,7 @@ impl Login {
     }
 }
 
-/// A member, and who asks it.
+/// A connection to a member, with credentials.
 pub(super) struct Member {
     channel: Channel,
     login: Option<Login>,
@@ -107,31 +107,31 @@ impl Member {
 /// Members that a backup can be taken from, and how to reach them.
 #[derive(Debug, Clone, Default)]
 pub struct Source {
-    /// `http://`, `https://` or `unix://` addresses; the first that answers is taken.
+    /// `http://`, `https://` or `unix://` addresses; the first that responds is taken.
     pub endpoints: Vec<String>,
-    /// Authority of the members' certificates.
+    /// CA certificate for the members' certificates.
     pub ca_file: Option<PathBuf>,
-    /// Certificate to show.
+    /// Client certificate.
     pub cert_file: Option<PathBuf>,
     /// Its key.
     pub key_file: Option<PathBuf>,
-    /// Who asks, where the certificate does not say it.
+    /// User and password, unless the client certificate identifies the user.
     pub login: Option<Login>,
 }
 
-/// Why no member can be asked.
+/// Why no member can serve the backup.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// A file of the identity, or with the password, cannot be read.
+    /// A certificate, key or password file cannot be read.
     #[error("cannot read {0}")]
     File(PathBuf, #[source] std::io::Error),
-    /// An address is not one.
+    /// An endpoint is invalid.
     #[error("{0:?} is not an address of a member")]
     Address(String, #[source] tonic::transport::Error),
-    /// Nobody answers.
+    /// No endpoint responds.
     #[error("no member answers: {0}")]
     Nobody(String),
-    /// The member refuses.
+    /// The member returned an error.
     #[error("the member answers: {}", .0.message())]
     Member(tonic::Status),
 }

@@ -1,4 +1,4 @@
-//! Header blocks as the specification has them, and as it does not.
+//! Decoding of valid and invalid header blocks.
 
 use super::*;
 
@@ -54,9 +54,9 @@ fn requests_of_the_specification_are_read() {
 }
 
 #[test]
-fn the_table_forgets_the_oldest() {
+fn the_table_evicts_the_oldest_entry() {
     let mut decoder = Decoder::new();
-    // Room for one entry of a letter each.
+    // Room for one entry with a one-byte name and value.
     assert_eq!(read(&mut decoder, &[0x3f, 0x03]), Ok(vec![]));
     assert_eq!(decoder.bytes_max, 34);
     let name = |name: u8| [0x40, 1, name, 1, b'1'];
@@ -67,7 +67,7 @@ fn the_table_forgets_the_oldest() {
 }
 
 #[test]
-fn what_is_not_allowed_is_passed_on_as_such() {
+fn forbidden_fields_are_returned_as_malformed() {
     let mut decoder = Decoder::new();
     for block in [
         &[0x00, 1, b'A', 1, b'x'][..],
@@ -87,7 +87,7 @@ fn what_is_not_allowed_is_passed_on_as_such() {
 }
 
 #[test]
-fn what_cannot_be_read_is_refused() {
+fn undecodable_blocks_are_rejected() {
     let cases: [(&str, &[u8]); 8] = [
         ("no such entry", &[0x80]),
         ("beyond the table", &[0xff, 0x00]),

@@ -1,7 +1,7 @@
-//! Header blocks: what begins a request, and what ends one as trailers.
+//! HEADERS and CONTINUATION frames: request headers and trailers.
 //!
-//! Invariant: a block is decoded whatever becomes of its request, since later ones build on its table; and no more of it is kept than
-//! the bounds allow.
+//! Invariant: every block is decoded even if its request is rejected, because later blocks depend on the dynamic table.
+//! Nothing beyond the limits is kept.
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, header};
@@ -67,7 +67,7 @@ impl Machine {
             why: "headers that cannot be read",
         })?;
         if let Some(open) = self.streams.get_mut(&stream) {
-            // Trailers, which nothing here asks for.
+            // Request trailers, which no service uses.
             if std::mem::replace(&mut open.remote_closed, true) {
                 return Ok(self.refuse(stream, Code::StreamClosed));
             }
@@ -82,7 +82,7 @@ impl Machine {
             }));
         }
         if self.cut.contains(&stream) {
-            // Trailers may have been on their way when we had said all.
+            // Trailers may have been in flight when the response completed.
             let are_trailers = ended && !lines.malformed && lines.begun.is_none();
             return Ok(match are_trailers {
                 true => None,
@@ -94,7 +94,7 @@ impl Machine {
         }
         self.newest = stream;
         if self.draining == Draining::Gone {
-            // Behind the last that was promised an answer: the client asks somebody else.
+            // Beyond the last stream id of our GOAWAY: the client retries elsewhere.
             return Ok(None);
         }
         if number(self.streams.len()) >= self.limits.streams {
@@ -128,7 +128,7 @@ struct HeaderFields {
     malformed: bool,
 }
 
-/// What says what is asked for.
+/// The pseudo-headers of a request.
 #[derive(Default)]
 struct Begun {
     method: Option<Bytes>,
@@ -152,20 +152,20 @@ impl HeaderFields {
                     Pseudo::Authority => &mut begun.authority,
                     Pseudo::Path => &mut begun.path,
                 };
-                // Each once, and before all else.
+                // Each pseudo-header appears once, before all regular fields.
                 self.malformed = place.replace(value).is_some() || !self.headers.is_empty();
             }
             Field::Header(name, value) => {
                 let odd = is_of_http1(&name) || name == header::TE && value != "trailers";
                 self.malformed = odd;
-                // Several lines of one name are allowed, and mean a list.
+                // Repeated fields are allowed and form a list.
                 self.headers.append(name, value);
             }
             Field::Malformed { .. } => self.malformed = true,
         }
     }
 
-    /// The request, and the length that its body is said to have.
+    /// The request and its declared content-length; `None` if it is malformed.
     fn request(self, ended: bool) -> Option<(Request, Option<u64>)> {
         let begun = self.begun.filter(|_| !self.malformed)?;
         begun.scheme?;

@@ -1,6 +1,6 @@
-//! What a client sends, frame by frame. Those of headers are in `headers`.
+//! Handles incoming frames, except header frames (`headers`).
 //!
-//! Invariant: a fault of one request ends that request; one of the connection, or of what all requests share, ends the connection.
+//! Invariant: a stream error resets that stream; an error in shared state closes the connection.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
@@ -13,7 +13,7 @@ const SHORT_BYTES: usize = 4096;
 pub(super) type ReceiveResult = Result<Option<Event>, Failure>;
 
 impl Machine {
-    /// Takes frames from the front of `inbox` until one means something to others. None: more bytes are needed.
+    /// Consumes frames from `inbox` until one yields an event. `None`: more bytes are needed.
     pub(crate) fn next(&mut self, inbox: &mut BytesMut) -> ReceiveResult {
         if !self.has_preface {
             let preface = frame::PREFACE;
@@ -95,10 +95,10 @@ impl Machine {
                     false => frame::put_ping(self.out.tail(), frame::ACK, content),
                 }
             }
-            // The client closes the connection itself once it has its answers.
+            // The client closes the connection itself once it has its responses.
             frame::GOAWAY => on_connection(head)?,
             frame::WINDOW_UPDATE => return self.window_update(head, content),
-            // To be overlooked: that is how the protocol grows.
+            // Unknown frame types must be ignored.
             _ => {}
         }
         Ok(None)
@@ -136,7 +136,7 @@ impl Machine {
                 _ => {}
             }
         }
-        // Once, however often it stands there: each time all streams are gone through.
+        // Applied once per frame even if repeated, because it visits every stream.
         self.resize_windows(window)?;
         frame::put_head(self.out.tail(), 0, frame::SETTINGS, frame::ACK, 0);
         Ok(())
@@ -150,7 +150,7 @@ impl Machine {
             return Err(beyond_window());
         }
         let data = match unpadded(head, &content)? {
-            // It would hold all that was read with it.
+            // Copy short data, which would otherwise pin the whole read buffer.
             short if short.len() < SHORT_BYTES => Bytes::copy_from_slice(short),
             long => content.slice_ref(long),
         };
@@ -193,7 +193,7 @@ impl Machine {
         }))
     }
 
-    /// Somebody has read so much of some bodies: the client may send as much again.
+    /// Returns `bytes` of consumed body data to the connection's receive window.
     #[inline]
     pub(crate) fn consumed(&mut self, bytes: usize) {
         self.consumed += u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -204,7 +204,7 @@ impl Machine {
         }
     }
 
-    /// So much of it was of one stream.
+    /// Returns `bytes` of consumed body data to the stream's receive window.
     #[inline]
     pub(crate) fn consumed_of(&mut self, stream: u32, bytes: usize) {
         let Some(open) = self
@@ -270,10 +270,10 @@ impl Machine {
         Ok(None)
     }
 
-    /// Ends a stream for a fault of the client's, and has its work dropped.
+    /// Resets a stream for a client error. The event makes the connection drop its call.
     pub(super) fn refuse(&mut self, stream: u32, code: Code) -> Option<Event> {
         let was_open = self.streams.contains_key(&stream);
-        // A request that ends by a fault counts too.
+        // A stream error counts as overhead too.
         self.overhead += i64::from(was_open);
         self.reset(stream, code);
         was_open.then_some(Event::Gone { stream })
@@ -296,7 +296,7 @@ impl Stream {
         }
     }
 
-    /// Whether more of a body fits what was announced.
+    /// Counts body bytes. Returns whether they agree with the declared content-length.
     fn count(&mut self, bytes: usize, ended: bool) -> bool {
         let Some(announced) = &mut self.announced else {
             return true;
@@ -313,7 +313,7 @@ impl Stream {
 
 /// The stream of a frame that must have one.
 pub(super) fn request_stream(head: Head) -> Result<u32, Failure> {
-    // Those with even numbers are ours to begin, and we begin none.
+    // Even stream ids are for the server, which opens none.
     if head.stream.is_multiple_of(2) {
         return Err(Failure::protocol(
             "a frame of a stream that no client begins",
@@ -331,7 +331,7 @@ fn on_connection(head: Head) -> Result<(), Failure> {
     }
 }
 
-/// Content without its filling.
+/// The payload without padding.
 pub(super) fn unpadded(head: Head, content: &[u8]) -> Result<&[u8], Failure> {
     if !head.has(frame::PADDED) {
         return Ok(content);

@@ -1,6 +1,6 @@
-//! What a client is answered, as its windows allow.
+//! Sends responses under flow control.
 //!
-//! Invariant: of one answer everything goes out in order; of several that wait, each has its turn.
+//! Invariant: each response is sent in order, and waiting streams are served round-robin.
 
 use bytes::{BufMut as _, Bytes};
 use http::{HeaderMap, StatusCode};
@@ -8,19 +8,19 @@ use http::{HeaderMap, StatusCode};
 use super::super::frame::{self, Code};
 use super::{Failure, Machine, OUT_BYTES, PENDING_BYTES, STREAMS_PER_OVERHEAD};
 
-/// How an answer ends.
+/// How a response ends.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// With its last byte.
+    /// END_STREAM on a DATA frame.
     Plain,
-    /// As gRPC that went well.
+    /// With the trailers of a successful gRPC call.
     Fine,
-    /// With these lines.
+    /// With these trailers.
     Trailers(Box<HeaderMap>),
 }
 
 impl Machine {
-    /// Answers a gRPC request with one message, which has its prefix already.
+    /// Sends a complete unary gRPC response. `message` includes its prefix.
     pub(crate) fn answer(&mut self, stream: u32, message: Bytes) {
         let Some(open) = self.streams.get(&stream) else {
             return;
@@ -42,7 +42,7 @@ impl Machine {
         }
     }
 
-    /// Begins an answer. With `ended` that is all of it.
+    /// Sends response headers. With `ended` there is no body.
     pub(crate) fn begin(
         &mut self,
         stream: u32,
@@ -63,7 +63,7 @@ impl Machine {
         }
     }
 
-    /// Adds to the body of an answer.
+    /// Adds to the body of a response.
     pub(crate) fn data(&mut self, stream: u32, data: Bytes) {
         let open = self.streams.get_mut(&stream);
         if let Some(open) = open.filter(|_| !data.is_empty()) {
@@ -73,7 +73,7 @@ impl Machine {
         }
     }
 
-    /// Ends an answer, once all of its body is sent.
+    /// Ends a response, once all of its body is sent.
     pub(crate) fn end(&mut self, stream: u32, end: End) {
         match self.streams.get_mut(&stream) {
             Some(open) if !open.pending.is_empty() => open.end = Some(end),
@@ -98,7 +98,7 @@ impl Machine {
         std::mem::take(&mut self.unblocked)
     }
 
-    /// Makes frames of what waits, as far as the windows and the space for bytes ready to be written allow.
+    /// Frames pending data, as far as the send windows and the output buffer allow.
     pub(crate) fn pump(&mut self) {
         while self.out.len() < OUT_BYTES
             && let Some(stream) = self.waiting.pop_front()
@@ -120,7 +120,7 @@ impl Machine {
         self.window > 0 && !self.waiting.is_empty()
     }
 
-    /// Sends one frame of a stream's body, and its end behind the last.
+    /// Sends one DATA frame of a stream, and ends the stream after the last one.
     fn send_some(&mut self, stream: u32) {
         let Some(open) = self.streams.get_mut(&stream) else {
             return;
@@ -171,7 +171,7 @@ impl Machine {
         self.forget(stream);
     }
 
-    /// Lets go of a stream that was answered.
+    /// Removes a stream whose response is complete.
     fn forget(&mut self, stream: u32) {
         self.overhead = (self.overhead - 1).max(0);
         let open = self.streams.remove(&stream);
@@ -181,7 +181,7 @@ impl Machine {
         }
     }
 
-    /// Gives a stream its turn, if it has anything to send.
+    /// Queues a stream for sending, if it has anything to send.
     pub(super) fn enqueue(&mut self, stream: u32) {
         if let Some(open) = self.streams.get_mut(&stream)
             && !open.waits
@@ -193,7 +193,7 @@ impl Machine {
         }
     }
 
-    /// The client takes more or less of each stream from now on, and of those that are open.
+    /// Applies a new SETTINGS_INITIAL_WINDOW_SIZE to open and future streams.
     pub(super) fn resize_windows(&mut self, size: i64) -> Result<(), Failure> {
         let more = size - self.stream_window;
         if more == 0 {

@@ -35,12 +35,12 @@ fn greeting(settings: &[(u16, u32)]) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// All that a machine says about these bytes: events, and the failure that ends them.
+/// Feeds bytes and returns the resulting events and any failure as text.
 fn feed(machine: &mut Machine, bytes: &[u8]) -> Vec<String> {
     take(machine, &mut BytesMut::from(bytes))
 }
 
-/// The same, leaving what is not whole yet.
+/// Like `feed`, but leaves an incomplete frame in `inbox`.
 fn take(machine: &mut Machine, inbox: &mut BytesMut) -> Vec<String> {
     let mut said = Vec::new();
     loop {
@@ -69,7 +69,7 @@ fn take(machine: &mut Machine, inbox: &mut BytesMut) -> Vec<String> {
     }
 }
 
-/// Takes what is to be written, as frames.
+/// Drains the output as frames.
 fn sent(machine: &mut Machine) -> Vec<(Head, Vec<u8>)> {
     struct Sink(Vec<u8>);
     impl tokio::io::AsyncWrite for Sink {
@@ -123,7 +123,7 @@ fn body_of(frames: &[(Head, Vec<u8>)], stream: u32) -> usize {
 }
 
 #[test]
-fn a_request_is_heard_and_answered() {
+fn a_request_is_decoded_and_gets_its_response() {
     let mut machine = Machine::new(LIMITS);
     let bytes = [
         greeting(&[]),
@@ -152,10 +152,10 @@ fn a_request_is_heard_and_answered() {
     assert!(machine.streams.is_empty());
 }
 
-/// What is said, byte by byte, and what becomes of it.
+/// Name, input bytes and expected events.
 type Case = (&'static str, Vec<u8>, &'static [&'static str]);
 
-fn judge(cases: impl IntoIterator<Item = Case>) {
+fn check_cases(cases: impl IntoIterator<Item = Case>) {
     for (what, bytes, wanted) in cases {
         let mut machine = Machine::new(LIMITS);
         assert_eq!(feed(&mut machine, &greeting(&[])), [""; 0]);
@@ -168,7 +168,7 @@ fn head(flags: u8, stream: u32, content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_fault_of_the_connection_ends_it() {
+fn a_connection_error_closes_the_connection() {
     let cases: [Case; 12] = [
         ("an even stream", request(2), &["Protocol"]),
         (
@@ -227,13 +227,13 @@ fn a_fault_of_the_connection_ends_it() {
             &["Protocol"],
         ),
     ];
-    judge(cases);
+    check_cases(cases);
     let mut machine = Machine::new(LIMITS);
     assert_eq!(feed(&mut machine, b"GET / HTTP/1.1\r\n\r\n"), ["Protocol"]);
 }
 
 #[test]
-fn a_fault_of_one_request_ends_that_request() {
+fn a_stream_error_resets_only_that_stream() {
     let cases: [Case; 5] = [
         ("no path", head(HEADERS_DONE, 1, &POST[..2]), &[]),
         (
@@ -257,7 +257,7 @@ fn a_fault_of_one_request_ends_that_request() {
             &["1 POST b\"/x\" true", "1 gone"],
         ),
     ];
-    judge(cases);
+    check_cases(cases);
 }
 
 /// Regression: etcdctl 3.4 puts a whole URL into `:authority`, which general servers refuse; others leave it empty.
@@ -277,7 +277,7 @@ fn an_authority_may_be_anything() {
 }
 
 #[test]
-fn headers_without_end_end_the_connection() {
+fn a_continuation_flood_closes_the_connection() {
     let mut machine = Machine::new(LIMITS);
     let begun = [greeting(&[]), frame(frame::HEADERS, 0, 1, &POST)].concat();
     assert_eq!(feed(&mut machine, &begun), [""; 0]);
@@ -287,7 +287,7 @@ fn headers_without_end_end_the_connection() {
 }
 
 #[test]
-fn requests_taken_back_without_end_end_the_connection() {
+fn rapid_resets_close_the_connection() {
     let mut machine = Machine::new(LIMITS);
     feed(&mut machine, &greeting(&[]));
     let ended = (0..10_u32).find(|turn| {
@@ -304,7 +304,7 @@ fn requests_taken_back_without_end_end_the_connection() {
 
 /// Regression: each such setting in a frame went through all streams.
 #[test]
-fn windows_that_change_without_end_end_the_connection() {
+fn a_flood_of_window_changes_closes_the_connection() {
     let mut machine = Machine::new(LIMITS);
     feed(&mut machine, &greeting(&[]));
     for turn in 0..32 {
@@ -323,7 +323,7 @@ fn windows_that_change_without_end_end_the_connection() {
 
 /// Regression: requests ended by a fault were not counted.
 #[test]
-fn requests_that_end_by_faults_without_end_end_the_connection() {
+fn a_flood_of_stream_errors_closes_the_connection() {
     let mut machine = Machine::new(LIMITS);
     feed(&mut machine, &greeting(&[]));
     let ended = (0..10_u32).find(|turn| {
@@ -335,9 +335,9 @@ fn requests_that_end_by_faults_without_end_end_the_connection() {
     assert_eq!(ended.map(i64::from), Some(LIMITS.overhead));
 }
 
-/// Regression: what was on its way when we had said all ended the connection.
+/// Regression: trailers in flight after a complete response closed the connection.
 #[test]
-fn late_trailers_of_an_answered_request_are_overlooked() {
+fn late_trailers_of_a_completed_request_are_ignored() {
     let mut machine = Machine::new(LIMITS);
     feed(&mut machine, &[greeting(&[]), request(1)].concat());
     machine.answer(1, Bytes::from_static(b"early"));
@@ -349,9 +349,9 @@ fn late_trailers_of_an_answered_request_are_overlooked() {
     assert_eq!(feed(&mut machine, &late.concat()), ["3 POST b\"/x\" false"]);
 }
 
-/// Regression: requests that were on their way when we left were lost.
+/// Regression: requests in flight during GOAWAY were lost.
 #[test]
-fn what_was_begun_before_the_client_knew_is_answered() {
+fn requests_in_flight_during_goaway_are_served() {
     let mut machine = Machine::new(LIMITS);
     feed(&mut machine, &greeting(&[]));
     sent(&mut machine);
@@ -369,7 +369,7 @@ fn what_was_begun_before_the_client_knew_is_answered() {
 }
 
 #[test]
-fn an_answer_waits_for_the_windows() {
+fn a_response_waits_for_the_send_windows() {
     let mut machine = Machine::new(LIMITS);
     let settings = [(frame::INITIAL_WINDOW_SIZE, 10)];
     feed(
@@ -397,7 +397,7 @@ fn an_answer_waits_for_the_windows() {
 }
 
 #[test]
-fn nobody_is_asked_for_more_than_a_client_takes() {
+fn a_slow_client_gets_backpressure() {
     let mut machine = Machine::new(LIMITS);
     feed(&mut machine, &[greeting(&[]), request(1)].concat());
     machine.begin(1, http::StatusCode::OK, &HeaderMap::new(), false);
@@ -414,7 +414,7 @@ fn nobody_is_asked_for_more_than_a_client_takes() {
 proptest! {
     /// However the network cuts what a client sends, it means the same.
     #[test]
-    fn cuts_make_no_difference(cuts in prop::collection::vec(0_usize..400, 0..12)) {
+    fn input_fragmentation_does_not_change_the_events(cuts in prop::collection::vec(0_usize..400, 0..12)) {
         let bytes = [
             greeting(&[(frame::MAX_FRAME_SIZE, 20_000)]),
             frame(frame::HEADERS, 0, 1, &POST[..3]),

@@ -1,15 +1,15 @@
-//! What a bucket of S3 answers, which may be anybody's server.
+//! Responses of an S3 server, which is untrusted.
 
 use corten_store_backup::fuzzing::{check_listing, error_line, file_name};
 
 use super::super::run;
 use super::nothing;
 
-/// More letters of a bucket than this reach neither a log nor a terminal.
+/// No more characters than this may reach a log or a terminal.
 const ERROR_CHARS_MAX: usize = 1024;
 
 #[test]
-fn answers_of_a_bucket() {
+fn s3_responses() {
     let page = br#"<?xml version="1.0" encoding="UTF-8"?><ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">
         <Name>box</Name><Prefix>p/</Prefix><IsTruncated>true</IsTruncated><NextContinuationToken>t&#x31;&amp;2</NextContinuationToken>
         <Contents><Key>p/corten-1.corten</Key><LastModified>2026-01-01T00:00:00.000Z</LastModified><Size>77</Size></Contents>

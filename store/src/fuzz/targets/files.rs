@@ -14,7 +14,7 @@ use crate::raft::{known_peers, mark};
 use crate::recovery::repair::{ledger, log};
 use crate::rocks::settle_for_tests;
 
-/// A folder, and a name in it.
+/// A directory, and a name in it.
 struct File {
     dir: tempfile::TempDir,
     name: &'static str,
@@ -40,7 +40,7 @@ impl File {
 }
 
 #[test]
-fn the_name_of_the_tables() {
+fn the_current_file() {
     let file = File::new("CURRENT");
     let tables = file.dir().join("db-3");
     std::fs::create_dir(&tables).expect("made");
@@ -56,7 +56,7 @@ fn the_name_of_the_tables() {
 }
 
 #[test]
-fn the_note_of_a_log() {
+fn the_log_made_marker() {
     let file = File::new("log-made");
     let of = |member| Identity {
         cluster: 7,
@@ -71,7 +71,7 @@ fn the_note_of_a_log() {
 }
 
 #[test]
-fn notes_of_repairs() {
+fn the_repair_ledger() {
     let repairs = File::new("repairs");
     let config = Config {
         data_dir: repairs.dir().to_owned(),
@@ -92,7 +92,7 @@ fn notes_of_repairs() {
 }
 
 #[test]
-fn marks_of_damage() {
+fn the_damage_marker() {
     let file = File::new("DAMAGED");
     mark::set(file.dir(), "a block of 000007.sst").expect("set");
     run("DAMAGED", &[file.read()], nothing, |bytes| {
@@ -102,7 +102,7 @@ fn marks_of_damage() {
 }
 
 #[test]
-fn peers_that_were_known() {
+fn the_known_peers_file() {
     let file = File::new("peers");
     let known = known_peers::Peers::from([
         vec!["http://10.0.0.2:2380".to_owned()],
@@ -124,7 +124,7 @@ fn peers_that_were_known() {
 }
 
 #[test]
-fn what_operators_keep_in_files() {
+fn secret_and_credential_files() {
     let file = File::new("secret");
     let path = file.dir().join(file.name);
     let corpus = [

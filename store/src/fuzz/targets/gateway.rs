@@ -11,7 +11,7 @@ use super::super::run;
 use super::nothing;
 use crate::http::Gateway;
 
-/// A body that comes in pieces of so many bytes.
+/// A body that arrives in chunks of `piece` bytes.
 fn body(bytes: &[u8], piece: usize) -> Body {
     let pieces: Vec<_> = bytes.chunks(piece).map(Bytes::copy_from_slice).collect();
     let frames = pieces

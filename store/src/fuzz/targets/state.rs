@@ -1,4 +1,4 @@
-//! A small state with everything in it, and a use of all reading code on a state that is not to be trusted.
+//! A small state with every kind of row, and calls of all reading code on an untrusted state.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use prost::Message as _;
 
 use crate::snapshot::etcd::export::Export;
 
-/// Users and roles, which are told apart from the last command on.
+/// Commands that create users and roles; the last one enables auth.
 fn users() -> Vec<Command> {
     use Change as C;
     let user = |name: &str| AuthUserPassword {
@@ -66,7 +66,7 @@ fn users() -> Vec<Command> {
     changes.into_iter().map(command).collect()
 }
 
-/// Somebody of every kind is in it.
+/// A state with every kind of row.
 pub(super) fn state() -> Arc<dyn Backend> {
     let backend: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
     let (store, mut writer) = Store::open(Arc::clone(&backend)).expect("opened");
@@ -127,7 +127,7 @@ pub(super) fn state() -> Arc<dyn Backend> {
     backend
 }
 
-/// What `corten backup` would be given of it.
+/// The state in the row format.
 pub(super) fn backup() -> Vec<u8> {
     let mut bytes = Vec::new();
     rows::write(state().snapshot().as_ref(), |piece| {
@@ -138,7 +138,7 @@ pub(super) fn backup() -> Vec<u8> {
     bytes
 }
 
-/// What everybody else is given, without the hash.
+/// The state in etcd's snapshot format, without the hash.
 pub(super) fn file_of_etcd() -> Vec<u8> {
     let state = state();
     let snapshot = state.snapshot();
@@ -219,7 +219,7 @@ pub(super) fn use_rows(backend: &Arc<MemoryBackend>) {
     panic!("the compaction goes on for ever");
 }
 
-/// Asks for whoever is there, and for somebody who is not, what they may do.
+/// Checks the permissions of every user, and of an unknown one.
 fn use_users(auth: &Auth) {
     let key = |text: &'static [u8]| Bytes::from_static(text);
     let everything = Span::new(&key(b"\0"), &key(b"\0"));

@@ -1,4 +1,4 @@
-//! What a user shows to say who it is.
+//! Auth tokens as presented by clients.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn tokens_with_and_without_a_good_seal() {
     let whole = URL_SAFE_NO_PAD.decode(&token).expect("our encoding");
     let said = whole[..whole.len() - 32].to_vec();
     run("tokens", &[said, whole.clone()], nothing, |bytes| {
-        // With the key of the cluster anything can be said; still only users are believed to be there.
+        // With the cluster's key any content can be signed, but only existing users are accepted.
         let owner = tokens::check(&auth, &tokens::sealed(&auth, bytes.to_vec()), NOW);
         if let Some(name) = owner {
             assert!(auth.user(&name).is_some(), "{name} is nobody");

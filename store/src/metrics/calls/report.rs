@@ -1,7 +1,6 @@
-//! The figures of calls as Prometheus reads them.
+//! Encodes the call statistics for Prometheus.
 //!
-//! Counts nothing. Invariant: a method is there from its first call on, with its calls that went well and with each code that
-//! was ever answered.
+//! Invariant: a method appears from its first call on, with the code OK and every other code it has returned.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -38,7 +37,7 @@ const CODE_NAMES: [&str; CODES] = [
 type Labels = [(&'static str, &'static str); 3];
 
 impl Calls {
-    /// What was called so far.
+    /// The methods that were called at least once.
     fn used(&self) -> impl Iterator<Item = (Labels, Kind, &MethodStats)> {
         let all = METHODS.iter().zip(&self.0.methods);
         let used = all.filter(|(_, stats)| stats.started.load(Ordering::Relaxed) > 0);
@@ -86,7 +85,7 @@ impl Calls {
         Ok(())
     }
 
-    /// How long calls with one answer took; that of a stream says nothing.
+    /// Latency of unary calls. The duration of a stream is not meaningful.
     fn took(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let help = "Time that calls of clients took";
         let name = "grpc_server_handling_seconds";

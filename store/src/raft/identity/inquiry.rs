@@ -1,7 +1,7 @@
-//! Asking the other members whether they know this one, before it takes part with an empty folder.
+//! Asks the peers whether they know this member, before it starts with an empty data directory.
 //!
-//! Decides nothing about consensus. Invariant: only the leader knows which members hold a part of its log, so nobody is
-//! taken for new while a leader is there that has not been heard.
+//! Invariant: only the leader knows which members hold log entries, so a member is not treated as new while a leader
+//! exists that has not responded.
 
 use std::error::Error;
 use std::io;
@@ -23,28 +23,27 @@ use crate::raft::types::{MemberId, Node};
 
 /// A joining member asks this long for the cluster before it gives up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a founding member waits for a leader that others name, and for members that are there and very busy. One that
-/// is starting says so, and one that is down refuses the connection.
+/// How long a bootstrapping member waits for a leader that peers name, and for busy peers. A starting peer responds,
+/// and a stopped one refuses the connection.
 const BOOTSTRAP_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a founding member asks again where nothing answers and nothing refuses: a host that is off looks like that,
-/// and so does one that is overloaded for a moment.
+/// How long a bootstrapping member retries a peer that neither responds nor refuses the connection. Its host may be off
+/// or briefly overloaded.
 const NO_RESPONSE_WAIT: Duration = Duration::from_secs(3);
 
 /// How long one member may take to name the leader.
 const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What one member says.
+/// The result of querying one peer.
 enum Answer {
-    /// It works in a cluster.
+    /// It is a running member of a cluster.
     Works(pb::MembersResponse),
     /// It is starting, or nothing listens there.
     Absent,
-    /// Nothing is known about it.
+    /// It did not respond.
     Silent,
 }
 
-/// Asks the other founding members whether this one has worked before: then its folder was lost, and it must not forget
-/// what it voted for.
+/// Fails if the peers know that this member has run before: its data directory was lost, and with it its vote.
 pub(crate) async fn refuse_if_known(
     settings: &Settings,
     own: Identity,
@@ -82,7 +81,7 @@ pub(crate) async fn refuse_if_known(
 pub(crate) async fn leader(settings: &Settings, own: Identity) -> Option<(MemberId, Node)> {
     let answers = ask_all(settings, LEADER_QUERY_TIMEOUT).await;
     let here = working(&answers).filter(|answer| answer.cluster_id == own.cluster);
-    // Who leads knows best; a follower may name one that was.
+    // Prefer the leader's own response; a follower may name a former leader.
     let mut named: Vec<_> = here.filter(|answer| answer.leader != 0).collect();
     named.sort_by_key(|answer| !answer.leads);
     let node = |answer: &&pb::MembersResponse| {
@@ -109,7 +108,7 @@ pub(super) async fn join(settings: &Settings) -> Result<Identity, IdentityError>
             return Err(IdentityError::DataLost(settings.config.name.clone()));
         }
         let late = Instant::now() >= give_up;
-        // Followers may not know yet that it has worked; they are believed only when no leader can be heard.
+        // Followers may not know yet that this member has run. They count only when no leader responds.
         refuse_beyond(settings, found.iter().map(|(_, answer)| *answer))?;
         if let Some((identity, _)) = found.iter().find(|(_, answer)| answer.leads || late) {
             return Ok(*identity);
@@ -171,7 +170,7 @@ fn others(settings: &Settings) -> known_peers::Peers {
     others
 }
 
-/// The way to other members, before there is consensus.
+/// A dialer for use before Raft has started.
 pub(crate) fn dialer(settings: &Settings) -> Arc<dyn Dial> {
     Arc::new(HostNetwork::new(peer_tls(settings)))
 }

@@ -1,6 +1,6 @@
-//! Compaction by itself, when the operator has asked for it: decided on the leader, agreed on like any other.
+//! Automatic compaction: the leader decides and proposes it. `corten_store_core::compactor` picks the revision.
 //!
-//! Not how far (`corten_store_core::compactor`). Invariant: a member that does not lead remembers nothing.
+//! Invariant: a member that is not the leader keeps no compactor state.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ pub(crate) async fn run_compactor(member: Arc<Member>, retention: Retention, shu
         };
         match member.propose(&request).await {
             Ok(_) => tracing::info!(revision = %target, "compacted"),
-            // The next look goes at least as far.
+            // The next attempt compacts at least as far.
             Err(error) => tracing::debug!(%error, "cannot compact now"),
         }
     }

@@ -1,12 +1,11 @@
-//! ReadIndex: the leader confirms that it still is one, and names the index that a linearizable read must see.
+//! ReadIndex: the leader confirms its leadership and returns the index that a linearizable read must see. `read` waits
+//! for that index to be applied.
 //!
-//! Does not wait for that index to be applied (`read`). Invariant: the confirmation is younger than the question; nobody's
-//! word counts that was given before a reader came.
+//! Invariant: only acknowledgements given after the read arrived count.
 //!
-//! A follower that asks gives its own word with the question: "I follow you, in this term." Where it and the leader are a
-//! quorum, as two of three are, the leader need not ask anybody else: one round trip instead of two. For a newer leader
-//! to exist by then, one of the two must have voted for it: the follower before it spoke, or the leader before it
-//! looked; and both would know.
+//! A follower sends its current vote with the request. If it and the leader form a quorum, as two of three do, the
+//! leader asks nobody else, which saves a round trip. This is safe: a newer leader would need the vote of one of the
+//! two, and that would show in the follower's vote or in the leader's own state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,17 +22,17 @@ use crate::raft::read::{ReadError, ReadIndex};
 use crate::raft::transport::connect::{PeerChannel, Peers};
 use crate::raft::types::{LogId, MemberId, Vote};
 
-/// A leader that does not answer for this long is asked again, or its successor is.
+/// Timeout of one ReadIndex request, after which it is retried.
 const READ_ATTEMPT: Duration = Duration::from_secs(1);
 
-/// Whom a follower followed when it asked.
+/// The vote of a follower at the time of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FollowerVote {
     pub(crate) member: MemberId,
     pub(crate) vote: Vote,
 }
 
-/// What consensus knows at one moment.
+/// A consistent view of the Raft state.
 #[derive(Debug)]
 struct RaftView {
     vote: Vote,
@@ -75,12 +74,12 @@ async fn standing(raft: &Raft) -> Result<RaftView, ReadError> {
 }
 
 impl Member {
-    /// As leader: confirms the leadership with a quorum and names the index that a read must see.
+    /// On the leader: confirms the leadership with a quorum and names the index that a read must see.
     pub(crate) async fn confirm_leadership(&self) -> Result<LogId, ReadError> {
         confirm(&self.parts.raft).await
     }
 
-    /// As `confirm_leadership`, with the word of the follower that asks.
+    /// Like `confirm_leadership`, but counts the vote of the requesting follower.
     pub(crate) async fn confirm_leadership_with(
         &self,
         follower_vote: &FollowerVote,
@@ -138,7 +137,7 @@ impl ReadSource {
 }
 
 impl ReadIndex for ReadSource {
-    /// Asks until a leader answers; the gate sets the deadline. Asking twice harms nobody.
+    /// Retries until a leader responds; the gate sets the deadline. The request is idempotent.
     async fn read_index(&self) -> Result<u64, ReadError> {
         loop {
             match timeout(READ_ATTEMPT, self.ask()).await {
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_about_another_term_or_leader_counts_for_nothing() {
+    fn a_vote_for_another_term_or_leader_does_not_count() {
         let three = standing(&[&[1, 2, 3]]);
         assert_eq!(three.confirmed_by(ME, &follower_vote(4)), None);
         assert_eq!(three.confirmed_by(ME, &follower_vote(6)), None);

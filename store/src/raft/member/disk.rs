@@ -1,9 +1,11 @@
-//! Watches whether the disk with the log answers, and gives the leadership away when it does not.
+//! Detects a stalled WAL disk on the leader and transfers the leadership.
 //!
-//! A leader needs its own disk least of all: the others' copies commit, and its heartbeats touch no file. So nobody would
-//! notice a leader whose disk is dead, until its tables can take no more and every write hangs, with nobody standing for
-//! election. Not for disks that fail: those end the member at once. Invariant: the leadership is only given to a voter
-//! whose log holds what this member could not write, so that a storage that hangs for all moves nothing.
+//! A leader can commit through its followers, and its heartbeats touch no file. A stalled disk would therefore trigger
+//! no election, even once the tables block and every write hangs. Disk errors are different: they stop the member at
+//! once.
+//!
+//! Invariant: leadership goes only to a voter that has entries this member could not write, so a stall of shared
+//! storage moves nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +18,12 @@ use super::Member;
 use crate::raft::tables::Backlog;
 use crate::raft::types::MemberId;
 
-/// Looks per election timeout.
+/// Checks per election timeout.
 const POLLS_PER_ELECTION: u32 = 4;
-/// Election timeouts after which a leader whose disk does not answer is one no more. Handing over costs clients an answer or
-/// two, and until the tables are full, a leader without a disk costs them nothing: so not at the first hiccup.
+/// Election timeouts of stall before a transfer. A transfer fails a few requests, while a short stall costs clients
+/// nothing.
 const ELECTIONS: u32 = 4;
-/// A disk that is always slow is no reason: only one that takes this many times what it usually does.
+/// A stall must also last this multiple of the disk's average latency, so a consistently slow disk does not count.
 const TIMES_USUAL: u32 = 4;
 
 /// How long a leader waits for its disk.
@@ -61,7 +63,7 @@ pub(crate) async fn watch_disk(member: Arc<Member>, election: Duration, shutdown
         if let Some(to) = member.voter_ahead() {
             tracing::warn!(%to, ?lasts, "transferring leadership because the WAL disk is stalled");
             asked = Some(Instant::now());
-            // Consensus may itself be waiting for the disk; then nobody hears from this leader any more, and that will do.
+            // Raft itself may be blocked on the disk. Then heartbeats stop, and an election follows anyway.
             let trigger = member.raft().trigger();
             let given = trigger.transfer_leader(to);
             if let Ok(Err(_)) = timeout(election, given).await {
@@ -77,19 +79,19 @@ impl Member {
         self.parts.metrics.wal_in_flight.lasts()
     }
 
-    /// How far the tables are behind.
+    /// The compaction backlog of the tables.
     pub(crate) fn backlog(&self) -> Backlog {
         self.parts.jobs.tables().backlog()
     }
 
-    /// How long the disk with the log has not answered, if that is too long.
+    /// How long the WAL disk has been stalled, if that exceeds the warning threshold.
     pub(crate) fn disk_hangs(&self, election: Duration) -> Option<Duration> {
         let lasts = self.log_waits();
         let usual = self.parts.metrics.wal_in_flight.usual();
         (lasts >= stall_threshold(election, usual) / 2).then_some(lasts)
     }
 
-    /// As leader: the voter whose log goes furthest, if it goes further than what this member's disk has.
+    /// On the leader: the voter whose log goes furthest, if it goes further than what this member's disk has.
     fn voter_ahead(&self) -> Option<MemberId> {
         if !self.parts.raft.is_leader() {
             return None;
@@ -108,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patience_grows_with_a_disk_that_is_always_slow() {
+    fn the_stall_threshold_grows_with_the_average_disk_latency() {
         let seconds = Duration::from_secs;
         assert_eq!(stall_threshold(seconds(1), Duration::ZERO), seconds(4));
         assert_eq!(

@@ -1,8 +1,7 @@
-//! Leases where they are counted: at the leader, in elapsed time, outside the log.
+//! Lease expiry: the leader tracks TTLs in monotonic time, outside the log, with `corten_store_core::lessor`.
 //!
-//! Not what a lease is (`corten_store_core::lessor`). Invariant: only a leader whose lease on the leadership is valid
-//! renews; and what a leader decides by its count (revocations, checkpoints) is proposed for its own term, so that it has
-//! no effect once another has counted.
+//! Invariant: only a leader with a valid leader lease renews. Revocations and checkpoints are proposed for its own
+//! term, so they have no effect under a later leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,19 +20,19 @@ use super::{Member, REQUEST_TIMEOUT};
 use crate::raft::transport::connect::PeerChannel;
 use crate::replica::{LeaseTtl, ProposeError};
 
-/// How late an expired lease may be noticed; etcd looks as often.
+/// Interval of the expiry check, as in etcd.
 const TICK: Duration = Duration::from_millis(500);
-/// What a member knows of its own counting.
+/// This member's state as lessor.
 #[derive(Default)]
 pub(super) struct LessorState {
-    /// The term in which this member counts leases; 0 when it does not.
+    /// The term in which this member is the lessor; 0 when it is not.
     term: AtomicU64,
-    /// Held while checkpoints are on their way into the log: what makes the log forget one must come after it.
+    /// Held while checkpoints are proposed, so that an entry which clears a checkpoint is ordered after it.
     pub(super) checkpoints: tokio::sync::Mutex<()>,
 }
 
 impl Member {
-    /// Asks the leader what a lease has left.
+    /// Asks the leader for the remaining TTL of a lease.
     pub(crate) async fn lease_ttl(&self, id: LeaseId) -> Result<Option<LeaseTtl>, ProposeError> {
         let (leader, node) = self.leader().ok_or(ProposeError::NoLeader)?;
         if leader == self.id() {
@@ -74,7 +73,7 @@ impl Member {
         let reply = self.propose(&request(command, term)).await?;
         match reply.result {
             Some(pb::raft_reply::Result::LeaseCheckpoint(_)) => Ok(()),
-            // The term has passed: somebody else counts.
+            // The term has changed, so another leader is the lessor.
             _ => Err(ProposeError::LeaderChanged),
         }
     }
@@ -87,7 +86,7 @@ impl Member {
         Ok(self.engine().lease_ttl(id))
     }
 
-    /// Leading, not deposed without knowing it, and counting leases. Gives the term.
+    /// Checks that this member is still the leader and the lessor. Returns the term.
     pub(super) async fn ensure_lessor(&self) -> Result<u64, ProposeError> {
         let linearizer = self
             .parts
@@ -110,7 +109,7 @@ impl Member {
     }
 }
 
-/// Counts leases down while this member leads. Runs until `shutdown`.
+/// Expires leases while this member is the leader. Runs until `shutdown`.
 pub(crate) async fn run_lessor(member: Arc<Member>, grace: Duration, shutdown: Shutdown) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

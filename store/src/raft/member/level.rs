@@ -1,8 +1,7 @@
-//! Raises the cluster's level once every member says that it understands a higher one.
+//! Raises the cluster level (`corten_store_core::level`) once every member supports a higher one.
 //!
-//! Not what a level means (`corten_store_core::level`). Invariant: the level is proposed for the leader's own term, with no
-//! change of members under way, so nobody that does not know it is a member when it is agreed on; and whoever comes later
-//! asks for the level before it joins.
+//! Invariant: the level is proposed for the leader's own term, with no membership change in progress, so every member
+//! supports it when it commits. Later members check the level before they join.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +14,10 @@ use pb::raft_request::Command;
 use super::Member;
 use crate::raft::types::Node;
 
-/// How often the leader looks. Short, since a new cluster refuses users and roles until then; it costs a few comparisons.
+/// Short, because a new cluster rejects users and roles until the level rises. A check costs a few comparisons.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// As leader: raises the level when all are ready. Runs until `shutdown`.
+/// On the leader: raises the level when all are ready. Runs until `shutdown`.
 pub(crate) async fn raise_level(member: Arc<Member>, shutdown: Shutdown) {
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -60,7 +59,7 @@ impl Member {
     }
 }
 
-/// The highest level that all members, learners included, understand. One that has not started has said nothing yet.
+/// The highest level that all members, including learners, support. A member that never started has published none.
 fn understood<'a>(members: impl Iterator<Item = &'a Node>) -> Option<u32> {
     members
         .map(|node| if node.started { node.max_level } else { 0 })
@@ -80,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_of_all_members_counts() {
+    fn the_lowest_supported_level_counts() {
         let of = |nodes: &[Node]| understood(nodes.iter());
         assert_eq!(of(&[node(true, 2), node(true, 1), node(true, 2)]), Some(1));
         assert_eq!(

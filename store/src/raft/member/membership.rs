@@ -1,7 +1,6 @@
-//! Changing who is a member: always decided by the leader, one change at a time.
+//! Membership changes: decided by the leader, one at a time.
 //!
-//! Not the identity of members (`identity`). Invariant: a new member gets a vote only after it has caught up, so adding
-//! one never costs the quorum, however long it takes to start.
+//! Invariant: a new member stays a learner until it has caught up, so adding one never endangers the quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use crate::raft::transport::connect::PeerChannel;
 use crate::raft::types::{MemberId, Node, StoredMembership, TypeConfig};
 use crate::replica::{MemberChange, ProposeError};
 
-/// A learner this close to the leader's log may vote.
+/// A learner within this many entries of the leader's log may be promoted.
 const PROMOTE_LAG_MAX: u64 = 1_000;
 /// How often the leader looks for learners that have caught up.
 const PROMOTE_EVERY: Duration = Duration::from_millis(500);
@@ -33,8 +32,8 @@ const PROMOTE_EVERY: Duration = Duration::from_millis(500);
 pub(crate) const LEARNERS_MAX: usize = 1;
 
 impl Member {
-    /// The membership in effect. The consensus task tells of it at the end of its turn, and by then a change may have been
-    /// agreed on, applied and answered: what is applied here counts if it is newer.
+    /// The effective membership. openraft publishes its metrics late, possibly after a change was applied and
+    /// acknowledged, so the applied membership wins if it is newer.
     pub(crate) fn membership(&self) -> Arc<StoredMembership> {
         let metrics = self.parts.raft.server_metrics();
         let reported = Arc::clone(&metrics.borrow_watched().membership_config);
@@ -46,8 +45,8 @@ impl Member {
         }
     }
 
-    /// The members as etcd's API shows them: as this member has applied them, so that whoever is listed with a vote has one
-    /// for good. While a change is under way, and until it is committed, the old voters must agree to everything too.
+    /// The member list for etcd's API, from the applied membership, so that a listed voter is committed as one. Until a
+    /// change commits, the old voters are still needed for every quorum.
     pub(crate) fn members(&self) -> Vec<etcdserverpb::Member> {
         let mut stored = self.applied().membership();
         if stored.log_id().is_none() {
@@ -65,7 +64,7 @@ impl Member {
         membership.nodes().map(member).collect()
     }
 
-    /// The membership as members tell each other.
+    /// The membership as a peer message.
     pub(crate) fn members_message(&self) -> pb::MembersResponse {
         let leader = self.leader().map_or(0, |(id, _)| id.0);
         let membership = Some(codec::stored_membership_to_pb(&self.membership()));
@@ -201,7 +200,7 @@ impl Member {
         if learners >= LEARNERS_MAX {
             return Err(ProposeError::TooManyLearners);
         }
-        // The time makes an address that comes back a new member; nothing else depends on it.
+        // The time only salts the id, so that a reused address becomes a new member.
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
@@ -255,18 +254,18 @@ impl Member {
             .await
     }
 
-    /// Whether two sets of voters must agree to everything, as between the two entries of a change.
+    /// Whether the cluster is in joint consensus.
     fn is_joint(&self) -> bool {
         self.membership().membership().get_joint_config().len() > 1
     }
 
-    /// Ends a change whose leader was lost between its two entries: nobody else would, and both sets of voters would have to
-    /// agree until the next change.
+    /// Completes a change whose leader was lost during joint consensus. Otherwise the joint configuration would last
+    /// until the next change.
     async fn finish_change(&self) -> Result<(), ProposeError> {
         let _turn = self.changes.lock().await;
-        // It may have been this leader's own, which is over now.
+        // Check again: it may have been this leader's own change, now complete.
         if self.is_joint() {
-            // Nothing added to the newer set leaves that set alone.
+            // An empty change leaves joint consensus for the new voter set.
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
             self.write_membership(nothing).await?;
             tracing::info!("completed a membership change that a previous leader began");
@@ -309,7 +308,7 @@ impl Member {
         &self,
         change: ChangeMembers<MemberId, Node>,
     ) -> Result<(), ProposeError> {
-        // Two entries, of which the first alone leaves two sets of voters: a caller that goes away must not end it there.
+        // A change takes two entries. A cancelled caller must not leave the cluster in joint consensus.
         let raft = self.parts.raft.clone();
         let changing = spawn("change-members", TaskKind::Background, async move {
             Box::pin(raft.change_membership(change, false)).await
@@ -350,8 +349,7 @@ impl Member {
 /// Longer than several heartbeats at any sensible setting.
 const ALIVE_WITHIN: Duration = Duration::from_secs(5);
 
-/// As leader: gives their vote to added members that have caught up, and ends what an earlier leader has begun. Runs until
-/// `shutdown`.
+/// On the leader: promotes learners that have caught up, and completes interrupted changes. Runs until `shutdown`.
 pub(crate) async fn promote_learners(member: Arc<Member>, shutdown: Shutdown) {
     let mut tick = tokio::time::interval(PROMOTE_EVERY);
     loop {
@@ -423,7 +421,7 @@ fn change_error(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> 
     }
 }
 
-/// A leader's refusal, back as the error it was: the texts are unique.
+/// Maps a leader's status back to its error by the message, which is unique.
 fn known_error(status: &tonic::Status) -> ProposeError {
     use ProposeError as E;
     let known = [
@@ -454,7 +452,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_survive_the_way_from_the_leader() {
+    fn errors_of_the_leader_round_trip() {
         for error in [
             ProposeError::LearnerNotReady,
             ProposeError::PeerUrlExists,

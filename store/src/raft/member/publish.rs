@@ -1,7 +1,6 @@
-//! Tells the cluster what only the member itself knows: its name, where clients reach it, which cluster levels it
-//! understands, and that it has started.
+//! Publishes this member's name, client URLs, supported cluster level and started flag, once per start.
 //!
-//! Runs once per start. Invariant: it changes nothing when the membership says the same already.
+//! Invariant: nothing is proposed if the membership already has these values.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,7 @@
-//! Takes back this member's NOSPACE alarm once there is space again, so that freeing space is all that an operator does; and
-//! raises it when the disk comes near its end without a put of this member's clients: by others' puts, or by other files.
+//! Maintains this member's NOSPACE alarm: clears it when space is available again, and raises it when the disk fills up
+//! through replicated writes or other files. The services raise it for their own puts.
 //!
-//! Not the raising of it for the quota: that is done where puts come in. Invariant: only an alarm of this member's own is taken back,
-//! and only well below the quota, so that it does not come and go with every put.
+//! Invariant: only this member's alarm is cleared, and only well below the quota, so that it does not flap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +15,9 @@ use tokio::time::Instant;
 use super::Member;
 use crate::offload::offload;
 
-/// How often an alarm that is on is looked at.
+/// Interval of the space check.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a full store is tidied up.
+/// Interval at which a full store reclaims space.
 const RECLAIM_EVERY: Duration = Duration::from_secs(10);
 /// Percent of the quota below which there is space again.
 const FREE_BELOW: u64 = 90;
@@ -57,7 +56,7 @@ pub(crate) async fn run_quota(member: Arc<Member>, shutdown: Shutdown) {
     }
 }
 
-/// Gives whether it is so; the next look tries again.
+/// Returns whether it succeeded; the next check retries.
 async fn set_alarm(member: &Member, action: AlarmAction) -> bool {
     let command = Some(Command::Alarm(AlarmRequest {
         action: action as i32,
@@ -85,7 +84,7 @@ impl Member {
         self.disk_free().saturating_sub(reserve)
     }
 
-    /// Bytes that the disk has left. One that does not say is taken for endless: the log finds its end.
+    /// Free disk space in bytes. Unlimited if it cannot be read; then the WAL detects a full disk.
     fn disk_free(&self) -> u64 {
         match rustix::fs::statvfs(&self.parts.incoming) {
             Ok(disk) => disk.f_bavail.saturating_mul(disk.f_frsize),
@@ -97,8 +96,8 @@ impl Member {
     }
 }
 
-/// Has the engine give back what deletions and compaction have freed, which it would do only along with later writes; and
-/// those are refused.
+/// Makes RocksDB reclaim the space of deleted rows. It normally does so during later writes, which a full store
+/// rejects.
 async fn reclaim(member: &Member, last: &mut Option<Instant>) {
     if last.is_some_and(|last| last.elapsed() < RECLAIM_EVERY) {
         return;
@@ -115,7 +114,7 @@ fn has_space(member: &Member) -> bool {
     let limit = member.quota_bytes();
     let free_below = limit / 100 * FREE_BELOW;
     let below_quota = limit == 0 || member.engine().store().size().allocated < free_below;
-    // A little more than the reserve, so that the alarm does not come and go.
+    // Require a little more than the reserve, so that the alarm does not flap.
     let reserve = member.parts.disk_reserve;
     below_quota && member.disk_room() >= reserve / 100 * (100 - FREE_BELOW)
 }

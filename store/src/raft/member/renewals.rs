@@ -1,7 +1,6 @@
-//! Keep-alives on their way to the leader, together: one call, and one look whether this member still leads, for all
-//! that wait.
+//! Batches lease keep-alives: one request to the leader and one leadership check per batch.
 //!
-//! Does not count time (`leases`). Invariant: a renewal is answered by a leader that was one after the renewal was asked for.
+//! Invariant: a renewal is granted by a member that was the leader after the renewal was requested.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -19,20 +18,20 @@ use crate::replica::ProposeError;
 
 /// Leases of one call to the leader, as peer.proto says.
 pub(crate) const RENEWAL_BATCH_MAX: usize = 1024;
-/// A keep-alive that finds a checkpoint has it forgotten and tries again; a second time only if another one is made at
-/// that very moment.
+/// A keep-alive that finds a checkpoint clears it and retries. A further retry is needed only if it races with a new
+/// checkpoint.
 const ATTEMPTS: usize = 3;
 
-/// Seconds to live by lease; those that are not there do not live.
+/// TTL in seconds by lease. Unknown and expired leases are absent.
 type Renewed = BTreeMap<LeaseId, i64>;
 
-/// Who waits for the renewal of what.
+/// A pending renewal.
 pub(super) struct Waiting {
     id: LeaseId,
     answer: oneshot::Sender<Result<Option<i64>, ProposeError>>,
 }
 
-/// Makes the rounds of a member's keep-alives.
+/// Starts the keep-alive batcher of a member.
 pub(super) fn start(member: Weak<Member>) -> Batcher<Waiting> {
     Batcher::start("renewals", RENEWAL_BATCH_MAX, move |waiting, permit| {
         let member = member.clone();
@@ -45,7 +44,7 @@ pub(super) fn start(member: Weak<Member>) -> Batcher<Waiting> {
             drop(permit);
             for Waiting { id, answer } in waiting {
                 let own = result.as_ref().map(|renewed| renewed.get(&id).copied());
-                // Who gave up does not mind.
+                // The caller may have been cancelled.
                 let _ = answer.send(own.map_err(Clone::clone));
             }
         }
@@ -78,7 +77,7 @@ impl Member {
         Ok(renewed)
     }
 
-    /// One call to the leader. Gives how many leases it answered for, which is at least one.
+    /// One call to the leader. Returns how many leases it answered for, which is at least one.
     async fn renew_there(
         &self,
         ids: &[LeaseId],

@@ -1,6 +1,4 @@
-//! What a member says about itself.
-//!
-//! Reads openraft's metrics; changes nothing.
+//! The status of a member, read from openraft's metrics.
 
 use std::sync::Arc;
 
@@ -44,8 +42,8 @@ impl Member {
         }
     }
 
-    /// Whether this member still takes itself for the leader, though no quorum has answered it for long: the others may have
-    /// elected another, and whoever watches here with `hasleader` must look elsewhere.
+    /// Whether this member still acts as leader without a recent quorum acknowledgement. Another may have been elected,
+    /// so watchers with `hasleader` must reconnect elsewhere.
     fn has_lost_quorum(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let alone = metrics.membership_config.voter_ids().nth(1).is_none();
         if alone || metrics.current_leader != Some(self.id()) {
@@ -55,12 +53,12 @@ impl Member {
         answered.is_some_and(|at| at.elapsed() > self.parts.quorum_timeout)
     }
 
-    /// The counters for what goes to and fro between this member and another one.
+    /// The traffic counters for a peer.
     pub(crate) fn traffic_with(&self, member: MemberId) -> Traffic {
         self.parts.metrics.traffic_with(&member)
     }
 
-    /// As leader: the other voter that lags least.
+    /// On the leader: the other voter that lags least.
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
         let metrics = self.parts.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -76,7 +74,7 @@ impl Member {
     }
 }
 
-/// Counts the leaders that come. Runs until `shutdown`.
+/// Counts leader changes. Runs until `shutdown`.
 pub(crate) async fn count_leaders(member: Arc<Member>, shutdown: Shutdown) {
     let mut news = member.parts.raft.server_metrics();
     let mut last = None;
@@ -89,7 +87,7 @@ pub(crate) async fn count_leaders(member: Arc<Member>, shutdown: Shutdown) {
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            // Cancel-safe: only tells that there is something to look at.
+            // Cancel-safe: it only signals a change.
             changed = news.changed() => if changed.is_err() {
                 return;
             },

@@ -1,7 +1,7 @@
-//! What is ready together, cut into messages.
+//! Splits a batch of items into messages of limited size.
 //!
-//! Invariant: no message holds more than one item once it is beyond the limit, so that many large ones do not make a message
-//! that the other member refuses.
+//! Invariant: a message beyond the limit holds a single item, so that many large items cannot exceed the peer's message
+//! limit.
 
 /// Bytes after which a message takes no more.
 const BYTES_MAX: usize = 4 << 20;

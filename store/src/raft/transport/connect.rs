@@ -1,7 +1,7 @@
-//! Connections to the other members: one per member and lane, opened on first use and reopened when broken.
+//! Peer connections: one per member and channel, opened on first use and reopened when broken.
 //!
-//! Does not know what is said over them. Invariant: every call carries the cluster id and the id of the member it is
-//! meant for, so that a reused address or a foreign cluster is refused instead of obeyed.
+//! Invariant: every call carries the cluster id and the target's member id, so a reused address or a foreign cluster is
+//! rejected.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::raft::types::{MemberId, Node};
 pub(crate) const CLUSTER_KEY: &str = "corten-cluster-id";
 /// Metadata key of the member a call is meant for.
 pub(crate) const TARGET_KEY: &str = "corten-to";
-/// Metadata key of the member that calls; only for its counts, and absent before it has an id.
+/// Metadata key of the calling member. Used only for metrics, and absent before it has an id.
 pub(crate) const SOURCE_KEY: &str = "corten-from";
 
 /// Longer than any round trip that Raft can work with; shorter than an election timeout.
@@ -97,7 +97,7 @@ pub(crate) struct Peers {
     clients: Mutex<HashMap<(MemberId, PeerChannel), CachedClient>>,
 }
 
-/// Where a member was reached, and the connection.
+/// The peer URLs that a client was created for, and the client.
 type CachedClient = (Vec<String>, Client);
 
 impl Peers {

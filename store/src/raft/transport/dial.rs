@@ -1,6 +1,6 @@
-//! Opening a connection to another member.
+//! Opens connections to peers.
 //!
-//! Does not know what is said over it. Invariant: a URL that asks for TLS is never dialled without.
+//! Invariant: an https URL is never dialled without TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// A way to members.
+/// Connects to peers; the simulation has its own implementation.
 pub(crate) trait Dial: Send + Sync + 'static {
-    /// Connects to the first of `urls` that answers.
+    /// Connects to the first of `urls` that responds.
     fn dial(&self, urls: Arc<[String]>) -> BoxFuture<'static, io::Result<Box<dyn Connection>>>;
 }
 

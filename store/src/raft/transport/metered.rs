@@ -1,7 +1,6 @@
-//! Connections to another member whose bytes are counted.
+//! Counts the bytes of outgoing peer connections. Incoming ones are counted in `server::peers`.
 //!
-//! Not those that the other member has opened: what comes over them is counted where it comes in (`service`). Invariant:
-//! counting changes nothing of what is said.
+//! Invariant: the data passes unchanged.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -15,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::dial::{Connection, Dial};
 use crate::metrics::Traffic;
 
-/// A way to one member that counts what goes over it.
+/// A dialer that counts the traffic to one peer.
 pub(super) struct Metering {
     dialer: Arc<dyn Dial>,
     traffic: Traffic,
@@ -44,7 +43,7 @@ impl Dial for Metering {
     }
 }
 
-/// Counts as a failure unless it is told otherwise: whoever takes too long is dropped, and never returns.
+/// Counts a failure on drop unless disarmed, because a dial that times out is dropped and never returns.
 struct Attempt(Option<Counter>);
 
 impl Drop for Attempt {

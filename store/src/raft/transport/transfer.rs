@@ -26,7 +26,7 @@ use crate::raft::types::{SnapshotMeta, TypeConfig, Vote};
 
 /// Small enough to keep heartbeats of the same process from waiting, large enough to keep a disk busy.
 const CHUNK_BYTES: usize = 512 << 10;
-/// Between two parts; a disk that takes longer for half a megabyte is as good as gone.
+/// Timeout between two parts. A disk that needs longer for 512 KiB counts as failed.
 const PART: Duration = Duration::from_secs(60);
 /// Chunks read ahead of the network.
 pub(crate) const CHUNKS_AHEAD: usize = 8;
@@ -44,7 +44,7 @@ pub(crate) async fn send(
         send_parts(vote, snapshot, parts),
     );
     let answer = client.install_snapshot(ReceiverStream::new(stream)).await;
-    // The receiver's refusal says more than the reader's "nobody listens".
+    // The receiver's error is more informative than the reader's closed channel.
     let answer = match (answer, reader.await) {
         (Err(status), Ok(Err(error))) if error.kind() != io::ErrorKind::BrokenPipe => {
             return Err(Status::internal(format!(
@@ -119,11 +119,11 @@ pub(crate) struct Received {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
     pub(crate) dir: SnapshotDir,
-    /// Of all its files.
+    /// Total size of its files.
     pub(crate) bytes: u64,
 }
 
-/// Receives a snapshot into a fresh folder under `parent`.
+/// Receives a snapshot into a fresh directory under `parent`.
 pub(crate) async fn receive(
     mut stream: Streaming<pb::SnapshotRequest>,
     parent: &Path,
@@ -141,7 +141,7 @@ pub(crate) async fn receive(
     let (target, files) = (dir.clone(), head.files);
     let begun = offload(move || Arrival::begin(files, target)).await;
     let mut arrival = begun.map_err(ended)?.map_err(disk)?;
-    // The connection's own window is what arrives ahead of the disk.
+    // The HTTP/2 window provides the read-ahead.
     while !arrival.complete {
         let Some(message) = next(&mut stream).await? else {
             return Err(disk(io::Error::new(
@@ -160,7 +160,7 @@ pub(crate) async fn receive(
     })
 }
 
-/// The next part. A sender whose disk hangs answers the connection's own questions all the same.
+/// The next part, with a timeout: a sender with a stalled disk still responds to keepalive pings.
 async fn next(
     stream: &mut Streaming<pb::SnapshotRequest>,
 ) -> Result<Option<pb::SnapshotRequest>, Status> {

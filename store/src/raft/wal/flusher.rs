@@ -50,7 +50,7 @@ impl Flusher {
         }
     }
 
-    /// Waits for something to write; false: there will be nothing any more.
+    /// Waits for work. Returns `false` once the log is closed and drained.
     fn wait(&self) -> bool {
         let mut state = self.shared.state.lock();
         loop {
@@ -101,7 +101,7 @@ impl Flusher {
     }
 }
 
-/// After a failure: answers what was queued before callers could see it.
+/// Fails the operations that were queued before a failure became visible.
 fn refuse(ops: Vec<Op>) {
     for op in ops {
         if let Op::Done(callback) = op {
@@ -110,11 +110,11 @@ fn refuse(ops: Vec<Op>) {
     }
 }
 
-/// A sync that takes longer is told in the log: so does etcd, from as many seconds on.
+/// A slower fsync is logged, at the same threshold as in etcd.
 const SLOW: Duration = Duration::from_secs(1);
 
 struct Writer {
-    /// Of the file that is written to.
+    /// Path of the active segment.
     path: PathBuf,
     slow: LogLimiter,
     dir: PathBuf,

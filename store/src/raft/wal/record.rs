@@ -1,8 +1,7 @@
-//! The bytes of one log record: `[len u32][crc u32][kind u8][payload]`, padded to eight bytes.
+//! The encoding of a WAL record: `[len u32][crc u32][kind u8][payload]`, padded to eight bytes.
 //!
-//! Not responsible for files or for what records mean. Invariant: a record is accepted only when its checksum,
-//! chained from the record before it, matches; so bytes left over from an earlier life of the file never come back. And its
-//! last byte has two bits or more: a write that ended before it lacks more than a flipped bit takes (see `ending`).
+//! Invariant: the checksum is chained from the previous record, so stale bytes in a file are never accepted. The last
+//! byte of a record has at least two bits set, so a torn write cannot look like a single bit flip (see `torn_tail`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -12,13 +11,14 @@ pub(super) const HEADER_LEN: usize = 9;
 pub(super) const ALIGN: usize = 8;
 /// Larger than any request the client API admits, by far; a bigger length is garbage, not a record.
 pub(super) const PAYLOAD_LEN_MAX: usize = 256 << 20;
-/// Follows a payload whose last byte has fewer than two bits: field 15 with the value 127, which decoders of all versions skip.
+/// Appended to a payload whose last byte has fewer than two bits set: protobuf field 15 with the value 127, which all
+/// versions skip.
 const CLOSING: [u8; 2] = [15 << 3, 127];
 
 /// What a record's payload is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// First record of a segment: everything that earlier segments would have told.
+    /// First record of a segment: the state carried over from earlier segments.
     Head = 1,
     /// One log entry (`LogEntry`).
     Entry = 2,
@@ -59,7 +59,7 @@ pub(super) fn padded_len_max(message_len: usize) -> usize {
     padded_len(message_len + CLOSING.len())
 }
 
-/// Appends one record to `out` and moves the checksum chain on. Gives the bytes that it takes in the file.
+/// Appends one record to `out` and moves the checksum chain on. Returns the bytes that it takes in the file.
 ///
 /// `fill` writes exactly `message_len` bytes, a protobuf message.
 pub(super) fn put(
@@ -93,7 +93,7 @@ pub(super) fn put(
     padded
 }
 
-/// What stands before a payload, as it was read.
+/// A record header, not yet validated.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) len: usize,
@@ -101,7 +101,7 @@ pub(super) struct Header {
     pub(super) kind: u8,
 }
 
-/// The header at `at`, whatever it says.
+/// Reads the header at `at` without validating it.
 pub(super) fn header(data: &Bytes, at: usize) -> Option<Header> {
     let header = data.get(at..at + HEADER_LEN)?;
     let word = |from| u32::from_le_bytes(header[from..from + 4].try_into().expect("four bytes"));
@@ -146,7 +146,7 @@ pub(super) fn parse(data: &Bytes, at: usize, chain: u32) -> Option<Parsed> {
     })
 }
 
-/// Checks one record read by itself, when the chain before it is not at hand: `crc` is what the index remembers.
+/// Validates a single record. `chain` is the previous record's checksum, taken from the index.
 pub(super) fn parse_lone(data: &Bytes, chain: u32) -> Option<Bytes> {
     parse(data, 0, chain).map(|parsed| parsed.payload)
 }

@@ -1,10 +1,11 @@
-//! Reads the log files back after a start.
+//! Reads the WAL segments at startup.
 //!
-//! Not responsible for repairing what a disk lost: that is an error. Invariant: only the end of the last file may be
-//! unreadable, and only as a write that did not finish leaves it; anything else that is unreadable stops the member.
-//! Names of deleted files may come back after a loss of power, each on its own: files before a gap count as deleted
-//! when the ones after it are whole without them. What was read of the last file is written again before it counts as durable:
-//! after a sync that failed it may be in memory alone, and no later sync would say so.
+//! Invariant: only a torn write at the end of the last segment is tolerated; any other unreadable data stops the
+//! member.
+//!
+//! Deleted segments may reappear individually after a power loss, so segments before a gap count as deleted if the
+//! later ones are complete without them. The records of the last segment are rewritten before they count as durable:
+//! after a failed fsync they may exist only in the page cache, and no later fsync would report that.
 
 use std::io;
 
@@ -51,7 +52,7 @@ pub(super) fn recover(options: &WalOptions) -> Result<(State, Box<dyn DiskFile>)
                 tail = Some((segment, records, end));
             }
             Some(end) => return Err(corrupt(options, segment, end.offset, "more records")),
-            // The crash came while the file was being begun; nothing in it was ever acknowledged.
+            // The crash happened while the segment was being created; nothing in it was acknowledged.
             None if last => {
                 disk.remove(&path).map_err(named)?;
                 segments.pop();
@@ -91,11 +92,11 @@ pub(super) fn recover(options: &WalOptions) -> Result<(State, Box<dyn DiskFile>)
     Ok((state, file))
 }
 
-/// Bytes in one write of what was read.
+/// Bytes per write when the last segment is rewritten.
 const REWRITE: usize = 1 << 20;
 
-/// Writes the good records again, and wipes what follows them, so that no leftover byte is ever read as a record again. The
-/// space that the file has stays its own: on a full disk it could not be had again.
+/// Rewrites the valid records and zeroes the rest, so that stale bytes are never read as a record. The file keeps its
+/// allocated space, which a full disk could not provide again.
 fn reopen(options: &WalOptions, segment: u64, records: &[u8]) -> io::Result<Box<dyn DiskFile>> {
     let file = options.disk.open(&segment_path(&options.dir, segment))?;
     for (number, part) in records.chunks(REWRITE).enumerate() {
@@ -121,7 +122,7 @@ fn read_segment(
 ) -> Result<Option<Tail>, WalError> {
     let bad = |offset: usize, what: &str| corrupt(options, segment, offset, what);
     let Some(parsed) = record::parse(data, 0, first_chain(segment)) else {
-        // Votes may follow it: a file with a damaged head is not one that was being begun.
+        // Votes may follow a damaged head, so it must not be mistaken for an unfinished new segment.
         if torn_tail::is_damaged(data, 0, first_chain(segment)) {
             return Err(bad(0, "a head record that matches its checksum"));
         }

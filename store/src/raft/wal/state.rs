@@ -54,7 +54,7 @@ pub(super) enum Op {
     Rotate {
         segment: u64,
     },
-    /// Once everything before is durable.
+    /// Call back once everything before is durable.
     Done(Done),
     /// Once everything before is durable: these files are no longer needed.
     Delete(Vec<u64>),
@@ -74,7 +74,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Index of the last entry that is in files with the batch.
+    /// Index of the last entry that is on disk once the batch is written.
     pub(super) fn last(self) -> Option<u64> {
         self.next.checked_sub(1)
     }
@@ -106,7 +106,7 @@ pub(super) struct State {
     closed: bool,
     failed: Option<String>,
     segment_bytes: u64,
-    /// Somebody needs the entries: purges wait.
+    /// Purges are deferred.
     held: bool,
     put_off: Option<LogId>,
 }
@@ -193,7 +193,7 @@ impl State {
         Ok(())
     }
 
-    /// Adds an entry that has its place in a file.
+    /// Adds an entry whose file position is assigned.
     pub(super) fn push(&mut self, entry: Entry, location: Location, cache_bytes: usize) {
         if self.slots.is_empty() {
             self.cached_from = self.cached_from.max(self.first);
@@ -266,18 +266,18 @@ impl State {
         }
     }
 
-    /// From now on purges wait.
+    /// Starts deferring purges.
     pub(super) fn hold(&mut self) {
         self.held = true;
     }
 
-    /// Purges wait no more. Gives the one that did.
+    /// Stops deferring purges. Returns the deferred purge, if any.
     pub(super) fn release_hold(&mut self) -> Option<LogId> {
         self.held = false;
         self.put_off.take()
     }
 
-    /// Whether a purge is to wait. One beyond the last entry never is: what is appended next would not follow.
+    /// Whether a purge is deferred. One beyond the last entry never is, because the next append would leave a gap.
     pub(super) fn defers_purge(&mut self, upto: LogId) -> bool {
         let wait = self.held && upto.index < self.next_index();
         if wait {
@@ -361,7 +361,7 @@ impl State {
         self.evict(cache_bytes);
     }
 
-    /// All entries recovered from files are in files.
+    /// Marks all entries as written, after recovery.
     pub(super) fn all_written(&mut self) {
         self.written = self.next_index();
     }

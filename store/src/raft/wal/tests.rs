@@ -117,7 +117,7 @@ fn a_truncation_holds_over_a_restart_also_down_to_nothing() {
 }
 
 #[test]
-fn purged_files_go_and_what_they_told_stays_known() {
+fn purged_segments_are_deleted_and_their_state_is_kept() {
     let dir = tempfile::tempdir().expect("temp dir");
     {
         let wal = Wal::open(options(dir.path())).expect("open");
@@ -133,7 +133,7 @@ fn purged_files_go_and_what_they_told_stays_known() {
         assert_eq!(wal.vote(), Some(Vote::new(9, MemberId(1))));
         assert_eq!(wal.bounds(), (Some(id(1, 79)), Some(id(1, 100))));
         assert_eq!(all(&wal).first().map(|entry| entry.log_id), Some(id(1, 80)));
-        // As after a snapshot was installed: the log begins anew beyond its end.
+        // As after a snapshot was installed: the log begins again beyond its end.
         wal.purge(id(4, 500)).expect("accepted");
         append(&wal, vec![entry(4, 501, 10)]);
     }
@@ -143,7 +143,7 @@ fn purged_files_go_and_what_they_told_stays_known() {
 }
 
 #[test]
-fn a_deletion_that_a_loss_of_power_took_back_in_part_stopped_the_member() {
+fn purged_segments_that_reappear_after_a_power_loss_are_tolerated() {
     let dir = tempfile::tempdir().expect("temp dir");
     let copy = tempfile::tempdir().expect("temp dir");
     let entries: Vec<Entry> = (0..60).map(|index| entry(1, index, 100)).collect();
@@ -193,7 +193,7 @@ fn a_file_missing_among_those_in_use_stops_the_member() {
 }
 
 #[test]
-fn a_folder_has_one_writer() {
+fn a_wal_directory_has_one_writer() {
     let dir = tempfile::tempdir().expect("temp dir");
     let wal = Wal::open(options(dir.path())).expect("open");
     assert!(matches!(
@@ -206,7 +206,7 @@ fn a_folder_has_one_writer() {
 }
 
 #[test]
-fn the_commit_position_is_written_along() {
+fn the_commit_position_is_written_with_the_next_batch() {
     let dir = tempfile::tempdir().expect("temp dir");
     {
         let wal = Wal::open(options(dir.path())).expect("open");
@@ -243,7 +243,7 @@ fn a_restart_keeps_the_space_that_the_log_has() {
 }
 
 #[test]
-fn a_log_that_cannot_write_says_so_to_everyone() {
+fn a_write_failure_reaches_every_caller() {
     let dir = tempfile::tempdir().expect("temp dir");
     let wal = Wal::open(options(dir.path())).expect("open");
     append(&wal, vec![entry(1, 0, 10)]);
@@ -327,7 +327,7 @@ proptest! {
 }
 
 #[test]
-fn entries_that_somebody_holds_outlive_a_purge() {
+fn a_purge_guard_defers_the_purge() {
     let dir = tempfile::tempdir().expect("temp dir");
     let wal = Arc::new(Wal::open(options(dir.path())).expect("open"));
     append(&wal, (0..10).map(|index| entry(1, index, 10)).collect());

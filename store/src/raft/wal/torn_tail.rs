@@ -1,17 +1,16 @@
-//! Tells damage to the log from the end that an unfinished write leaves.
+//! Distinguishes damage from the torn tail of an unfinished write.
 //!
-//! Not what a good record is (`record`). Space is reserved as zeros and disks write whole sectors, so what an unfinished
-//! write lacks is zero: in whole sectors, or from some byte on.
+//! Space is preallocated as zeros and disks write whole sectors, so a torn write leaves zeros: in whole sectors, or
+//! from some byte on.
 //!
-//! The length of a record has no checksum of its own: that would take a new format of the files, which the version before could
-//! not read when it is gone back to. The record's checksum covers it, and that suffices: a record that is whole once another
-//! length is taken was written whole, and its length is wrong. The same goes for one wrong bit anywhere else. All that it costs
-//! is two more bytes where a record would end in a zero or a single bit, since then a write that lacked its last byte alone
-//! would look the same (`record::put`).
+//! The record length has no checksum of its own, because a new format would prevent a rollback to the previous version.
+//! The record's checksum suffices: if it matches with another length, the record was written completely and its length
+//! is damaged. The same holds for one flipped bit elsewhere. The cost is two extra bytes where a record would end in a
+//! byte with fewer than two bits set (`record::put`).
 //!
-//! Invariant: a record that one flipped bit made unreadable is damaged. One that an unfinished write left is not, but by a chance
-//! of one in 2³² for each of its bits. (Where a sector had one bit set and now has none, it may have been either: that counts as
-//! damage, which loses nothing.)
+//! Invariant: a record made unreadable by one flipped bit is classified as damaged. A torn record is not, except with a
+//! probability of one in 2³² per bit. A sector that lost its only set bit is ambiguous and counts as damage, which
+//! loses nothing.
 
 use bytes::Bytes;
 
@@ -19,9 +18,9 @@ use super::record::{
     self, ALIGN, HEADER_LEN, Header, Kind, PAYLOAD_LEN_MAX, checksum, padded_len, parse,
 };
 
-/// What a disk writes whole or not at all.
+/// The unit of atomic disk writes, in bytes.
 const SECTOR: usize = 512;
-/// No record but an entry is larger, by far.
+/// Generous size limit in bytes for records other than entries.
 const SMALL_LEN_MAX: usize = 512;
 
 /// Whether the unreadable record at `at`, which follows one with the checksum `chain`, was damaged after it was written, and
@@ -33,7 +32,7 @@ pub(super) fn is_damaged(data: &Bytes, at: usize, chain: u32) -> bool {
     if header == Header::default() {
         return false;
     }
-    // A length lies within one sector: an unfinished write leaves none that the record cannot have.
+    // The length lies within one sector, so a torn write cannot leave an impossible one.
     let is_small = Kind::from_byte(header.kind).is_some_and(|kind| kind != Kind::Entry);
     if header.len > PAYLOAD_LEN_MAX || is_small && header.len > SMALL_LEN_MAX {
         return true;
@@ -61,8 +60,8 @@ fn is_zero(data: &[u8]) -> bool {
     data.iter().all(|byte| *byte == 0)
 }
 
-/// Whether the record is whole with another length: one that differs in a bit, or the one with which it ends the log, whatever
-/// became of the length.
+/// Whether the checksum matches with another length: one that differs in a single bit, or the one that reaches the end
+/// of the written data.
 fn has_wrong_length(data: &Bytes, at: usize, chain: u32, header: &Header) -> bool {
     let written = data.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
     let to_the_end = written.saturating_sub(at + HEADER_LEN);
@@ -78,8 +77,8 @@ fn has_wrong_length(data: &Bytes, at: usize, chain: u32, header: &Header) -> boo
 /// The polynomial of the checksum, its lowest bit first.
 const CRC32C: u32 = 0x82f6_3b78;
 
-/// Whether the record is whole but for one bit of its checksum, its kind or its payload. What a bit does to a checksum depends on
-/// its distance from the end alone, and no two of a record do the same.
+/// Whether the record is valid except for one bit of its checksum, kind or payload. A bit's effect on the CRC depends
+/// only on its distance from the end, and is unique within a record.
 fn has_wrong_bit(data: &Bytes, at: usize, chain: u32, header: &Header) -> bool {
     let Some(body) = record::body(data, at, header.len) else {
         return false;
@@ -90,8 +89,8 @@ fn has_wrong_bit(data: &Bytes, at: usize, chain: u32, header: &Header) -> bool {
     difference.is_power_of_two() || of_bits.any(|bit| bit == difference)
 }
 
-/// Bytes that the search below may hash. Content that looks like headers everywhere would make it take hours; by then it has
-/// been shown that much was written, and a member that refuses to start is the safe answer.
+/// Limit on the bytes that the search hashes; header-like content could make it take hours. At the limit much was
+/// evidently written, so reporting damage is the safe result.
 const SEARCH_BYTES_MAX: usize = 256 << 20;
 
 /// Whether somewhere behind `at` a record follows another by its chained checksum.

@@ -1,6 +1,6 @@
-//! The leader's state, beside a member's own.
+//! Fetches the leader's snapshot into a staging directory, without installing it.
 //!
-//! Does not put it in the place of anything. Invariant: what `fetch` gives arrived whole, and every row of it was read.
+//! Invariant: what `fetch` returns arrived completely, and every row was read once.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,17 +21,17 @@ use crate::raft::transport::transfer;
 use crate::raft::types::{LogId, MemberId};
 use crate::rocks::{Rocks, RocksOptions};
 
-/// Where it is put, within the data folder. What is there at a start is of no use to anybody.
+/// The staging directory within the data directory. Its content is stale after a restart.
 const DIRECTORY: &str = "repair";
 
-/// The leader reads its own rows and asks the others for theirs before it sends anything.
+/// The leader verifies its own rows and compares hashes before it sends anything.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Tables that came from the leader.
 pub(crate) struct Fetched {
-    /// A folder as `Rocks` opens it.
+    /// A directory as `Rocks` opens it.
     pub(crate) tables: PathBuf,
-    /// The position that they stand at.
+    /// Their applied log position.
     pub(crate) at: LogId,
 }
 
@@ -45,7 +45,7 @@ pub(crate) async fn clear(data_dir: &Path) -> Result<(), Refusal> {
     .await
 }
 
-/// Does something with a path, which may take long.
+/// Runs a blocking file operation on a path.
 async fn on_disk<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,

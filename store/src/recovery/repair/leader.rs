@@ -1,8 +1,7 @@
-//! The leader's part in another member's repair: whether it may begin, a new member in the place of one that lost its log,
-//! and the state to repair it from.
+//! The leader's side of a repair: permits it, replaces a member that lost its log, and provides the snapshot.
 //!
-//! Not the damaged member's part (`crate::recovery::repair`, `repair_self`). Invariant: nobody is helped unless a quorum has just confirmed
-//! this leader, and the voters that answer are a majority without the one that is helped.
+//! Invariant: a repair proceeds only if a quorum has just confirmed this leader, and the responding voters form a
+//! majority without the damaged member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +18,7 @@ use crate::raft::member::{Member, REQUEST_TIMEOUT};
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::types::{MemberId, Node, TypeConfig, Vote};
 
-/// A member that is being repaired and has not been heard of for so long does not keep others waiting.
+/// After this long without contact, a member under repair no longer blocks other repairs.
 const REPAIR_SLOT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The leader's state for another member.
@@ -34,7 +33,7 @@ fn never(why: String) -> Status {
 }
 
 impl Member {
-    /// As leader: a member says that it is damaged. Gives the id with which it is to go on.
+    /// On the leader: handles a member's damage report. Returns the id that the member must use from now on.
     pub(crate) async fn repair_here(&self, request: pb::RepairRequest) -> Result<MemberId, Status> {
         let id = MemberId(request.member);
         self.confirm_leadership().await.map_err(|error| {
@@ -53,14 +52,14 @@ impl Member {
             return Ok(id);
         }
         let new = self.replace(id).await?;
-        // The alarm goes along: it is off once the new member's keys agree.
+        // The alarm moves to the new id, and is cleared once its keys agree.
         self.set_corrupt(new, true).await?;
         self.disarm_departed().await;
         self.take_turn(new);
         Ok(new)
     }
 
-    /// As leader: everything that was acknowledged before the call, for a member that repairs itself.
+    /// On the leader: a snapshot with every write acknowledged before the call, for a member under repair.
     pub(crate) async fn snapshot_for(&self, id: MemberId) -> Result<(Vote, Snapshot), Status> {
         self.check_known(id)?;
         let index = self.confirm_leadership().await.map_err(later)?.index;
@@ -89,11 +88,11 @@ impl Member {
         }
     }
 
-    /// One at a time.
+    /// Allows one repair at a time.
     fn check_turn(&self, id: MemberId) -> Result<(), Status> {
         if let Some((other, since)) = *self.repairing.lock()
             && other != id
-            // Asked for again: the answer that it has a successor was lost.
+            // A retry: the response with the replacement id was lost.
             && other != replacement_id(self.cluster_id(), id)
             && since.elapsed() < REPAIR_SLOT_TIMEOUT
             && self.membership().get_node(&other).is_some()
@@ -114,7 +113,7 @@ impl Member {
         }
     }
 
-    /// Whether the others are a quorum without this one, and are there.
+    /// Checks that the other live voters form a quorum without this member.
     fn check_others(&self, id: MemberId) -> Result<(), Status> {
         if id == self.id() {
             return Err(later("it leads: somebody else must, first"));
@@ -139,7 +138,7 @@ impl Member {
         )))
     }
 
-    /// Puts a new member, without a vote, in the place of one that lost its log. Asked again, it gives the same one.
+    /// Replaces a member that lost its log with a new learner. Idempotent.
     async fn replace(&self, id: MemberId) -> Result<MemberId, Status> {
         if self.is_unused(id) {
             return Ok(id);
@@ -156,7 +155,7 @@ impl Member {
         let voters: BTreeSet<MemberId> = membership.voter_ids().collect();
         let votes = voters.contains(&id);
         let others = membership.nodes();
-        // An earlier change of this kind may have come half way.
+        // An earlier replacement may be half done.
         let others = others.filter(|(other, _)| ![id, new].contains(other));
         if catching_up(others, &voters) >= LEARNERS_MAX {
             return Err(later("another member is catching up"));
@@ -179,7 +178,7 @@ impl Member {
         Ok(new)
     }
 
-    /// Whether a member was added and has never worked.
+    /// Whether a member was added and has never run.
     fn is_unused(&self, id: MemberId) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -195,7 +194,7 @@ impl Member {
     }
 }
 
-/// How many are on their way to a vote: not those that are to stay without one.
+/// The number of learners awaiting promotion. Permanent learners do not count.
 fn catching_up<'a>(
     members: impl Iterator<Item = (&'a MemberId, &'a Node)>,
     voters: &BTreeSet<MemberId>,
@@ -216,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_that_stays_one_kept_a_log_from_its_repair() {
+    fn a_permanent_learner_does_not_block_a_log_repair() {
         let voters = BTreeSet::from([MemberId(1), MemberId(2)]);
         let stays = Node {
             stays_learner: true,

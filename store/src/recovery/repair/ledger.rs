@@ -1,6 +1,7 @@
-//! When this member was repaired, and what lies set aside: so that bad memory or a bad disk is not repaired for ever.
+//! The record of past repairs and of damaged files set aside. It limits repairs, so that bad hardware is not repaired
+//! endlessly.
 //!
-//! Invariant: nothing is set aside over something else, and nothing that was set aside is removed.
+//! Invariant: files that were set aside are never overwritten or removed.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -13,15 +14,15 @@ use crate::disk::sync_dir;
 
 /// Times of repairs, one a line, in seconds since 1970.
 const FILE: &str = "repairs";
-/// Between two repairs of a member.
+/// Minimum interval between two repairs of a member.
 const APART_SECONDS: i64 = 3600;
 /// Sets of damaged files beyond which none is added: each may be as large as the store.
 const SETS_MAX: usize = 3;
 
-/// There while a repair has something set aside and is not done.
+/// Marker file that exists while a repair is unfinished.
 const IN_PROGRESS: &str = "repairing";
 
-/// Whether a repair may begin, as far as this member itself can tell.
+/// Checks the local limits on starting a repair.
 pub(crate) fn allow(settings: &Settings) -> Result<(), Refusal> {
     if settings.config.repair == Repair::Off {
         return Err(Refusal::Off);
@@ -36,13 +37,13 @@ pub(crate) fn allow(settings: &Settings) -> Result<(), Refusal> {
     }
     let now = Timestamp::now().as_second();
     match last(dir).and_then(|at| now.checked_sub(at)) {
-        // Neither a clock that was set back nor a damaged note must keep a member from its repair.
+        // Neither a clock step backwards nor a damaged ledger may block a repair.
         Some(ago) if (0..APART_SECONDS).contains(&ago) => Err(Refusal::TooSoon(ago / 60)),
         _ => Ok(()),
     }
 }
 
-/// From here on the repair of `kind` must come to its end: the bounds are not asked about it again.
+/// Marks a repair of `kind` as in progress. The limits no longer apply to it, so that it can finish.
 pub(crate) fn begin(dir: &Path, kind: &str) -> io::Result<()> {
     let mut file = std::fs::File::create(dir.join(IN_PROGRESS))?;
     writeln!(file, "{kind}")?;
@@ -50,7 +51,7 @@ pub(crate) fn begin(dir: &Path, kind: &str) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// What a repair was begun of that ended half way.
+/// The kind of an unfinished repair, if any.
 pub(crate) fn in_progress(dir: &Path) -> Option<String> {
     let kind = std::fs::read_to_string(dir.join(IN_PROGRESS)).ok()?;
     Some(kind.trim().to_owned())
@@ -77,7 +78,7 @@ fn last(dir: &Path) -> Option<i64> {
 /// Where `kind` (as in `tables`) goes next, as in `tables.corrupt-2`.
 pub(crate) fn aside(dir: &Path, kind: &str) -> io::Result<std::path::PathBuf> {
     let next = numbers(dir)?.last().map_or(1, |last| last + 1);
-    // The second half of one repair goes with its first, also after a kill.
+    // Log and tables of one repair share a number, even across a kill.
     let last = next.saturating_sub(1);
     let beside = dir.join(format!("{kind}.corrupt-{last}"));
     if last > 0 && kind == LOG && !beside.exists() {
@@ -86,12 +87,12 @@ pub(crate) fn aside(dir: &Path, kind: &str) -> io::Result<std::path::PathBuf> {
     Ok(dir.join(format!("{kind}.corrupt-{next}")))
 }
 
-/// The log, as it is called when it is set aside.
+/// Name prefix of a log that was set aside.
 pub(crate) const LOG: &str = "log";
-/// Likewise the tables.
+/// Name prefix of tables that were set aside.
 pub(crate) const TABLES: &str = "tables";
 
-/// Moves a folder out of the way; one that is not there is fine.
+/// Moves a directory out of the way; one that is not there is fine.
 pub(crate) fn set_aside(dir: &Path, name: &str, kind: &str) -> Result<(), Refusal> {
     let from = dir.join(name);
     let to = aside(dir, kind).map_err(Refusal::disk(dir))?;
@@ -112,7 +113,7 @@ fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
         let number: Option<u64> = name
             .to_str()
             .and_then(|name| name.split_once(".corrupt-")?.1.parse().ok());
-        // One that has a next one.
+        // Incrementing the number must not overflow.
         found.extend(number.filter(|number| *number < u64::MAX));
     }
     found.sort_unstable();
@@ -126,7 +127,7 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn a_member_is_not_repaired_for_ever() {
+    fn repairs_are_limited_in_rate_and_number() {
         let dir = tempfile::tempdir().expect("temp dir");
         let config = |repair| Config {
             data_dir: dir.path().to_owned(),
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_note_of_repairs_ended_the_member() {
+    fn a_damaged_ledger_does_not_crash_the_member() {
         let dir = tempfile::tempdir().expect("temp dir");
         let config = Config {
             data_dir: dir.path().to_owned(),
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bounds_stopped_a_repair_half_way() {
+    fn the_limits_do_not_stop_a_repair_in_progress() {
         let dir = tempfile::tempdir().expect("temp dir");
         let config = Config {
             data_dir: dir.path().to_owned(),

@@ -1,7 +1,7 @@
-//! A member whose log is damaged or gone, at its start: it comes back as a new member.
+//! Startup repair of a damaged or missing log: the member rejoins as a new member.
 //!
-//! The vote that it gave and the entries that it said it has may be gone. Invariant: from the moment that this is known it
-//! never takes part under its old id; the leader has put the new one in its place before anything is set aside.
+//! Its vote and acknowledged entries may be lost. Invariant: once the damage is known it never participates under its
+//! old id, and the leader replaces that id before any file is set aside.
 
 use std::io;
 use std::path::Path;
@@ -15,12 +15,13 @@ use crate::raft::identity::{self, Identity};
 use crate::raft::mark;
 use crate::raft::types::MemberId;
 
-/// Folder of the log.
+/// Directory of the log.
 pub(crate) const WAL: &str = "wal";
-/// Names the member that a log was made for. Beside the log, so that it is there when the log is gone.
+/// Marker file naming the member for which a log was created. It lies outside the log directory, so it survives the
+/// loss of that.
 const MADE: &str = "log-made";
 
-/// Gives the member a new identity and an empty folder.
+/// Returns the member a new identity and an empty directory.
 pub(crate) async fn repair(
     settings: &Settings,
     old: Identity,
@@ -32,7 +33,7 @@ pub(crate) async fn repair(
     negotiate::possible(settings)?;
     let wal = dir.join(WAL);
     std::fs::create_dir_all(&wal).map_err(Refusal::disk(&wal))?;
-    // Nobody else may find the folder half moved.
+    // Nobody else may find the directory half moved.
     let lock = HostDisk
         .lock(&wal.join("LOCK"))
         .map_err(Refusal::disk(&wal))?;
@@ -44,7 +45,7 @@ pub(crate) async fn repair(
     };
     identity::save(dir, new, &settings.config.name).map_err(Refusal::disk(dir))?;
     ledger::begin(dir, ledger::LOG).map_err(Refusal::disk(dir))?;
-    // The mark goes last: until then a start comes here again.
+    // The directory with the damage marker moves last, so that a restart before then repeats the repair.
     ledger::set_aside(dir, super::tables::STATE, ledger::TABLES)?;
     ledger::set_aside(dir, WAL, ledger::LOG)?;
     drop(lock);
@@ -63,14 +64,13 @@ pub(crate) fn note_made(data_dir: &Path, identity: Identity) -> io::Result<()> {
     write_atomically(data_dir, MADE, text.as_bytes())
 }
 
-/// The note on a member's log. The checksum tells the note of another member from a damaged one.
+/// The content of the marker. Its checksum distinguishes another member's marker from a damaged one.
 fn noted(member: MemberId) -> String {
     let id = member.to_string();
     format!("{id} {:08x}\n", crc32c::crc32c(id.as_bytes()))
 }
 
-/// Whether the member has had a log. Only a whole note of another member says that it has not: one that cannot be read, or
-/// was changed, may be this member's.
+/// Whether a log was created for this member. An unreadable or damaged marker may be its own, and counts as such.
 pub(crate) fn was_made(data_dir: &Path, identity: Identity) -> bool {
     match std::fs::read_to_string(data_dir.join(MADE)) {
         Ok(text) => {
@@ -96,9 +96,9 @@ pub(crate) fn is_there(data_dir: &Path) -> bool {
 mod tests {
     use super::*;
 
-    /// It was taken for the note of a member that was here before; without its log the member voted a second time.
+    /// Regression: it was read as a previous member's marker, and the member voted a second time without its log.
     #[test]
-    fn a_changed_note_was_taken_for_that_of_another_member() {
+    fn a_damaged_marker_counts_as_this_members() {
         let dir = tempfile::tempdir().expect("temp dir");
         let of = |member| Identity {
             cluster: 7,

@@ -1,6 +1,6 @@
-//! Asking the leader for help, from a member that does not take part.
+//! Requests a repair from the leader, for a member that has not started Raft.
 //!
-//! Decides nothing. Invariant: what is asked may be asked twice.
+//! Invariant: the request is idempotent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,19 +16,19 @@ use crate::raft::known_peers;
 use crate::raft::transport::connect::{self, Client};
 use crate::raft::types::MemberId;
 
-/// A cluster that can help elects a leader well within this; one that cannot will not for longer.
+/// A cluster with a quorum elects a leader well within this time.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// A change of the membership, and an alarm.
+/// Time for the leader to commit a membership change and an alarm.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the leader has agreed to.
 pub(super) struct RepairGrant {
-    /// The id to go on with.
+    /// The member id to use from now on.
     pub(super) member: MemberId,
     pub(super) leader: Client,
 }
 
-/// Whether there is anybody to ask, and this member may.
+/// Checks that peers are known and that the local limits allow a repair.
 pub(super) fn possible(settings: &Settings) -> Result<(), Refusal> {
     if settings.cluster.len() < 2 && known_peers::known(&settings.config.data_dir).is_empty() {
         return Err(Refusal::Alone);
@@ -36,7 +36,7 @@ pub(super) fn possible(settings: &Settings) -> Result<(), Refusal> {
     ledger::allow(settings)
 }
 
-/// Asks until the leader agrees, or says that it never will, or nobody has for a while.
+/// Retries until the leader agrees, rejects permanently, or `TIMEOUT` expires.
 pub(super) async fn request_repair(
     settings: &Settings,
     identity: Identity,

@@ -1,8 +1,7 @@
-//! A running member that is damaged repairs itself: the leader's tables in the place of its own, at the same position.
+//! Online repair: a running member replaces its damaged tables with the leader's, at the same log position.
 //!
-//! It goes on voting and appending meanwhile, for which it needs its log alone, and answers no client while the CORRUPT
-//! alarm is on for it. Invariant: the new tables hold exactly the entries that the old ones had applied, and what applies
-//! next follows on them.
+//! It keeps voting and appending, which needs only its log, and serves no client while its CORRUPT alarm is active.
+//! Invariant: the new tables contain exactly the entries that the old ones had applied.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,13 +25,13 @@ use crate::recovery::repair::{Refusal, ledger};
 use crate::recovery::survivor::replay;
 use crate::rocks::{Rocks, RocksOptions};
 
-/// Between two looks at whether anything is wrong; they cost two loads.
+/// Interval of the damage check, which costs two loads.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Before a repair that could not be done is tried again.
+/// Delay after a temporary failure.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The same when nothing is likely to have changed soon.
+/// Delay after a failure that is unlikely to clear soon.
 const RETRY_DELAY_PERMANENT: Duration = Duration::from_secs(5 * 60);
-/// An attempt that took long is not repeated for so many times as long.
+/// The retry delay is at least this multiple of the failed attempt's duration.
 const PAUSE: u32 = 10;
 /// A comparison reads all keys of all members.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -81,7 +80,7 @@ pub(crate) async fn run_repairs(member: Arc<Member>, repairer: Repairer, shutdow
         if let Err(refusal) = done {
             member.report_refusal(&repairer.metrics, &refusal);
             if refusal.is_final() && member.applied().is_halted() {
-                // It is of no use, and its log would grow for ever.
+                // Stop the member: it cannot serve, and its log would grow without limit.
                 if let Err(error) = member.raft().shutdown().await {
                     tracing::warn!(%error, "Raft did not shut down cleanly");
                 }
@@ -98,7 +97,7 @@ pub(crate) async fn run_repairs(member: Arc<Member>, repairer: Repairer, shutdow
 }
 
 impl Member {
-    /// Says why there is no repair: once for each reason.
+    /// Logs why the repair does not proceed, once per reason.
     fn report_refusal(&self, metrics: &Metrics, refusal: &Refusal) {
         let text = match refusal.is_final() {
             true => format!("corten: this member is damaged and not repaired: {refusal}"),
@@ -126,20 +125,20 @@ impl Member {
             return Err(Refusal::Alone);
         }
         if !self.is_corrupt() {
-            // Found here and by nobody else yet: from now on no client is answered.
+            // Only this member knows of the damage so far. Raise the alarm to stop serving clients.
             let raised = self.set_corrupt(self.id(), true).await;
             raised.map_err(|error| Refusal::Later(error.to_string()))?;
         }
         if repairer.settings.config.repair == Repair::Off {
             return Err(Refusal::Off);
         }
-        // One that is catching up is compared when it has.
+        // A learner is compared once it has caught up.
         if !self.has_final_role() {
             return Ok(());
         }
         if self.leading_term().is_some() {
             if let Some(successor) = self.best_successor() {
-                // The answer is seen in who leads next.
+                // The next attempt sees whether the transfer succeeded.
                 let _ = timeout(REQUEST_TIMEOUT, self.move_leader(successor.0)).await;
             }
             return Err(Refusal::Later("this member leads".to_owned()));
@@ -166,14 +165,14 @@ impl Member {
         self.swap(repairer).await?;
         repairer.metrics.repaired("tables");
         tracing::warn!("this member's tables were replaced by the leader's");
-        // Without an answer it is asked again, while the alarm is on.
+        // Without a response it is asked again, while the alarm is on.
         if let Ok(false) = self.agrees().await {
             tracing::error!("this member's keys still differ from the others'");
         }
         Ok(())
     }
 
-    /// Whether this member has come as far as it is to come.
+    /// Whether this member is a voter or a permanent learner.
     fn has_final_role(&self) -> bool {
         let membership = self.membership();
         let stays = membership
@@ -185,10 +184,10 @@ impl Member {
     /// Fetches the leader's tables and puts them in the place of this member's.
     async fn swap(&self, repairer: &Repairer) -> Result<(), Refusal> {
         let dir = &repairer.settings.config.data_dir;
-        // What the leader has by now, and what comes after, must be in the log until the end.
+        // Entries after the leader's snapshot must stay in the log until they are replayed.
         let held = repairer.wal.hold();
         let fetched = fetch::fetch(self.to_leader(PeerChannel::Bulk)?, self.id(), dir).await?;
-        // Not what is in the tables, which may take nothing more.
+        // Use openraft's applied index, since that of the tables may be halted.
         let wait = self.raft().wait(Some(REQUEST_TIMEOUT));
         let given =
             wait.applied_index_at_least(Some(fetched.at.index), "to be where the leader was");

@@ -1,6 +1,6 @@
-//! Keeps the file that says where the other members are (`crate::raft::known_peers`) as the membership is.
+//! Keeps the file of `raft::known_peers` in step with the membership.
 //!
-//! Invariant: what is written is the membership of one moment; what is not written is tried again.
+//! Invariant: the file holds one consistent membership, and a failed write is retried.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::offload::offload;
 use crate::raft::known_peers::{self, Peers};
 use crate::raft::member::Member;
 
-/// How often it is looked at: members change seldom, and the file matters only to a later start.
+/// Membership changes are rare, and only a later start reads the file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes the file whenever the membership differs from it. Runs until `shutdown`.

@@ -1,7 +1,7 @@
-//! A member whose tables are damaged, at its start: it gets the leader's, under its own log and vote.
+//! Startup repair of damaged tables: the member takes the leader's, and keeps its own log and vote.
 //!
-//! It does not take part meanwhile. Invariant: the log that is left is one that a follower may have that received the
-//! same state as a snapshot; the vote stays as it is.
+//! Raft is not running meanwhile. Invariant: the resulting log is one that a follower could have after installing the
+//! same snapshot.
 
 use std::path::Path;
 
@@ -15,10 +15,10 @@ use crate::raft::types::LogId;
 use crate::raft::wal::Wal;
 use crate::rocks::Rocks;
 
-/// Folder of the tables.
+/// Directory of the tables.
 pub(crate) const STATE: &str = "state";
 
-/// Transfers begun before it is given up until the next start.
+/// Transfer attempts per start.
 const ATTEMPTS: u32 = 3;
 
 /// Puts the leader's state in the place of a damaged one.
@@ -75,7 +75,8 @@ async fn fetched(
     }
 }
 
-/// Makes the log follow on tables at `at`, which is committed: what is covered goes, and so does an end that contradicts it.
+/// Aligns the log with tables at the committed position `at`: unless the log contains `at`, a conflicting suffix is
+/// truncated and the covered entries are purged.
 fn fit(wal: &Wal, at: LogId) -> Result<(), Refusal> {
     let failed =
         |error: std::io::Error| Refusal::Disk(Path::new("wal").to_owned(), error.to_string());
@@ -132,7 +133,7 @@ mod tests {
         }
     }
 
-    /// A log with one entry of a term at each index from 0 on, fitted; as it is after a restart.
+    /// The bounds, after `fit` and a restart, of a log with entries of these terms from index 0 on.
     fn fitted(terms: &[u64], at: LogId) -> (Option<LogId>, Option<LogId>) {
         let dir = tempfile::tempdir().expect("temp dir");
         let wal = Wal::open(WalOptions::new(dir.path())).expect("opened");
@@ -155,12 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_ends_before_the_state_begins_behind_it() {
+    fn a_log_shorter_than_the_snapshot_restarts_after_it() {
         assert_eq!(fitted(&[1, 1], id(2, 9)), (Some(id(2, 9)), Some(id(2, 9))));
     }
 
     #[test]
-    fn an_end_that_contradicts_the_state_goes() {
+    fn a_suffix_that_conflicts_with_the_snapshot_is_truncated() {
         let bounds = fitted(&[1, 1, 1, 1], id(2, 2));
         assert_eq!(bounds, (Some(id(2, 2)), Some(id(2, 2))));
     }

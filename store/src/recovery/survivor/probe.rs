@@ -1,6 +1,6 @@
-//! Asking the other members what they know, before one is made a cluster of its own.
+//! Probes the other members before a survivor becomes a cluster of its own.
 //!
-//! Decides nothing. Invariant: nothing that is asked here changes anything at the member asked.
+//! Invariant: probing changes nothing on them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use crate::raft::transport::connect::{self, Client};
 use crate::raft::transport::dial::{Dial, HostNetwork};
 use crate::raft::types::{LogId, MemberId, Node};
 
-/// How long one member may take for all its answers. A busy one must not be taken for a lost one.
+/// How long one member may take for all its responses. A busy one must not be taken for a lost one.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What one member says.
+/// The result of probing one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// Nothing.
+    /// No response from a member of this cluster.
     Silent,
-    /// It is at work, or starting, as a member of this cluster.
+    /// It is running or starting as a member of this cluster.
     There {
         /// It leads, and a quorum has just confirmed it.
         leads: bool,
@@ -83,7 +83,8 @@ async fn ask(mut client: Client, cluster: u64) -> Answer {
         .read_index(pb::ReadIndexRequest::default())
         .await
         .is_ok();
-    // Asking for a vote in advance changes nothing; one of the lowest rank is refused, with what the other has.
+    // A pre-vote changes no state. With the lowest term it is rejected, and the response carries the peer's last log
+    // id.
     let question = pb::VoteRequest {
         vote: Some(pb::Vote::default()),
         ..Default::default()

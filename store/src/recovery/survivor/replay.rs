@@ -1,6 +1,6 @@
-//! A log brought into a state: what was acknowledged may be in the log alone.
+//! Replays the log onto a state, since acknowledged writes may exist only in the log.
 //!
-//! Invariant: entries are applied in order and without a gap, exactly as the member itself would have.
+//! Invariant: entries are applied in order and without gaps, exactly as the member would apply them.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ pub(super) fn membership(wal: &Wal, writer: &Writer) -> Result<StoredMembership,
     Ok(found)
 }
 
-/// Applies everything that the log has beyond the state, up to an index. Gives the number of entries.
+/// Applies everything that the log has beyond the state, up to an index. Returns the number of entries.
 pub(crate) fn replay(wal: &Wal, rocks: &Arc<Rocks>, upto: u64) -> Result<u64, RecoverError> {
     let (_store, mut writer) = Store::open(Arc::clone(rocks) as Arc<dyn Backend>)?;
     let applied = writer.applied();

@@ -104,7 +104,7 @@ fn a_full_prefix_refuses_growth_and_nothing_else() {
 }
 
 #[test]
-fn what_is_under_way_counts() {
+fn requests_in_flight_count_against_the_quota() {
     let world = World::new(vec![quota("/events/", 100)]);
     let held = world.usage.admit_put(&world.store, &put("/events/a", 80));
     assert!(held.is_ok());
@@ -146,7 +146,7 @@ fn the_end_of_a_prefix() {
 
 proptest! {
     #[test]
-    fn following_equals_counting(steps in prop::collection::vec((0_usize..6, 0_usize..400, any::<bool>()), 1..300)) {
+    fn incremental_usage_equals_a_recount(steps in prop::collection::vec((0_usize..6, 0_usize..400, any::<bool>()), 1..300)) {
         let mut world = World::new(vec![quota("a/", 1), quota("a/b", 1), quota("c", 1)]);
         let keys = ["a/1", "a/b1", "a/b2", "c", "d", "a"];
         for (key, len, delete) in steps {

@@ -19,7 +19,7 @@ use crate::recovery::repair::{self, Refusal};
 use crate::rocks::{Rocks, RocksOptions};
 use crate::server::StoreError;
 
-/// Opens the log; a damaged one is repaired, and with it the member becomes another one.
+/// Opens the log. Repairing a damaged one gives the member a new id.
 pub(super) async fn log(
     settings: &Settings,
     mut identity: Identity,
@@ -45,12 +45,12 @@ pub(super) async fn log(
                 let dir = &settings.config.data_dir;
                 repair::log::note_made(dir, identity)?;
                 if repair::ledger::in_progress(dir).as_deref() == Some(repair::ledger::LOG) {
-                    // It was killed after its last step but this one.
+                    // The repair was interrupted just before this last step.
                     repair::ledger::note(dir)?;
                 }
                 return Ok((identity, Arc::new(wal)));
             }
-            // A log that was just made is not made once more.
+            // A log that was just repaired is not repaired again.
             Err(error @ WalError::Corrupt { .. }) if damage.is_none() => {
                 damage = Some(error.to_string());
             }
@@ -59,7 +59,7 @@ pub(super) async fn log(
     }
 }
 
-/// What is known of a log that is not there, although the member has worked.
+/// Describes the loss if the log is missing although the member has run.
 async fn lost_log(settings: &Settings, identity: Identity) -> Result<Option<String>, StoreError> {
     let dir = &settings.config.data_dir;
     if repair::log::is_there(dir) {
@@ -93,7 +93,7 @@ pub(super) async fn state(
     metrics: &Metrics,
 ) -> Result<State, StoreError> {
     let dir = settings.config.data_dir.join(repair::tables::STATE);
-    // Found in an earlier life, perhaps in a row that opening does not read.
+    // Damage found by an earlier process, perhaps in a row that opening does not read.
     let marked = Rocks::marked(&dir);
     let in_flight = repair::ledger::in_progress(&settings.config.data_dir);
     let half_done = (!dir.exists() && in_flight.as_deref() == Some(repair::ledger::TABLES))
@@ -110,7 +110,7 @@ pub(super) async fn state(
         Ok(()) => return tables(settings, wal, metrics),
         Err(refusal) => refusal,
     };
-    // What opens can be saved from, and may be repaired later on.
+    // Tables that open can still be backed up, and may be repaired later.
     match marked.is_some().then(|| tables(settings, wal, metrics)) {
         Some(Ok(state)) => {
             metrics.repairs_refused.inc();
@@ -137,7 +137,7 @@ fn tables(settings: &Settings, wal: &Wal, metrics: &Metrics) -> Result<State, St
     };
     let dir = settings.config.data_dir.join(repair::tables::STATE);
     let rocks = Arc::new(Rocks::open(&dir, options)?);
-    // The folder itself may be new. The log is purged on the strength of what is in it.
+    // The directory may be new. It must be durable, because purging the log relies on it.
     sync_dir(&settings.config.data_dir)?;
     let state = State::open(settings, Arc::clone(&rocks) as Arc<dyn Tables>, metrics);
     let checked = state.and_then(|state| match (wal.bounds().0, state.applied()) {

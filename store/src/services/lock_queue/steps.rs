@@ -1,6 +1,6 @@
-//! The requests that a line is made of, and what their answers say.
+//! Builds the transactions of a lock queue and reads their responses.
 //!
-//! Sends nothing. Invariant: keys and comparisons are those of etcd's recipes, so that its clients stand in the same lines.
+//! Invariant: keys and comparisons are those of etcd's recipes, so its clients share the same queues.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use corten_proto::etcd::etcdserverpb::{
@@ -15,10 +15,10 @@ use tonic::Status;
 
 use crate::services::context::mismatch;
 
-/// What ends the name, and the byte after it: the end of all keys below the name.
+/// The separator after the name. The next byte value is the end of the key range.
 const BELOW: u8 = b'/';
 
-/// What all keys of a line begin with.
+/// The key prefix of a queue.
 pub(in crate::services) fn below(name: &Bytes) -> Bytes {
     let mut prefix = BytesMut::with_capacity(name.len() + 1);
     prefix.extend_from_slice(name);
@@ -26,7 +26,7 @@ pub(in crate::services) fn below(name: &Bytes) -> Bytes {
     prefix.freeze()
 }
 
-/// All keys of a line.
+/// The key range of a queue.
 pub(in crate::services) fn all(prefix: &Bytes) -> Span {
     Span::new(prefix, &end(prefix))
 }
@@ -116,7 +116,7 @@ pub(super) fn before(prefix: &Bytes, revision: i64) -> RequestOp {
     }))
 }
 
-/// Does all of it, whatever there is.
+/// An unconditional transaction.
 pub(super) fn always(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest {
         success,
@@ -133,7 +133,7 @@ pub(super) fn if_created(key: &Bytes, revision: i64, op: RequestOp) -> TxnReques
     }
 }
 
-/// The first key of each answer; none where nothing was read.
+/// The first key of each response; none where nothing was read.
 pub(super) fn found<const N: usize>(
     response: &TxnResponse,
 ) -> Result<[Option<KeyValue>; N], Status> {
@@ -148,7 +148,7 @@ pub(super) fn found<const N: usize>(
     answers.try_into().map_err(|_| mismatch())
 }
 
-/// The revision of an answer.
+/// The revision of a response.
 pub(super) fn revision(response: &TxnResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }

@@ -1,12 +1,11 @@
-//! What was acknowledged is there: at its revision, with its value, whatever crashed since.
-//!
-//! etcd's robustness tests call it durability. Not about what was not answered.
+//! Durability, as etcd's robustness tests call it: every acknowledged write is present at its revision with its value,
+//! after any crash.
 
 use super::Verdict;
 use super::revisions::History;
 use crate::sim::client::{KvRequest, Operation, Outcome};
 
-/// Judges all answered writes against what every member tells in the end.
+/// Checks all acknowledged writes against the final history.
 pub(in crate::sim) fn verify(operations: &[Operation], history: &History) -> Verdict {
     for operation in operations {
         let Some((_, outcome)) = &operation.outcome else {

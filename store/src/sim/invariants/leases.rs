@@ -1,7 +1,7 @@
-//! A lease lives as long as its holder was told, and not for ever.
+//! A lease lives at least for its granted TTL, and eventually expires.
 //!
-//! etcd's promise for leases, over any change of leader: never early, counted from when the last answered renewal began. Not about how
-//! late: only that none is left in the end.
+//! This is etcd's guarantee across leader changes: never early, counted from the start of the last acknowledged
+//! renewal. Lateness is not checked, only that no lease remains at the end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use super::revisions::History;
 
 /// What keys on leases begin with; no others do.
 const PREFIX: &str = "lease-";
-/// Hosts' clocks run up to 2 % fast, so that a time to live may pass in so much of the world's.
+/// Host clocks run up to 2 % fast, so a TTL may elapse in this fraction of simulated time.
 const SLOWEST: f64 = 0.98;
 
-/// The key that hangs on a lease.
+/// The key attached to a lease.
 pub(in crate::sim) fn key(lease: i64) -> String {
     format!("{PREFIX}{lease}")
 }
 
-/// The lease that a key hangs on.
+/// The lease that a key is attached to.
 pub(in crate::sim) fn lease_of(key: &str) -> Option<i64> {
     key.strip_prefix(PREFIX)?.parse().ok()
 }
@@ -45,7 +45,7 @@ impl Leases {
         life.check(lease)
     }
 
-    /// Somebody was told that it is no more.
+    /// Records that a client saw the lease as expired.
     pub(in crate::sim) fn gone(&mut self, lease: i64, now: Duration) -> Verdict {
         let life = self.0.entry(lease).or_default();
         life.gone.get_or_insert(now);
@@ -60,7 +60,7 @@ impl Leases {
 }
 
 impl Life {
-    /// In whichever order the two were told: gone before the end of the promised time is wrong.
+    /// Expiry before the promised time is a violation, in whichever order the two were observed.
     fn check(self, lease: i64) -> Verdict {
         match self.gone {
             Some(gone) if gone < self.until => Err(format!(
@@ -72,7 +72,7 @@ impl Life {
     }
 }
 
-/// Judges the history once no lease is left: nothing may hang on one.
+/// Checks that no attached key remains once all leases have expired.
 pub(in crate::sim) fn verify(history: &History) -> Verdict {
     let mut left = BTreeMap::new();
     for (revision, key, value) in history.changes() {
@@ -94,7 +94,7 @@ mod tests {
     use crate::sim::client::Change;
 
     #[test]
-    fn early_ends_are_noticed_in_either_order_and_keys_that_stay() {
+    fn early_expiry_and_remaining_keys_are_detected() {
         let at = Duration::from_secs;
         let mut leases = Leases::default();
         leases.promise(1, at(10), 5).expect("it lives");

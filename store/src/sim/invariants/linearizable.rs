@@ -1,8 +1,8 @@
-//! There is one order in which all answers make sense, and it respects who began after whom had ended.
+//! Linearizability: one total order explains all responses and respects real time.
 //!
-//! The revisions are that order, so no search is needed (as in `tests/cluster/linear.rs`): whoever begins after another has
-//! ended gets no lower revision, a write a higher one; and a read shows what the history has at its revision. Not about
-//! operations without an answer.
+//! Revisions give that order, so no search is needed (as in `tests/cluster/linear.rs`). An operation that starts after
+//! another completed sees no lower revision, a write gets a higher one, and a read matches the history at its revision.
+//! Operations without a response are not checked.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::Verdict;
 use super::revisions::History;
 use crate::sim::client::{KvRequest, Operation, Outcome};
 
-/// Judges all operations against the history.
+/// Checks all operations against the history.
 pub(in crate::sim) fn verify(operations: &[Operation], history: &History) -> Verdict {
     let mut answered: Vec<(&Operation, Duration, i64, bool)> = operations
         .iter()
@@ -38,7 +38,7 @@ pub(in crate::sim) fn verify(operations: &[Operation], history: &History) -> Ver
     Ok(())
 }
 
-/// The revision an answer took place at, and whether it made it.
+/// The revision of an outcome, and whether the operation created it.
 fn place(outcome: &Outcome) -> Option<(i64, bool)> {
     match outcome {
         Outcome::Put { revision } => Some((*revision, true)),
@@ -49,7 +49,7 @@ fn place(outcome: &Outcome) -> Option<(i64, bool)> {
     }
 }
 
-/// Whether an answer is what the history says.
+/// Whether a response is what the history says.
 fn agrees(operation: &Operation, at: i64, history: &History) -> Verdict {
     let Some((_, outcome)) = &operation.outcome else {
         return Ok(());

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::Verdict;
 use super::revisions::History;
 
-/// Judges the history: the workload never writes a value twice.
+/// Checks that no value appears twice; the workload's values are unique.
 pub(in crate::sim) fn verify(history: &History) -> Verdict {
     let mut written = BTreeMap::new();
     for (revision, _, value) in history.changes() {

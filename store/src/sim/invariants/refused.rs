@@ -10,7 +10,7 @@ use super::revisions::History;
 use crate::replica::ProposeError;
 use crate::sim::client::{KvRequest, Operation, Outcome};
 
-/// Judges all refusals against the history. Values are never used twice.
+/// Checks all rejected writes against the history. Values are unique.
 pub(in crate::sim) fn verify(operations: &[Operation], history: &History) -> Verdict {
     let certain = [ProposeError::NoLeader, ProposeError::TooManyRequests];
     let certain = certain.map(|error| error.to_string());

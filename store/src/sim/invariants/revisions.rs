@@ -1,18 +1,18 @@
-//! A revision stands for one change for ever: whoever tells of it tells the same.
+//! A revision always denotes the same change, for every observer.
 //!
-//! etcd's robustness record has the opposite twice (issues 13766 and 14370: revisions used again after a crash). Not about
-//! order or completeness; those are `linearizable` and `watches`.
+//! etcd's robustness record has two violations (issues 13766 and 14370: revisions reused after a crash). Order and
+//! completeness are checked in `linearizable` and `watches`.
 
 use std::collections::BTreeMap;
 
 use crate::sim::client::Change;
 
-/// What every revision did, as far as anybody was told.
+/// The change of each revision, as far as it was observed.
 #[derive(Default)]
 pub(in crate::sim) struct History(BTreeMap<i64, (String, Option<String>)>);
 
 impl History {
-    /// Somebody was told of a change.
+    /// Records an observed change; fails if it contradicts an earlier observation.
     pub(in crate::sim) fn learn(&mut self, change: &Change, from: &str) -> Result<(), String> {
         let outcome = (change.key.clone(), change.value.clone());
         let known = self

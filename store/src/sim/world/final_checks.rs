@@ -1,6 +1,6 @@
-//! The end of a run: all is made good, all must come to be well, and then the whole of it is judged.
+//! The end of a run: heals all faults, waits for convergence, and checks the invariants.
 //!
-//! Invariant: nothing breaks any more, so whatever is not well in the end is a fault of the store.
+//! Invariant: no more faults are injected, so a failure to converge is a bug in the store.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use super::super::invariants::{Verdict, acknowledged, leases, linearizable, once
 use super::super::net::HostId;
 use super::{Watcher, World};
 
-/// All must be well so long after everything was made good.
+/// Time to converge after all faults are healed.
 const RECOVERY: Duration = Duration::from_secs(40);
 
 impl World {
-    /// Everything works now: so everything must come to be well.
+    /// The liveness phase: without faults the cluster must converge.
     pub(super) fn recover(&mut self) {
         let limit = self.now + RECOVERY;
-        // Clients go on a little, so that there is something to agree on; then every member must tell all of it.
+        // Clients continue briefly, so that there are new writes; every member must then deliver all of them.
         let quiet = self.now + Duration::from_secs(3);
         while self.violation.is_none() {
             self.step();
@@ -72,7 +72,7 @@ impl World {
 
     pub(super) fn verify(&mut self) -> Verdict {
         self.compare();
-        // Every member tells its history anew to whoever comes now.
+        // Every member must replay its history to a new watcher.
         let compacted = self.hosts.iter().map(|host| {
             let compacted = |served: &Served| served.member.engine().store().compacted().get();
             host.enter(compacted).unwrap_or_default()

@@ -1,6 +1,6 @@
-//! What clients ask, what watchers are shown, and what comes back.
+//! The workload: client operations, watchers, and the handling of their results.
 //!
-//! Invariant: a client has one operation under way, and what it is told after it gave up does not count.
+//! Invariant: a client has one operation in flight, and ignores a response that arrives after its timeout.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::super::client::{self, HostEvent, Inbox, KvRequest, Operation, Outcome
 use super::super::invariants::leases::lease_of;
 use super::{KEYS, World};
 
-/// A client that has no answer after this goes on without.
+/// Request timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// Takes what came out of a host.
+    /// Handles the pending host events.
     pub(super) fn hear(&mut self) {
         let news = std::mem::take(&mut *self.inbox.lock());
         for news in news {

@@ -30,7 +30,7 @@ fn head(id: u64, flags: u16, count: usize, further: usize) -> BytesMut {
     page
 }
 
-/// A leaf, on as many pages as it takes; or of exactly its length, for one within another page.
+/// A leaf, padded to whole pages or, for an inline bucket, unpadded.
 fn leaf(id: u64, pairs: &[(u32, Pair)], padded: bool) -> Vec<u8> {
     let long = |len: usize| u32::try_from(len).expect("short");
     let content: usize = pairs
@@ -112,7 +112,7 @@ pub(crate) fn file(buckets: &[(&str, Vec<Pair>)]) -> Vec<u8> {
     assert_eq!(root.len(), PAGE, "a small root");
     pages[2 * PAGE..3 * PAGE].copy_from_slice(&root);
     let count = next(&pages);
-    // The older one names a root that is none.
+    // The older meta page names an invalid root.
     pages[..PAGE].copy_from_slice(&meta_page(0, 7, 999, count));
     pages[PAGE..2 * PAGE].copy_from_slice(&meta_page(1, 8, 2, count));
     pages
@@ -136,7 +136,7 @@ fn read_all(bolt: &Bolt<'_>, name: &str) -> Vec<Pair> {
 }
 
 #[test]
-fn pairs_come_back_in_order_from_trees_and_from_within_pages() {
+fn pairs_are_read_in_order_from_trees_and_inline_buckets() {
     let (many, few) = (pairs(60, 700), pairs(3, 10));
     let bytes = Bytes::from(file(&[("key", many.clone()), ("lease", few.clone())]));
     assert!(is_bolt(&bytes).expect("read"));
@@ -147,7 +147,7 @@ fn pairs_come_back_in_order_from_trees_and_from_within_pages() {
 }
 
 #[test]
-fn a_head_that_is_not_whole_leaves_the_other() {
+fn a_damaged_meta_page_falls_back_to_the_other() {
     let mut bytes = file(&[("key", pairs(4, 10))]);
     bytes[PAGE + 40] ^= 1;
     let older = Bytes::from(bytes.clone());
@@ -159,7 +159,7 @@ fn a_head_that_is_not_whole_leaves_the_other() {
 }
 
 #[test]
-fn pages_that_go_in_circles_end() {
+fn a_page_cycle_is_an_error() {
     let mut bytes = file(&[("key", pairs(4, 10))]);
     // The branch names itself.
     let branch = bytes.len() / PAGE - 1;

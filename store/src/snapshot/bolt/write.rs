@@ -1,9 +1,9 @@
-//! Writing a bbolt file from its first byte to its last, with no more than a page under way of each level in memory.
+//! Streams a bbolt file front to back, with one open page per tree level in memory.
 //!
-//! The heads come first and name the root and the number of pages, which only the end would tell. So both are promised: `SizeEstimate`
-//! says from the sizes of all pairs, in whatever order, how many pages they take at most; the root is the last of them, and what
-//! is left before it are free pages, as any bbolt file has some. Not what the pairs mean. Invariant: pairs of a tree are added in
-//! the order of their names, and what is promised is kept or the file is not finished.
+//! The meta pages come first, but name the root and the page count. So `SizeEstimate` computes an upper bound from the
+//! sizes of all pairs. The root is the last page, and unused pages before it are free pages, as in any bbolt file.
+//!
+//! Invariant: pairs are added in key order, and a file that exceeds its estimate is not finished.
 
 use std::io::{self, Write};
 
@@ -13,15 +13,15 @@ use super::{
 
 /// What etcd's files have on most machines.
 const PAGE: usize = 4096;
-/// A page goes on over those behind it until it has this much content. bbolt cuts it up when it changes something there; to
-/// readers it is as good, and the more one holds, the fewer are ended half full.
+/// A page takes overflow pages until it holds this many bytes. bbolt reads it as it is and splits it on the first
+/// change. Larger runs leave fewer pages half full.
 const RUN: usize = 128 << 10;
-/// Heads before the trees.
+/// Number of meta pages.
 const METAS: u64 = 2;
-/// What stands for a list of free pages that was not written: whoever opens the file finds them by what is in use.
+/// Marks the freelist as not written; bbolt rebuilds it on open.
 const NO_FREE_LIST: u64 = u64::MAX;
 
-/// The most room that a tree may take.
+/// An upper bound on the size of a tree.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SizeEstimate {
     bytes: u64,
@@ -39,7 +39,7 @@ impl SizeEstimate {
     fn pages(self) -> u64 {
         let (mut bytes, mut runs_max, mut pages) = (self.bytes, u64::MAX, 0);
         loop {
-            // All but the last have reached their size, and those above the leaves hold two others at least.
+            // All runs but the last are full, and a branch has at least two children.
             let runs = runs_max.min(bytes / RUN as u64 + 1);
             // None of them leaves a whole page empty.
             pages += (bytes + runs * PAGE_HEAD as u64) / PAGE as u64 + runs;
@@ -79,7 +79,7 @@ impl<W: Write> Pages<W> {
         Ok(file)
     }
 
-    /// Writes a page with those that it goes on over. Gives its id.
+    /// Writes a page with its overflow pages. Returns its id.
     fn write(&mut self, run: &Run) -> io::Result<u64> {
         let id = self.next;
         let page = run.page(id);
@@ -143,7 +143,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Writes the page under way of a level, and names it in the one above.
+    /// Writes the open page of a level, and adds it to the level above.
     fn close<W: Write>(&mut self, file: &mut Pages<W>, level: usize) -> io::Result<()> {
         let id = file.write(&self.levels[level])?;
         if self.levels.len() == level + 1 {
@@ -156,7 +156,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Ends it. Gives the page that it begins at.
+    /// Writes the open pages. Returns the id of the root.
     pub(crate) fn finish<W: Write>(mut self, file: &mut Pages<W>) -> io::Result<u64> {
         let mut level = 0;
         while level + 1 < self.levels.len() {
@@ -167,14 +167,14 @@ impl Tree {
         }
         let top = &self.levels[level];
         match &top.pairs[..] {
-            // A level above a single page is none.
+            // A branch with a single child is omitted.
             [only] if level > 0 => Ok(only.what),
             _ => file.write(top),
         }
     }
 }
 
-/// A page of any length.
+/// A page with its overflow pages.
 struct Run {
     kind: u16,
     pairs: Vec<Pair>,
@@ -182,7 +182,7 @@ struct Run {
 }
 
 struct Pair {
-    /// In a leaf its flags, above it the page that it stands for.
+    /// In a leaf the flags, in a branch the child's page id.
     what: u64,
     name_len: usize,
     value_len: usize,
@@ -208,7 +208,7 @@ impl Run {
     }
 
     fn is_full(&self) -> bool {
-        // With one page alone in each, levels would never end.
+        // With one child per branch the tree would never reach a root.
         self.pairs.len() > 1 && self.pairs.len() * ELEMENT + self.data.len() >= RUN
     }
 
@@ -228,7 +228,7 @@ impl Run {
         let mut page = Vec::with_capacity(full);
         page.extend_from_slice(&id.to_le_bytes());
         page.extend_from_slice(&self.kind.to_le_bytes());
-        // No run has more: it ends with the pair that fills it, and a pair takes more than two bytes.
+        // The count fits in 16 bits: a run closes when it is full, and a pair takes more than two bytes.
         page.extend_from_slice(&(self.pairs.len() as u16).to_le_bytes());
         put(&mut page, full / PAGE - 1);
         let mut data = elements;

@@ -1,12 +1,11 @@
-//! A state of ours as etcd 3.6 would have it in its database: what `Maintenance.Snapshot` streams.
+//! Exports the state as an etcd 3.6 database, which `Maintenance.Snapshot` streams.
 //!
-//! Two passes over one frozen state: the first counts sizes, without a lookup, so that the heads of the file can be written; the
-//! second writes. Not the pages themselves (`bolt::write`). Invariant: nothing is held of the data but a stretch of history, and a
-//! store of ours that reads the file back loses nothing.
+//! Two passes read one frozen state: the first sums sizes for the meta pages, the second writes. Invariant: only a
+//! window of history is in memory, and importing the file into Corten loses nothing.
 //!
-//! Keys that have not changed since the compaction come under one revision, the last before it, in their own order: sorted by the
-//! revisions of their last changes they would cost a lookup each. etcd finds keys by the names of rows and tells revisions from
-//! what is in them, so that nobody sees a difference who does not read its file.
+//! Keys unchanged since the compaction are all written under the last revision before it, in key order; sorting them by
+//! modification revision would cost a lookup each. etcd takes the revisions it reports from the row values, so clients
+//! see no difference.
 
 use std::io::{self, Write};
 
@@ -31,14 +30,14 @@ pub(crate) enum ExportError {
     /// The state cannot be read.
     #[error(transparent)]
     State(#[from] BackendError),
-    /// The file cannot be written, or whoever it is for has left.
+    /// The file cannot be written, or the client has disconnected.
     #[error("cannot write the snapshot")]
     Write(#[from] io::Error),
 }
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// A state that has been looked through once.
+/// A state after the sizing pass.
 pub(crate) struct Export<'a> {
     state: Exporter<'a>,
     /// All buckets but that of the keys.
@@ -217,7 +216,7 @@ fn meta(state: &Exporter<'_>, membership: &pb::Membership) -> Pairs {
     meta
 }
 
-/// Voters, and those of before while the membership is changing.
+/// Raft's ConfState: the voters and, during joint consensus, the outgoing voters.
 fn conf_state(membership: &pb::Membership) -> Vec<u8> {
     let ids = |set: Option<&pb::VoterSet>| set.map_or(Vec::new(), |set| set.ids.clone());
     let voters = ids(membership.configs.last());
@@ -262,7 +261,7 @@ fn auth_users(users: &Users) -> Pairs {
     users.users.iter().map(row).collect()
 }
 
-/// What etcd has no place for.
+/// The `corten` bucket: state that etcd's schema has no field for.
 fn own(state: &Exporter<'_>, users: &Users) -> Pairs {
     let head = pb::AuthHead {
         enabled: users.enabled,

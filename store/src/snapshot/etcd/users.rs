@@ -1,7 +1,7 @@
-//! Users and roles of a snapshot of etcd's. Both stores hash passwords with bcrypt, so that they stay good.
+//! Imports users and roles from an etcd snapshot. Both stores use bcrypt, so passwords stay valid.
 //!
-//! Not tokens: who has one of the old cluster logs in anew, unless the snapshot is ours and its users are as we left them.
-//! Invariant: every member that is restored from one file has the same key for tokens.
+//! Old tokens stay valid only if the snapshot is Corten's and its users are unchanged. Invariant: all members restored
+//! from one file get the same token key.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::{
     AUTH_ENABLED, AUTH_REVISION, Bolt, EtcdError, OWN, OWN_HEAD, OWN_LEVEL, OWN_USER, each,
 };
 
-/// What a key for tokens is made with, so that the same bytes never mean something else.
+/// Domain separation for deriving the token key.
 const TOKEN_KEY: &[u8] = b"corten: key for tokens of a restored cluster";
 
 /// What only a snapshot of ours has.
@@ -47,9 +47,9 @@ pub(super) fn read(bolt: &Bolt<'_>, importer: &mut Importer<'_>) -> Result<(), E
         }
         Ok(())
     })?;
-    // Where etcd has changed any of them since, what we knew is of others.
+    // If etcd has changed the users since, our extra data is stale.
     let unchanged = own.head.enabled == users.enabled && own.head.revision == users.revision;
-    // Whoever has the file has these hashes, and with ours the key itself; nobody else can make it.
+    // Only somebody who has the file knows these hashes, so nobody else can derive the key.
     let mut key = Sha256::new_with_prefix(TOKEN_KEY);
     each(bolt, "authUsers", |name, value| {
         key.update(&value);
@@ -85,7 +85,7 @@ fn text(bytes: &[u8]) -> Result<String, EtcdError> {
 
 fn user(value: &Bytes, since: Option<u64>) -> Result<(String, AuthUser), EtcdError> {
     let mut user = User::decode(value.clone()).map_err(|_| ODD)?;
-    // The order that ours are in; etcd's are too, but nothing says that they must.
+    // We need them sorted; etcd sorts them too, but does not guarantee it.
     user.roles.sort_unstable();
     user.roles.dedup();
     let value = AuthUser {

@@ -13,7 +13,7 @@ use object_store::aws::{AwsCredential, AwsCredentialProvider};
 
 use super::S3Error;
 
-/// A key with its name.
+/// An access key, its secret key and an optional session token.
 #[derive(Clone)]
 pub struct Credentials {
     access_key: String,

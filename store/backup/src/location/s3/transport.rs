@@ -133,7 +133,7 @@ fn roots(options: &S3Options) -> Result<rustls::RootCertStore, S3Error> {
                 .collect::<Result<Vec<_>, _>>()
                 .map_err(|error| failed(io::Error::other(error)))?
         }
-        // Some that cannot be read do no harm: the one that is needed is missed by name.
+        // Unreadable system certificates are skipped: if one was needed, the handshake fails.
         None => rustls_native_certs::load_native_certs().certs,
     };
     roots.add_parsable_certificates(certificates);

@@ -1,10 +1,10 @@
-//! Log files that a write did not finish, or that were changed: the one is brought in order, the other refused.
+//! Torn writes are recovered from; damaged segments are rejected.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Opens a copy of the folder whose last file was changed; the copy lives as long as what comes back.
+/// Opens a copy of the directory whose last file was changed; the copy lives as long as what comes back.
 fn reopen_changed(dir: &Path, change: impl FnOnce(&mut Vec<u8>)) -> (Wal, tempfile::TempDir) {
     let copy = tempfile::tempdir().expect("temp dir");
     for name in segments(dir) {
@@ -106,7 +106,7 @@ fn damage_within_the_last_file_stops_the_member_instead_of_losing_what_follows()
 }
 
 #[test]
-fn a_last_file_with_a_damaged_head_was_taken_for_one_being_begun() {
+fn a_damaged_head_is_not_mistaken_for_a_new_segment() {
     let dir = tempfile::tempdir().expect("temp dir");
     {
         let wal = Wal::open(options(dir.path())).expect("open");
@@ -135,7 +135,7 @@ fn a_last_file_with_a_damaged_head_was_taken_for_one_being_begun() {
 }
 
 #[test]
-fn a_vote_of_impossible_length_was_taken_for_a_torn_end() {
+fn a_vote_of_impossible_length_is_damage() {
     let dir = tempfile::tempdir().expect("temp dir");
     let start = {
         let wal = Wal::open(options(dir.path())).expect("open");
@@ -217,7 +217,7 @@ proptest! {
             }
             std::fs::write(path, data).expect("write");
         }
-        // What is opened all the same holds entries as they were, up to some place.
+        // If the log still opens, it holds an unchanged prefix of the entries.
         if let Ok(wal) = Wal::open(options(dir.path())) {
             let found = all(&wal);
             for (index, found) in (0..).zip(&found) {
@@ -228,19 +228,19 @@ proptest! {
 }
 
 #[test]
-fn content_that_looks_like_headers_made_a_start_take_minutes() {
+fn the_search_through_header_like_content_is_limited() {
     // Every eight bytes are the head of a record of a megabyte whose padding is zero, and none has a good checksum.
     let head = [0x03, 0x00, 0x0f, 0x00, 0x00, 0x00, 0x00, 0x00];
     let mut data = vec![0xff, 0xff, 0xff, 0x0f, 0xff, 0xff, 0xff, 0xff];
     data.push(record::Kind::Entry as u8);
     data.resize(16, 0);
     data.extend(head.repeat(512 << 10));
-    // It cannot be told from a log that had gone on, and is told so before long.
+    // This is indistinguishable from a log with later records, so the limited search reports damage.
     assert!(torn_tail::is_damaged(&Bytes::from(data), 0, 0));
 }
 
 #[test]
-fn a_file_of_a_later_format_was_called_damaged() {
+fn a_newer_segment_format_is_not_reported_as_damage() {
     let dir = tempfile::tempdir().expect("temp dir");
     let head = corten_proto::corten::store::v1::SegmentHead {
         format: state::FORMAT + 1,

@@ -1,5 +1,5 @@
-//! A flipped bit in a log that was synced, and a write that a loss of power tore: the one is found, or changes nothing; the
-//! other is no damage. On the simulation's disk, which has both by the thousand.
+//! Bit flips and torn writes on the simulated disk. A flip in synced data is detected or harmless; a torn write is
+//! never reported as damage.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -17,7 +17,7 @@ fn prepare(disk: &SimDisk) -> Result<(Wal, Flusher), WalError> {
     })
 }
 
-/// All that a log tells.
+/// The observable contents of a log.
 type LogContents = (
     Option<Vote>,
     Option<LogId>,
@@ -39,7 +39,7 @@ fn add(wal: &Wal, values: &[Vec<u8>]) {
     wal.append(entries, Box::new(|_| {})).expect("accepted");
 }
 
-/// What a flipped bit was taken for.
+/// How a flipped bit was classified.
 #[derive(Debug, PartialEq, Eq)]
 enum Taken {
     ForDamage,
@@ -106,9 +106,9 @@ pub(crate) fn write_and_flip(values: &[Vec<u8>], number: usize) {
 }
 
 #[test]
-fn a_flipped_bit_that_looked_like_a_torn_end_took_what_was_acknowledged() {
+fn a_flipped_bit_is_not_mistaken_for_a_torn_tail() {
     let zeros = [vec![0; 1100], vec![9; 30]].concat();
-    // Ends that an unfinished write might have left, had it lacked a bit; and sectors of zeros.
+    // Payload endings that resemble a torn write after losing one bit, and sectors of zeros.
     let ends = [vec![0; 5], vec![1], vec![7, 128], vec![0; 700], zeros];
     let ends = ends.iter().map(|end| (end.clone(), None));
     let votes = [1, 256].map(|term| (vec![2], Some(term)));
@@ -135,7 +135,7 @@ fn a_flipped_bit_that_looked_like_a_torn_end_took_what_was_acknowledged() {
 }
 
 #[test]
-fn a_length_that_ended_in_reserved_space_took_what_followed_with_it() {
+fn a_length_flipped_into_preallocated_space_is_damage() {
     let disk = SimDisk::new(0);
     let (wal, mut flusher) = prepare(&disk).expect("an empty directory");
     let mut starts = Vec::new();
@@ -173,7 +173,7 @@ fn value(rng: &mut StdRng) -> Vec<u8> {
 }
 
 #[test]
-fn a_write_that_power_tore_is_never_taken_for_damage() {
+fn a_torn_write_is_never_reported_as_damage() {
     let mut torn = 0;
     for seed in 0..4000 {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -188,7 +188,7 @@ fn a_write_that_power_tore_is_never_taken_for_damage() {
         let synced = all(&wal);
         add(&wal, &values(6));
         let whole = all(&wal);
-        // Power goes at any operation of this write: also between two files.
+        // Power is lost at any operation of this write, including a segment rotation.
         let steps = rng.random_range(0..12);
         disk.fault(|faults| faults.fuse = Some(steps));
         flusher.turn();

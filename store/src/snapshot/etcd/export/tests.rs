@@ -160,17 +160,17 @@ fn compare(old: &Store, new: &Store) {
 
 proptest! {
     #[test]
-    fn a_store_comes_back_from_its_file(steps in prop::collection::vec(step(), 0..60)) {
+    fn a_store_round_trips_through_its_export(steps in prop::collection::vec(step(), 0..60)) {
         let mut old = Old::new();
         for step in steps {
             old.step(step);
         }
         let file = export(&old.store);
         let new = import(&file);
-        // What changes at the compacted revision made of what was before is told until that is gone.
+        // Events at the compacted revision carry their previous values until those are reclaimed.
         while !old.store.compaction().step(1_000).expect("a step") {}
         compare(&old.store, &new);
-        // Nothing is left to tell the two apart, but what a compaction has yet to remove.
+        // The two now differ only in rows that a compaction has yet to remove.
         compare(&old.store, &import(&export(&new)));
     }
 }
