@@ -3,8 +3,8 @@
 //! It wires the parts and keeps their order of start and stop; it has no logic of its own. Invariant: readiness is only
 //! claimed when the caches are loaded, the authorizer knows its rules and the system objects exist.
 
-mod creators;
 mod tasks;
+mod virtual_resources;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -19,22 +19,25 @@ use corten_base::tls::{self, ClientAuth, TlsError};
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
-use crate::admission::Admission;
-use crate::allocators::Allocators;
-use crate::authn::{Authenticator, User, bearer::StaticTokens};
-use crate::authz::live::Live;
+use crate::access::audit;
+use crate::access::authn::Authenticator;
+use crate::access::authn::bearer::StaticTokens;
+use crate::access::authz::live::Live;
+use crate::access::tokens::Tokens;
+use crate::access::user::User;
 use crate::bootstrap::endpoints::Advertised;
-use crate::cache::Caches;
-use crate::chain::objects::Objects;
-use crate::chain::{Edge, Load, Parts, grpc_handler};
 use crate::config::{Checked, Config};
-use crate::crypt::{Crypt, CryptError};
+use crate::handlers::rest::{self, Api};
+use crate::handlers::streaming::{Agents, Streaming};
+use crate::objects::Objects;
 use crate::registry::Registry;
-use crate::rest::{self, Api};
+use crate::registry::admission::Admission;
+use crate::registry::allocators::Allocators;
+use crate::server;
+use crate::server::chain::{Edge, Load, Parts, grpc_handler};
+use crate::storage::cache::Caches;
+use crate::storage::crypt::{Crypt, CryptError};
 use crate::storage::{ConnectError, Endpoints, Store};
-use crate::streaming::{Agents, Streaming};
-use crate::tokens::Tokens;
-use crate::{audit, server};
 
 /// Why the server could not be built.
 #[derive(Debug, thiserror::Error)]
@@ -113,12 +116,13 @@ impl Server {
             tokens,
             static_tokens: StaticTokens::default(),
         });
-        creators::register(&registry, &authorizer, &authenticator);
+        virtual_resources::register(&registry, &authorizer, &authenticator);
         let admin = AdminServer::new("apiserver");
         caches.register(&admin);
         let agents = checked.agents.as_ref().map(Agents::new).transpose()?;
         let api = Api::new(Arc::clone(&registry));
-        let routes = crate::grpc::routes(Arc::clone(&registry), Arc::clone(&authorizer) as Arc<_>);
+        let routes =
+            crate::handlers::grpc::routes(Arc::clone(&registry), Arc::clone(&authorizer) as Arc<_>);
         let audit = audit_log(config, &inner);
         let edge = Edge::new(Parts {
             authenticator,

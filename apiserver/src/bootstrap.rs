@@ -26,10 +26,10 @@ use futures::TryStreamExt as _;
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-use crate::authz::live::Live;
-use crate::authz::policy::{Rule, rules_of};
-use crate::chain::Seats;
-use crate::chain::objects::{Objects, Resource};
+use crate::access::authz::live::Live;
+use crate::access::authz::policy::{Rule, rules_of};
+use crate::fairness::seats::Seats;
+use crate::objects::{Objects, Resource};
 
 /// Annotation by which an operator keeps a default object as he changed it.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";

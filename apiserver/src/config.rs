@@ -11,9 +11,9 @@ use corten_base::tls::TlsFiles;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::allocators::PortRange;
-use crate::cache;
-use crate::chain::InFlight;
+use crate::fairness::max_in_flight::InFlight;
+use crate::registry::allocators::PortRange;
+use crate::storage::cache;
 
 const PORT: u16 = 6443;
 const SERVICE_CIDR: &str = "10.96.0.0/16";

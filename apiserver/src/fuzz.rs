@@ -21,12 +21,14 @@ use proptest::prelude::*;
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::authn::{User, bearer};
-use crate::authz::live::Live;
-use crate::chain::objects::{Resource, fake::Fake};
-use crate::request::{Body, Caller, RequestInfo, full};
+use crate::access::authn::bearer;
+use crate::access::authz::live::Live;
+use crate::access::tokens::Tokens;
+use crate::access::user::{Caller, User};
+use crate::http::request::{Body, RequestInfo, full};
+use crate::objects::Resource;
+use crate::objects::fake::Fake;
 use crate::testing::{TestApi, config_map};
-use crate::tokens::Tokens;
 use harness::{Edit, edits, run};
 
 /// What the decoders treat apart.
@@ -107,17 +109,15 @@ impl Bench {
     fn get(&self, path_and_query: &str, accept: &[u8]) -> Option<(http::response::Parts, Vec<u8>)> {
         let accept = HeaderValue::from_bytes(accept).ok()?;
         let request = Request::get(path_and_query).header("accept", accept);
-        let mut request = request.body(crate::request::empty()).ok()?;
+        let mut request = request.body(crate::http::request::empty()).ok()?;
         let caller = Caller {
             info: Arc::new(RequestInfo::resolve(&Method::GET, request.uri())),
             ..Caller::internal(Arc::new(User::apiserver()), "fuzz")
         };
         request.extensions_mut().insert(caller);
-        Some(
-            self.runtime.block_on(async {
-                read(crate::rest::handle(&self.api.rest(), request).await).await
-            }),
-        )
+        Some(self.runtime.block_on(async {
+            read(crate::handlers::rest::handle(&self.api.rest(), request).await).await
+        }))
     }
 }
 
@@ -237,12 +237,12 @@ fn accept_headers() {
         );
         for path in ["/apis", "/openapi/v2", "/openapi/v3/api/v1"] {
             let mut request = Request::get(path)
-                .body(crate::request::empty())
+                .body(crate::http::request::empty())
                 .expect("a request");
             *request.headers_mut() = headers.clone();
             let answer = match path {
-                "/apis" => crate::discovery::serve(&request),
-                _ => crate::openapi::serve(&request),
+                "/apis" => crate::handlers::discovery::serve(&request),
+                _ => crate::handlers::openapi::serve(&request),
             };
             let code =
                 answer.map_or_else(|status| status.code(), |answer| answer.status().as_u16());
@@ -369,8 +369,8 @@ fn messages() -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn grpc_requests() {
     let bench = Bench::new();
-    let routes = crate::grpc::routes(Arc::clone(&bench.api.registry), Live::new());
-    let handler = crate::chain::grpc_handler(routes);
+    let routes = crate::handlers::grpc::routes(Arc::clone(&bench.api.registry), Live::new());
+    let handler = crate::server::chain::grpc_handler(routes);
     let messages = messages();
     run(
         (any::<usize>(), edits(), any::<bool>()),

@@ -1,46 +1,35 @@
-//! The Corten API server: Kubernetes' REST API and the gRPC `corten.api.v1.Resources` service over one pipeline.
+//! The Corten API server: the Kubernetes REST API and the gRPC service `corten.api.v1.Resources`.
 //!
-//! This crate is not a component's brain: it stores, validates, authorises and streams, and knows no reconciling.
-//! Invariant: every write goes `chain` (who, may they) -> `rest` or `grpc` (wire) -> `registry` (verbs, admission,
-//! validation) -> `storage` (etcd transactions), and every read is answered from `cache` or the store, never from elsewhere.
+//! It authorizes, validates, stores and streams objects; reconciling them is the job of other components.
+//! Invariant: outside of tests, a module imports only modules that are listed below it.
 //!
 //! ```text
-//!  TLS ── server ── chain ── authn, authz, audit ──┬── rest ───┐
-//!                                                  ├── grpc ───┼── registry ── admission, allocators ── storage ── etcd API
-//!                                                  ├── discovery, openapi       └── cache ◀── one watch ────────┘
-//!                                                  └── streaming (log, exec, attach, port-forward to the node agents)
+//! app        builds the server from its parts and starts the background tasks
+//! config     flags and configuration file
+//! bootstrap  default objects: RBAC roles, flow schemas, the `kubernetes` Service
+//! server     TLS listener and filter chain (authentication, flow control, authorization, dispatch)
+//! handlers   REST, gRPC, exec and log streams, discovery, OpenAPI
+//! registry   API verbs and admission; `registry/write.rs` has the steps of a create, update or patch
+//! storage    etcd transactions, encryption at rest, watch cache
+//! fairness   API Priority and Fairness, throttling of lists and watches
+//! access     authentication, authorization, tokens, audit
+//! objects    the trait through which lower layers read API objects
+//! http       request parsing, responses, compression, request metrics
 //! ```
 
-// The pipeline's outside.
-mod accept;
-pub mod audit;
-pub mod authn;
-pub mod authz;
-pub mod bootstrap;
-pub mod chain;
-pub mod discovery;
-pub mod fairness;
-pub mod gzip;
-pub mod openapi;
-mod pace;
-pub mod request;
-pub mod reviews;
-pub mod server;
-pub mod streaming;
-pub mod tokens;
-
-// The verbs and what they stand on.
-pub mod admission;
-pub mod allocators;
+pub mod access;
 pub mod app;
-pub mod cache;
+pub mod bootstrap;
 pub mod config;
-pub mod crypt;
-pub mod grpc;
+pub mod fairness;
+pub mod handlers;
+pub mod http;
+pub mod objects;
 pub mod registry;
-pub mod rest;
+pub mod server;
 pub mod storage;
 
+pub use access::user::User;
 pub use app::Server;
 pub use config::Config;
 

@@ -5,23 +5,25 @@
 //! Invariant: what is written has passed, in this order, decoding, defaulting, admission, the strategy's preparation and
 //! validation, and is guarded by the revision it was computed from.
 
-mod answer;
+pub mod admission;
+pub mod allocators;
 mod apply;
 mod bootstrap;
 mod components;
 mod context;
+mod continue_token;
 mod create;
 mod delete;
 mod errors;
-mod modify;
 mod names;
 mod objects;
 mod patch;
 mod pods;
 mod read;
+mod reply;
 mod scale;
 mod target;
-mod token;
+mod update;
 
 #[cfg(test)]
 mod tests;
@@ -34,19 +36,19 @@ use corten_api::status::Status;
 use parking_lot::RwLock;
 use serde_json::Value;
 
-pub use answer::{Answer, Content};
 pub use bootstrap::create_system_objects;
 pub use context::{Context, FieldValidation};
 pub use delete::DeleteOptions;
 pub use patch::PatchKind;
 pub use read::{List, ListOptions, RevisionMatch, WatchOptions};
+pub use reply::{Answer, Content};
 pub use target::Target;
 
-use crate::admission::Admission;
-use crate::allocators::Allocators;
-use crate::cache::{Caches, ResourceCache};
-use crate::pace::Pace;
+use crate::fairness::throttle::Pace;
+use crate::registry::admission::Admission;
+use crate::registry::allocators::Allocators;
 use crate::storage::Store;
+use crate::storage::cache::{Caches, ResourceCache};
 
 /// Answers a create of something that is not stored: review kinds, and subresources such as `token`.
 #[async_trait]
@@ -72,7 +74,7 @@ pub struct Registry {
     /// Turns of lists: to find their items, and to write them.
     pub(crate) lists: Arc<Pace>,
     creators: RwLock<HashMap<CreatorKey, Arc<dyn Creates>>>,
-    authorizer: OnceLock<Arc<crate::authz::live::Live>>,
+    authorizer: OnceLock<Arc<crate::access::authz::live::Live>>,
 }
 
 impl Registry {
@@ -109,12 +111,12 @@ impl Registry {
 
     /// Gives admission the authorizer for its checks of node agents and of role writes. Without one only the server's
     /// own components may be let in.
-    pub fn set_authorizer(&self, authorizer: Arc<crate::authz::live::Live>) {
+    pub fn set_authorizer(&self, authorizer: Arc<crate::access::authz::live::Live>) {
         // A second call would be a wiring fault; the first stays in force.
         let _ = self.authorizer.set(authorizer);
     }
 
-    pub(crate) fn authorizer(&self) -> Option<&Arc<crate::authz::live::Live>> {
+    pub(crate) fn authorizer(&self) -> Option<&Arc<crate::access::authz::live::Live>> {
         self.authorizer.get()
     }
 

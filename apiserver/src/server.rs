@@ -4,9 +4,9 @@
 //! identity that the connection proved. Invariant: a peer can hold one connection slot and bounded memory, never a task without
 //! a deadline before its first request.
 
+pub mod chain;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -30,10 +30,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::authn::{Peer, User};
-use crate::chain::Edge;
-use crate::request::Body;
-use turns::Turns;
+use crate::access::authn::Peer;
+use crate::access::user::User;
+use crate::fairness::yielding::Turns;
+use crate::http::request::Body;
+use crate::server::chain::Edge;
 
 /// Connections at once; each may carry many streams.
 const CONNECTIONS: usize = 10_000;

@@ -4,7 +4,9 @@
 //! above can forget to. Invariant: a write is only ever sent with a guard on the revision it was computed from, and
 //! therefore may be repeated after a lost answer: [`Store::commit`] tells "mine was applied" from "somebody else was first".
 
+pub mod cache;
 mod compact;
+pub mod crypt;
 mod endpoints;
 mod leases;
 mod presence;
@@ -24,7 +26,7 @@ pub use endpoints::{ConnectError, Endpoints};
 pub use txn::{Committed, Guard, Op, Txn};
 pub use watch::{Batch, Change, ProgressRequests, Watcher};
 
-use crate::crypt::{Crypt, CryptError};
+use crate::storage::crypt::{Crypt, CryptError};
 
 /// Upstream's root of all API objects; the watch and every object key live below it.
 pub const ROOT: &str = "/registry/";
@@ -174,7 +176,7 @@ struct Inner {
 }
 
 impl Store {
-    /// A store behind these endpoints; values below [`crate::crypt::ENCRYPTED_PREFIXES`] are encrypted when a key is given.
+    /// A store behind these endpoints; values below [`crate::storage::crypt::ENCRYPTED_PREFIXES`] are encrypted when a key is given.
     pub fn new(endpoints: Endpoints, crypt: Option<Crypt>) -> Self {
         Self {
             inner: Arc::new(Inner {

@@ -8,12 +8,12 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use serde_json::{Value, json};
 
-use crate::admission::Admission;
-use crate::allocators::{Allocators, PortRange};
-use crate::cache::Caches;
-use crate::crypt::Crypt;
+use crate::handlers::rest::Api;
+use crate::registry::admission::Admission;
+use crate::registry::allocators::{Allocators, PortRange};
 use crate::registry::{Context, Registry, Target, create_system_objects};
-use crate::rest::Api;
+use crate::storage::cache::Caches;
+use crate::storage::crypt::Crypt;
 use crate::storage::{Endpoints, Store};
 
 /// A registry that is ready for requests.

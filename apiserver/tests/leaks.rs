@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::decode::DEPTH_MAX;
-use corten_apiserver::request::{empty, full};
+use corten_apiserver::http::request::{empty, full};
 use corten_proto::corten::api::v1 as pb;
 use http_body_util::BodyExt;
 use serde_json::json;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::Duration;
 
-use corten_apiserver::authn::User;
+use corten_apiserver::User;
 use corten_apiserver::{Config as ServerConfig, Server};
 use corten_base::pki::{self, Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;

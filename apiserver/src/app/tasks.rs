@@ -11,13 +11,14 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 
 use super::Server;
-use crate::allocators;
-use crate::authz::live::Live;
-use crate::chain::objects::Objects;
-use crate::chain::{Edge, Seats};
-use crate::registry::{Registry, create_system_objects};
+use crate::access::authz::live::Live;
+use crate::bootstrap;
+use crate::fairness::seats::Seats;
+use crate::objects::Objects;
+use crate::registry::{Registry, allocators, create_system_objects};
+use crate::server::chain::Edge;
+use crate::storage::cache::Caches;
 use crate::storage::{self, Revision};
-use crate::{bootstrap, cache::Caches};
 
 /// The store may still be electing a leader when the server starts.
 const RETRY: Duration = Duration::from_millis(300);

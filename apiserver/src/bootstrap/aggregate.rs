@@ -13,8 +13,8 @@ use corten_base::tasks::{TaskKind, spawn};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use crate::authz::policy::{Rule, rules_of};
-use crate::chain::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
+use crate::access::authz::policy::{Rule, rules_of};
+use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
 
 const ROLES: Resource = Resource::rbac("clusterroles");
 /// Changes come in bursts, a chart's roles for example.

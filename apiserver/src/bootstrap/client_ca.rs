@@ -19,7 +19,7 @@ use rustls::pki_types::pem::PemObject as _;
 use serde_json::json;
 
 use super::create_if_missing;
-use crate::chain::objects::{Objects, Resource};
+use crate::objects::{Objects, Resource};
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
@@ -110,7 +110,7 @@ fn pem_of(der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chain::objects::fake::Fake;
+    use crate::objects::fake::Fake;
 
     fn authority(name: &str) -> String {
         let authority = corten_base::pki::Authority::create(name).expect("an authority");

@@ -16,7 +16,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use serde_json::{Value, json};
 
-use crate::chain::objects::{Objects, Resource};
+use crate::objects::{Objects, Resource};
 use crate::storage::Store;
 
 const SLICES: Resource = Resource {

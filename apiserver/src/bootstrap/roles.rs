@@ -10,7 +10,7 @@ mod namespaced;
 
 use serde_json::{Value, json};
 
-use crate::authz::policy::Rule;
+use crate::access::authz::policy::Rule;
 
 /// One default ClusterRole.
 struct Role {
@@ -448,7 +448,7 @@ fn metadata(name: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authz::policy::rules_of;
+    use crate::access::authz::policy::rules_of;
 
     #[test]
     fn every_line_parses_into_a_whole_rule() {

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::create_if_missing;
-use crate::chain::objects::{Objects, Resource};
+use crate::objects::{Objects, Resource};
 
 /// The name that upstream gives it.
 const NAME: &str = "kubernetes";

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::*;
-use crate::authn::User;
-use crate::authz::live::Live;
-use crate::authz::{Attributes, Authorizer};
-use crate::chain::objects::Change;
-use crate::chain::objects::fake::Fake;
+use crate::access::authz::live::Live;
+use crate::access::authz::{Attributes, Authorizer};
+use crate::access::user::User;
+use crate::objects::Change;
+use crate::objects::fake::Fake;
 
 const ROLES: Resource = Resource::rbac("clusterroles");
 const BINDINGS: Resource = Resource::rbac("clusterrolebindings");

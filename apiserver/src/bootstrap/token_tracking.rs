@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::create_if_missing;
-use crate::chain::objects::{Objects, Resource};
+use crate::objects::{Objects, Resource};
 
 const NAMESPACE: &str = "kube-system";
 /// How soon it comes back when somebody has deleted it, or its day.
@@ -63,7 +63,7 @@ async fn ensure(objects: &dyn Objects, now: Timestamp) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chain::objects::fake::Fake;
+    use crate::objects::fake::Fake;
 
     async fn since(objects: &Fake) -> String {
         let found = objects.get(Resource::core("configmaps"), NAMESPACE, TRACKING);

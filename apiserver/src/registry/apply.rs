@@ -9,10 +9,10 @@ use corten_api::status::Status;
 use corten_api::{meta, patch, schema};
 use serde_json::Value;
 
-use super::modify::{Notes, Part, object_gvk, part_of};
 use super::patch::check_identity;
+use super::update::{Notes, Part, object_gvk, part_of};
 use super::{Answer, Context, FieldValidation, Registry, Target};
-use crate::rest::body;
+use crate::handlers::rest::body;
 
 /// A client that does not say who it is.
 const NOBODY: &str = "unknown";

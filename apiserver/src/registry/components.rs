@@ -11,8 +11,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::{List, Registry, Target};
-use crate::cache::{Item, Selection};
 use crate::storage::Revision;
+use crate::storage::cache::{Item, Selection};
 
 /// Name of the component, name of its lease.
 const LED: [(&str, &str); 2] = [

@@ -9,7 +9,7 @@ use corten_api::kinds::Request;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::authn::User;
+use crate::access::user::User;
 
 /// The circumstances of one request.
 #[derive(Debug, Clone)]

@@ -13,9 +13,9 @@ use serde_json::Value;
 
 use super::apply::{note, noted_of_new};
 use super::{Answer, Context, Registry, Target, names};
-use crate::admission::{Operation, Review};
-use crate::allocators::{Known, Plan};
-use crate::cache::Item;
+use crate::registry::admission::{Operation, Review};
+use crate::registry::allocators::{Known, Plan};
+use crate::storage::cache::Item;
 use crate::storage::{Committed, Stored, Txn};
 
 /// Names tried for one `generateName`, and numbers tried for one allocation.

@@ -16,8 +16,8 @@ use serde_json::Value;
 
 use super::create::{encode, time_to_live};
 use super::{Answer, Context, List, ListOptions, Registry, Target};
-use crate::admission::{Operation, Review};
-use crate::cache::Item;
+use crate::registry::admission::{Operation, Review};
+use crate::storage::cache::Item;
 use crate::storage::{Committed, Txn};
 
 /// Objects of a collection that are deleted at the same time.

@@ -4,7 +4,7 @@
 
 use corten_api::status::Status;
 
-use crate::{cache, storage};
+use crate::storage::{self, cache};
 
 /// After this many seconds a store without quorum is worth another try.
 const RETRY_AFTER: u32 = 1;

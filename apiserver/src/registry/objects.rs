@@ -9,9 +9,9 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::{Context, Registry, Target};
-use crate::cache::{Delivery, EventType, Item, Selection, Watch, WatchStart};
-use crate::chain::objects::{Change, Objects, Resource};
+use crate::objects::{Change, Objects, Resource};
 use crate::storage::Revision;
+use crate::storage::cache::{Delivery, EventType, Item, Selection, Watch, WatchStart};
 
 #[async_trait]
 impl Objects for Registry {

@@ -10,7 +10,7 @@ use corten_api::status::Status;
 use corten_api::{meta, patch};
 use serde_json::Value;
 
-use super::modify::part_of;
+use super::update::part_of;
 use super::{Answer, Context, Registry, Target};
 
 /// The language of a patch.

@@ -9,10 +9,10 @@ use corten_api::selector::LabelSelector;
 use corten_api::status::{Reason, Status};
 use serde_json::{Map, Value, json};
 
-use super::modify::Part;
+use super::update::Part;
 use super::{Answer, Context, DeleteOptions, Registry, Target};
-use crate::admission::{Operation, Review};
-use crate::cache::Item;
+use crate::registry::admission::{Operation, Review};
+use crate::storage::cache::Item;
 
 /// When the next eviction may be worth a try, in seconds.
 const RETRY_AFTER: u32 = 10;

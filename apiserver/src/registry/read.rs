@@ -9,10 +9,10 @@ use corten_api::field::{FieldError, FieldPath};
 use corten_api::selector::{FieldSelector, LabelSelector};
 use corten_api::status::Status;
 
-use super::token::Token;
+use super::continue_token::Token;
 use super::{Answer, Registry, Target};
-use crate::cache::{Item, ResourceCache, Selection, Snapshot, Watch, WatchStart};
-use crate::pace::Pace;
+use crate::fairness::throttle::Pace;
+use crate::storage::cache::{Item, ResourceCache, Selection, Snapshot, Watch, WatchStart};
 use crate::storage::{self, RangeQuery, Revision, prefix_end};
 
 /// How a given resourceVersion is meant.

@@ -12,7 +12,7 @@ use corten_api::{patch, schema};
 use serde_json::{Value, json};
 
 use super::apply::{note, read_wishes, writer_of};
-use super::modify::{Compute, Notes, Part, check_names, object_gvk};
+use super::update::{Compute, Notes, Part, check_names, object_gvk};
 use super::{Answer, Context, Registry, Target};
 
 impl Registry {

@@ -7,7 +7,7 @@ use corten_api::kinds::{self, ResourceDescriptor, Subresource};
 use corten_api::meta::{GroupKind, GroupResource, GroupVersionKind};
 use corten_api::status::Status;
 
-use crate::cache::object_key;
+use crate::storage::cache::object_key;
 
 /// The path of a request, resolved against the known kinds.
 #[derive(Debug, Clone)]

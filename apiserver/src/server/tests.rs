@@ -15,9 +15,11 @@ use tokio::io::AsyncReadExt;
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::authz::live::Live;
-use crate::chain::{Handler, fixture, respond};
-use crate::request::{BoxError, Caller, empty};
+use crate::access::authz::live::Live;
+use crate::access::user::Caller;
+use crate::http::request::{BoxError, empty};
+use crate::http::respond;
+use crate::server::chain::{Handler, fixture};
 
 fn whoami() -> Handler {
     Arc::new(|request: Request<Body>| {

@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::{Error, Revision, Store, number_of, prefix_end, revision_of};
-use crate::crypt::CryptError;
+use crate::storage::crypt::CryptError;
 
 /// Progress requests in flight; more would tell nothing new.
 const REQUESTS_MAX: usize = 8;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corten_apiserver::authn::User;
-use corten_apiserver::request::{Body, empty, full};
+use corten_apiserver::User;
+use corten_apiserver::http::request::{Body, empty, full};
 use corten_apiserver::{Config, Server};
 use corten_base::admin::AdminServer;
 use corten_base::pki::{self, Authority, CertRequest, Usage};

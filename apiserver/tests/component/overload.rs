@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use corten_apiserver::config::Config;
-use corten_apiserver::request::{Body, BoxError, empty, full};
+use corten_apiserver::http::request::{Body, BoxError, empty, full};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_proto::corten::api::v1 as pb;
 use futures::future::join_all;

@@ -1,7 +1,7 @@
 //! The gRPC service `corten.api.v1.Resources`: who may call it, every verb, its errors, and watches to their end.
 
 use base64::Engine;
-use corten_apiserver::request::full;
+use corten_apiserver::http::request::full;
 use corten_proto::corten::api::v1 as pb;
 use corten_proto::corten::api::v1::resources_client::ResourcesClient;
 use corten_proto::corten::api::v1::watch_reply::Type;

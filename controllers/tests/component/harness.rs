@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use corten_apiserver::authn::User;
+use corten_apiserver::User;
 use corten_apiserver::{Config as ServerConfig, Server};
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::chain::objects::fake::Fake;
+use crate::objects::fake::Fake;
 
 /// Servers that live, as the test says.
 #[derive(Default)]

@@ -1,9 +1,9 @@
 //! Faults that reviews found in the verbs.
 
 use super::*;
-use crate::authn::User;
-use crate::authz::live::Live;
-use crate::chain::objects::Change;
+use crate::access::authz::live::Live;
+use crate::access::user::User;
+use crate::objects::Change;
 use crate::storage::{Committed, Txn};
 use crate::testing::pod;
 

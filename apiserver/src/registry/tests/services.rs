@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::*;
-use crate::allocators::Known;
+use crate::registry::allocators::Known;
 
 fn service(name: &str, spec: Value) -> Value {
     let mut service = json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});
@@ -92,7 +92,7 @@ async fn a_change_of_type_takes_and_gives_back() {
         .into_value();
     let port = exposed["spec"]["ports"][0]["nodePort"].as_u64().unwrap();
     assert_eq!(exposed["spec"]["clusterIP"], created["spec"]["clusterIP"]);
-    let key = format!("{}{port}", crate::allocators::PORT_PREFIX);
+    let key = format!("{}{port}", crate::registry::allocators::PORT_PREFIX);
     assert!(api.store.get(&key).await.unwrap().is_some());
     api.registry
         .delete(&context, &target("a"), &DeleteOptions::default())
@@ -132,7 +132,7 @@ async fn a_service_that_keeps_traffic_on_its_node_had_no_port_for_health_checks(
     let context = Context::internal();
     let taken = api.registry.create(&context, &target(""), second).await;
     assert_eq!(taken.unwrap_err().code(), 422);
-    let key = format!("{}{port}", crate::allocators::PORT_PREFIX);
+    let key = format!("{}{port}", crate::registry::allocators::PORT_PREFIX);
     let mut wider = created.clone();
     wider["spec"]["externalTrafficPolicy"] = "Cluster".into();
     let wider = api.registry.update(&context, &target("a"), wider).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::cache::{Delivery, EventType, Watch};
+use crate::storage::cache::{Delivery, EventType, Watch};
 
 async fn next(watch: &mut Watch) -> Delivery {
     let next = tokio::time::timeout(Duration::from_secs(5), watch.next());

@@ -1,0 +1,10 @@
+//! Access control: authentication, authorization, service account tokens, the review APIs and the audit log.
+//!
+//! It lies below the registry and reads API objects only through [`crate::objects`].
+
+pub mod audit;
+pub mod authn;
+pub mod authz;
+pub mod reviews;
+pub mod tokens;
+pub mod user;

@@ -1,0 +1,98 @@
+//! Tokens without an end, which Secrets of type `kubernetes.io/service-account-token` hold.
+//!
+//! The Secret is what can be taken back: a token is good only while its Secret holds just these bytes and its account is the
+//! one that it was made for. On which day it was last used is written on the Secret, so that unused ones can be found. Here
+//! nothing is issued. Facts: `pkg/serviceaccount/legacy.go` upstream.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use corten_api::account_token::{self, Claims, INVALID_SINCE, LAST_USED};
+use corten_api::meta;
+use corten_base::tasks::{TaskKind, spawn};
+use jiff::ToSpan as _;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::{TokenError, Tokens, Verified, accepted, groups_of};
+use crate::access::user::User;
+use crate::objects::Resource;
+
+/// Uids of the Secrets that are being labelled: while the store is away, each would be tried with every request.
+pub(super) type Labelling = Arc<Mutex<HashSet<String>>>;
+
+impl Tokens {
+    /// Verifies a token whose signature is good and whose issuer is [`account_token::ISSUER`].
+    pub(super) async fn verify_held(
+        &self,
+        token: &str,
+        claims: &Value,
+        audiences: &[String],
+    ) -> Result<Verified, TokenError> {
+        let claims = Claims::of_json(claims).ok_or(TokenError::Signature)?;
+        // They name no audience: they are for this server alone.
+        let audiences = accepted(audiences, self.audiences.clone())?;
+        let secret = self
+            .find("secrets", claims.namespace, claims.secret, |secret| {
+                !meta::is_deleting(secret) && holds(secret, token)
+            })
+            .await?
+            .ok_or(TokenError::Withdrawn)?;
+        let same = |account: &Value| {
+            !meta::is_deleting(account) && meta::uid(account) == claims.account_uid
+        };
+        self.find("serviceaccounts", claims.namespace, claims.account, same)
+            .await?
+            .ok_or(TokenError::Withdrawn)?;
+        let refused = meta::label(&secret, INVALID_SINCE).is_some_and(|since| !since.is_empty());
+        // That somebody still wants a refused token is worth knowing, too.
+        self.label(secret);
+        if refused {
+            let secret = format!("{}/{}", claims.namespace, claims.secret);
+            return Err(TokenError::Unused(secret));
+        }
+        let groups = groups_of(claims.namespace);
+        Ok(Verified {
+            user: User {
+                uid: claims.account_uid.to_owned(),
+                ..User::authenticated(claims.subject(), groups)
+            },
+            audiences,
+        })
+    }
+
+    /// Writes today's date on the Secret, once a day and without keeping the request waiting.
+    fn label(&self, mut secret: Value) {
+        let today = account_token::day(self.clock.wall());
+        let used = meta::label(&secret, LAST_USED).and_then(account_token::parse_day);
+        // Another server's clock may be past midnight already.
+        if used.is_some_and(|used| used == today || used == today.saturating_add(1.day())) {
+            return;
+        }
+        let uid = meta::uid(&secret).to_owned();
+        if !self.labelling.lock().insert(uid.clone()) {
+            return;
+        }
+        meta::set_label(&mut secret, LAST_USED, today.to_string());
+        let (objects, labelling) = (Arc::clone(&self.objects), Arc::clone(&self.labelling));
+        spawn("token-last-used", TaskKind::Background, async move {
+            let namespace = meta::namespace(&secret).to_owned();
+            let written = objects.update(Resource::core("secrets"), &namespace, secret);
+            if let Err(error) = written.await {
+                // A conflict, mostly: the next request tries again.
+                tracing::debug!(%error, "a token's last use is not noted on its Secret");
+            }
+            labelling.lock().remove(&uid);
+        });
+    }
+}
+
+/// Whether the Secret holds just this token, in a time that does not depend on how much of it is right.
+fn holds(secret: &Value, token: &str) -> bool {
+    let held = secret["data"]["token"].as_str().unwrap_or_default();
+    let held = BASE64.decode(held).unwrap_or_default();
+    verify_slices_are_equal(&held, token.as_bytes()).is_ok()
+}

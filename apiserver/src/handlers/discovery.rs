@@ -1,0 +1,166 @@
+//! What the server offers: `/api`, `/apis` and everything below them, classic and aggregated.
+//!
+//! Documents are made from the registry of kinds once and kept encoded. Invariant: both forms list exactly the resources
+//! that requests are routed to, because both come from the same descriptors.
+
+mod documents;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use corten_api::kinds;
+use corten_api::status::Status;
+use http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY};
+use http::{HeaderMap, HeaderValue, Request, Response};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use crate::http::accept::{Accept, Range};
+use crate::http::request::Body;
+use crate::http::respond::{self, not_modified};
+
+/// A document that is ready to be sent.
+struct Encoded {
+    bytes: Bytes,
+    etag: HeaderValue,
+}
+
+impl Encoded {
+    fn of(value: &Value) -> Self {
+        let bytes = Bytes::from(value.to_string());
+        let digest = hex::encode_upper(Sha256::digest(&bytes));
+        let etag = HeaderValue::from_str(&format!("\"{digest}\""))
+            .expect("hexadecimal digits are a header value");
+        Self { bytes, etag }
+    }
+}
+
+/// The forms in which `/api` and `/apis` can be asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Classic,
+    Aggregated,
+}
+
+/// The version of the aggregated form; v1.35 has no other any more.
+const AGGREGATED: &str = "v2";
+
+struct Documents {
+    classic: BTreeMap<String, Encoded>,
+    aggregated: BTreeMap<&'static str, Encoded>,
+}
+
+static DOCUMENTS: LazyLock<Documents> = LazyLock::new(|| {
+    let kinds = kinds::registry();
+    let mut classic = BTreeMap::new();
+    let mut add = |path: String, value: &Value| drop(classic.insert(path, Encoded::of(value)));
+    add("/api".to_owned(), &documents::core_versions(kinds));
+    add("/apis".to_owned(), &documents::group_list(kinds));
+    for group in kinds.groups() {
+        if !group.name.is_empty() {
+            add(format!("/apis/{}", group.name), &documents::group(&group));
+        }
+        for version in &group.versions {
+            let prefix = if group.name.is_empty() {
+                "/api".to_owned()
+            } else {
+                format!("/apis/{}", group.name)
+            };
+            add(
+                format!("{prefix}/{version}"),
+                &documents::resource_list(kinds, group.name, version),
+            );
+        }
+    }
+    let aggregated = |core| Encoded::of(&documents::aggregated(kinds, AGGREGATED, core));
+    Documents {
+        classic,
+        aggregated: [("/api", aggregated(true)), ("/apis", aggregated(false))].into(),
+    }
+});
+
+/// Answers a GET below `/api` or `/apis` that names no resource.
+pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
+    let path = request.uri().path().trim_end_matches('/');
+    let form = if matches!(path, "/api" | "/apis") {
+        wanted(request.headers())?
+    } else {
+        Form::Classic
+    };
+    let (document, content_type) = match form {
+        Form::Classic => (DOCUMENTS.classic.get(path), respond::JSON),
+        Form::Aggregated => (DOCUMENTS.aggregated.get(path), AGGREGATED_JSON),
+    };
+    let document = document.ok_or_else(Status::no_such_path)?;
+    if has_already(request.headers(), &document.etag) {
+        return Ok(not_modified(&document.etag));
+    }
+    let mut response = respond::json_bytes(document.bytes.clone());
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, content_type);
+    headers.insert(ETAG, document.etag.clone());
+    headers.insert(VARY, HeaderValue::from_static("Accept"));
+    Ok(response)
+}
+
+/// Whether the client named the tag in If-None-Match.
+pub(crate) fn has_already(headers: &HeaderMap, etag: &HeaderValue) -> bool {
+    let wanted = etag.as_bytes();
+    headers.get_all(IF_NONE_MATCH).iter().any(|value| {
+        value
+            .as_bytes()
+            .split(|&byte| byte == b',')
+            .any(|tag| tag.trim_ascii() == wanted)
+    })
+}
+
+/// The paths that `/` lists.
+pub(crate) fn paths() -> Vec<&'static str> {
+    let own = [
+        "/.well-known/openid-configuration",
+        "/healthz",
+        "/livez",
+        "/metrics",
+        "/metrics/slis",
+        "/openapi/v2",
+        "/openapi/v3",
+        "/openid/v1/jwks",
+        "/readyz",
+        "/version",
+    ];
+    let mut paths: Vec<&'static str> = own.to_vec();
+    paths.extend(DOCUMENTS.classic.keys().map(String::as_str));
+    paths.sort_unstable();
+    paths
+}
+
+const AGGREGATED_JSON: HeaderValue = HeaderValue::from_static(
+    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
+);
+
+/// The form that the client prefers. As upstream has it, whoever takes the aggregated one at all is given it.
+fn wanted(headers: &HeaderMap) -> Result<Form, Status> {
+    const OFFERED: [(&str, ()); 1] = [("application/json", ())];
+    let Some(accept) = Accept::read(headers, &ACCEPT) else {
+        return Ok(Form::Classic);
+    };
+    let classic = || {
+        accept.choose(&OFFERED, |range, ()| {
+            range.parameter("as").is_empty().then_some(Form::Classic)
+        })
+    };
+    let found = accept.choose(&OFFERED, |range, ()| aggregated(range));
+    found
+        .or_else(classic)
+        .ok_or_else(|| Status::not_acceptable(["application/json"]))
+}
+
+fn aggregated(range: &Range<'_>) -> Option<Form> {
+    let asked = range.parameter("as") == "APIGroupDiscoveryList"
+        && range.parameter("g") == "apidiscovery.k8s.io"
+        && range.parameter("v") == AGGREGATED;
+    asked.then_some(Form::Aggregated)
+}

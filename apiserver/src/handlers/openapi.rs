@@ -1,0 +1,215 @@
+//! Serves `/openapi/v2` and `/openapi/v3`, as kubectl explain and apply read them.
+//!
+//! The documents are built by `corten_api::openapi` on first use and kept, plain and compressed. Invariant: a document's hash in
+//! the v3 index is that of its JSON and changes with it, so clients may cache by it for ever.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use corten_api::kinds;
+use corten_api::openapi::{self, V2_PROTOBUF, V2_PROTOBUF_ACCEPT, V3_PROTOBUF, V3_PROTOBUF_ACCEPT};
+use corten_api::status::Status;
+use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, LOCATION, VARY};
+use http::{HeaderValue, Request, Response, StatusCode};
+use serde_json::{Map, Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::handlers::discovery::has_already;
+use crate::http::accept::Accept;
+use crate::http::compress::{accepts_gzip, gzip};
+use crate::http::request::{Body, empty, full, query_value};
+use crate::http::respond::{self, not_modified};
+
+/// One document in one form, plain and compressed.
+struct Document {
+    media_type: HeaderValue,
+    plain: Bytes,
+    gzip: OnceLock<Bytes>,
+    hash: String,
+    etag: HeaderValue,
+}
+
+impl Document {
+    fn of(value: &Value) -> Self {
+        Self::of_bytes(respond::JSON, value.to_string().into())
+    }
+
+    fn of_bytes(media_type: HeaderValue, plain: Bytes) -> Self {
+        let hash = hex::encode_upper(Sha256::digest(&plain));
+        let etag = HeaderValue::from_str(&format!("\"{hash}\""))
+            .expect("hexadecimal digits are a header value");
+        Self {
+            media_type,
+            plain,
+            gzip: OnceLock::new(),
+            hash,
+            etag,
+        }
+    }
+
+    fn compressed(&self) -> Bytes {
+        self.gzip.get_or_init(|| gzip(&self.plain)).clone()
+    }
+}
+
+/// What describes a group and version.
+struct Versioned {
+    /// Its hash names both forms, as upstream has it.
+    json: Document,
+    /// Few clients ask for it, so it is made for the first.
+    protobuf: OnceLock<Document>,
+}
+
+impl Versioned {
+    fn form(&self, form: Form) -> &Document {
+        let encode = || {
+            let document = serde_json::from_slice(&self.json.plain);
+            let document: Value = document.expect("it was made of JSON");
+            let bytes = openapi::v3_protobuf(&document);
+            Document::of_bytes(HeaderValue::from_static(V3_PROTOBUF), bytes.into())
+        };
+        match form {
+            Form::Json => &self.json,
+            Form::Protobuf => self.protobuf.get_or_init(encode),
+        }
+    }
+}
+
+/// By path below `/openapi/v3/`.
+static V3: LazyLock<BTreeMap<String, Versioned>> = LazyLock::new(|| {
+    let describe = |document: &Value| Versioned {
+        json: Document::of(document),
+        protobuf: OnceLock::new(),
+    };
+    let general = openapi::v3_general().map(|(path, document)| (path, describe(&document)));
+    let mut documents: BTreeMap<String, Versioned> = general.collect();
+    for group in kinds::registry().groups() {
+        for version in &group.versions {
+            let path = match group.name {
+                "" => format!("api/{version}"),
+                name => format!("apis/{name}/{version}"),
+            };
+            documents.insert(path, describe(&openapi::v3(group.name, version)));
+        }
+    }
+    documents
+});
+
+static V3_INDEX: LazyLock<Document> = LazyLock::new(|| {
+    let entry = |(path, document): (&String, &Versioned)| {
+        let url = format!("/openapi/v3/{path}?hash={}", document.json.hash);
+        (path.clone(), json!({"serverRelativeURL": url}))
+    };
+    let paths: Map<String, Value> = V3.iter().map(entry).collect();
+    Document::of(&json!({"paths": paths}))
+});
+
+static V2: LazyLock<Document> = LazyLock::new(|| Document::of(&openapi::v2()));
+
+/// The same document in the form that client-go asks for first.
+static V2_ENCODED: LazyLock<Document> = LazyLock::new(|| {
+    let bytes = openapi::v2_protobuf(&openapi::v2());
+    Document::of_bytes(HeaderValue::from_static(V2_PROTOBUF), bytes.into())
+});
+
+/// Answers a GET below `/openapi/`.
+pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
+    let path = request.uri().path().trim_end_matches('/');
+    match path {
+        "/openapi/v2" => Ok(match accepted(request, &V2_FORMS)? {
+            Form::Json => send(request, &V2),
+            Form::Protobuf => send(request, &V2_ENCODED),
+        }),
+        "/openapi/v3" => Ok(send(request, &V3_INDEX)),
+        path => {
+            let name = path
+                .strip_prefix("/openapi/v3/")
+                .ok_or_else(Status::no_such_path)?;
+            let document = V3.get(name).ok_or_else(Status::no_such_path)?;
+            let form = accepted(request, &V3_FORMS)?;
+            Ok(send_hashed(request, name, document, form))
+        }
+    }
+}
+
+/// A document named by its hash never changes; an old hash leads to the new one.
+fn send_hashed(
+    request: &Request<Body>,
+    name: &str,
+    document: &Versioned,
+    form: Form,
+) -> Response<Body> {
+    let query = request.uri().query().unwrap_or_default();
+    let Some(hash) = query_value(query, "hash") else {
+        return send(request, document.form(form));
+    };
+    if hash == document.json.hash {
+        let mut response = send(request, document.form(form));
+        response.headers_mut().insert(
+            CACHE_CONTROL,
+            HeaderValue::from_static("public, immutable, max-age=31536000"),
+        );
+        return response;
+    }
+    let mut response = Response::new(empty());
+    *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
+    let url = format!("/openapi/v3/{name}?hash={}", document.json.hash);
+    if let Ok(url) = HeaderValue::from_str(&url) {
+        response.headers_mut().insert(LOCATION, url);
+    }
+    response
+}
+
+fn send(request: &Request<Body>, document: &Document) -> Response<Body> {
+    if has_already(request.headers(), &document.etag) {
+        return not_modified(&document.etag);
+    }
+    let zip = accepts_gzip(request.headers());
+    let mut response = Response::new(full(if zip {
+        document.compressed()
+    } else {
+        document.plain.clone()
+    }));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, document.media_type.clone());
+    headers.insert(ETAG, document.etag.clone());
+    headers.insert(VARY, HeaderValue::from_static("Accept-Encoding, Accept"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    if zip {
+        headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    response
+}
+
+/// The forms in which documents are sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Json,
+    Protobuf,
+}
+
+const V2_FORMS: [(&str, Form); 3] = [
+    ("application/json", Form::Json),
+    (V2_PROTOBUF_ACCEPT, Form::Protobuf),
+    (V2_PROTOBUF, Form::Protobuf),
+];
+const V3_FORMS: [(&str, Form); 3] = [
+    ("application/json", Form::Json),
+    (V3_PROTOBUF_ACCEPT, Form::Protobuf),
+    (V3_PROTOBUF, Form::Protobuf),
+];
+
+/// The form that the client prefers of those there are.
+fn accepted(request: &Request<Body>, offered: &[(&str, Form)]) -> Result<Form, Status> {
+    let Some(accept) = Accept::read(request.headers(), &ACCEPT) else {
+        return Ok(Form::Json);
+    };
+    accept
+        .choose(offered, |_, form| Some(form))
+        .ok_or_else(|| Status::not_acceptable(offered.iter().map(|(name, _)| name)))
+}

@@ -1,0 +1,103 @@
+//! Single objects as HTTP responses, and the headers of all.
+//!
+//! Invariant: an object that is wanted as it is stored goes out as the cache's own bytes.
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use http::header::CONTENT_TYPE;
+use http::{HeaderName, HeaderValue, Response, StatusCode};
+use serde_json::{Value, json};
+
+use super::negotiate::{Format, View};
+use super::{Call, binary, pretty, table};
+use crate::http::request::{Body, full};
+use crate::registry::{Answer, Content, Target};
+use crate::storage::cache::Item;
+
+/// A single object or Status.
+pub(super) fn answer(call: &Call<'_>, answer: Answer) -> Result<Response<Body>, Status> {
+    let as_is = call.accepted.view == View::Object
+        && call.accepted.format == Format::Json
+        && !call.query.pretty;
+    let bytes = match &answer.content {
+        Content::Item(item) if as_is && !converts(&call.target, call) => item.json.clone(),
+        Content::Item(item) if is_plain_protobuf(call) => {
+            binary::item(item, call.target.descriptor)
+        }
+        Content::Item(item) => view_bytes(call, object_of(call, item))?,
+        Content::Value(value) => view_bytes(call, value.clone())?,
+        Content::Status(status) => {
+            pretty::write(&status.to_json(), call.accepted.format, call.query.pretty)?
+        }
+    };
+    let mut response = Response::new(full(bytes));
+    *response.status_mut() = StatusCode::from_u16(answer.code).unwrap_or(StatusCode::OK);
+    set_headers(call, &mut response);
+    for warning in &answer.warnings {
+        add_warning(&mut response, warning);
+    }
+    Ok(response)
+}
+
+/// Whether items go out in protobuf as they are stored.
+fn is_plain_protobuf(call: &Call<'_>) -> bool {
+    call.accepted.format == Format::Protobuf
+        && call.accepted.view == View::Object
+        && !converts(&call.target, call)
+}
+
+/// Whether the requested view of the kind differs from the stored one.
+pub(super) fn converts(target: &Target, call: &Call<'_>) -> bool {
+    let cache = call.api.registry.caches().of(target.descriptor);
+    cache.is_some_and(|cache| !std::ptr::eq(cache.descriptor, target.descriptor))
+}
+
+/// The object as a tree, in the requested version.
+pub(super) fn object_of(call: &Call<'_>, item: &Item) -> Value {
+    let mut object = item.value();
+    if converts(&call.target, call) {
+        call.target.descriptor.present(&mut object);
+    }
+    object
+}
+
+fn view_bytes(call: &Call<'_>, object: Value) -> Result<Bytes, Status> {
+    let value = match call.accepted.view {
+        View::Object => object,
+        View::Metadata => table::partial(&object),
+        View::Table(include) if object["kind"] == "Scale" => {
+            table::of_scale(object, include, call.context.now)
+        }
+        View::Table(include) => {
+            let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
+            let descriptor = call.target.descriptor;
+            let rows = vec![table::row(descriptor, object, include, call.context.now)];
+            table::table(descriptor, metadata, rows, true)
+        }
+    };
+    pretty::write(&value, call.accepted.format, call.query.pretty)
+}
+
+pub(super) fn set_headers(call: &Call<'_>, response: &mut Response<Body>) {
+    let headers = response.headers_mut();
+    headers.insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static(call.accepted.content_type()),
+    );
+}
+
+/// RFC 7234 with code 299: kubectl prints the text to the user.
+pub(super) fn add_warning(response: &mut Response<Body>, text: &str) {
+    let mut quoted = String::with_capacity(text.len() + 2);
+    for character in text.chars().filter(|character| !character.is_control()) {
+        if matches!(character, '"' | '\\') {
+            quoted.push('\\');
+        }
+        quoted.push(character);
+    }
+    if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
+        response
+            .headers_mut()
+            .append(HeaderName::from_static("warning"), value);
+    }
+}

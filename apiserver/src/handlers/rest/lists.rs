@@ -1,0 +1,177 @@
+//! Lists as HTTP responses: what is around the items, and the form in which a client gets them. `pieces` writes them.
+
+mod chunks;
+
+use bytes::Bytes;
+use corten_api::kinds::ResourceDescriptor;
+use corten_api::status::Status;
+use http::Response;
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use super::encode::{converts, set_headers};
+use super::negotiate::{Format, View};
+use super::{Call, binary, pretty, table};
+use crate::http::request::{Body, full};
+use crate::registry::List;
+use crate::storage::Revision;
+use crate::storage::cache::Item;
+use chunks::{Items, Message, Pieces};
+
+/// A page of objects.
+pub(super) async fn answer(call: &Call<'_>, list: List) -> Result<Response<Body>, Status> {
+    let (kind, api_version) = list_type(call);
+    let head = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata(&list)});
+    let share = call.api.registry.lists.share();
+    let items = Items::new(list.items, Form::new(call), share);
+    let mut response = match (call.accepted.format, call.query.pretty) {
+        (Format::Protobuf, _) => {
+            Pieces::of_protobuf(&head, items)
+                .await
+                .body(call.gzip)
+                .await
+        }
+        (Format::Json, false) => {
+            let start = open(call, head);
+            Pieces::of_json(&start, items).body(call.gzip).await
+        }
+        (format, pretty) => {
+            let mut whole = empty(call, head);
+            let items = items.trees().await.into();
+            match whole.get_mut("rows") {
+                Some(rows) => *rows = items,
+                None => whole["items"] = items,
+            }
+            Response::new(full(pretty::write(&whole, format, pretty)?))
+        }
+    };
+    set_headers(call, &mut response);
+    Ok(response)
+}
+
+fn list_type(call: &Call<'_>) -> (&'static str, String) {
+    match call.accepted.view {
+        View::Metadata => ("PartialObjectMetadataList", table::API_VERSION.to_owned()),
+        _ => (
+            call.target.descriptor.list_kind,
+            call.target.descriptor.api_version(),
+        ),
+    }
+}
+
+fn metadata(list: &List) -> Value {
+    let mut metadata = Map::new();
+    if list.revision != Revision::ZERO {
+        let revision = list.revision.to_string();
+        metadata.insert("resourceVersion".to_owned(), revision.into());
+    }
+    if let Some(token) = &list.continue_token {
+        metadata.insert("continue".to_owned(), token.as_str().into());
+    }
+    if let Some(remaining) = list.remaining {
+        metadata.insert("remainingItemCount".to_owned(), remaining.into());
+    }
+    Value::Object(metadata)
+}
+
+/// The list without items. They are its last field.
+fn empty(call: &Call<'_>, mut head: Value) -> Value {
+    if let View::Table(_) = call.accepted.view {
+        return table::table(
+            call.target.descriptor,
+            head["metadata"].take(),
+            vec![],
+            true,
+        );
+    }
+    head["items"] = json!([]);
+    head
+}
+
+/// The list's JSON up to its first item.
+fn open(call: &Call<'_>, head: Value) -> String {
+    let mut text = empty(call, head).to_string();
+    text.truncate(text.len() - "]}".len());
+    text
+}
+
+/// What a client gets of an item.
+struct Form {
+    view: View,
+    descriptor: &'static ResourceDescriptor,
+    /// Whether the requested version is not the stored one.
+    converts: bool,
+    /// How stored objects may begin: with what the list's own kind says already.
+    types: [String; 2],
+    now: Timestamp,
+}
+
+impl Form {
+    fn new(call: &Call<'_>) -> Self {
+        let descriptor = call.target.descriptor;
+        let (kind, version) = (descriptor.kind, descriptor.api_version());
+        Self {
+            view: call.accepted.view,
+            descriptor,
+            types: [
+                format!(r#"{{"apiVersion":"{version}","kind":"{kind}","#),
+                format!(r#"{{"kind":"{kind}","apiVersion":"{version}","#),
+            ],
+            converts: converts(&call.target, call),
+            now: call.context.now,
+        }
+    }
+
+    /// Whether items go out as the cache has them.
+    fn is_plain(&self) -> bool {
+        self.view == View::Object && !self.converts
+    }
+
+    fn tree(&self, item: &Item) -> Value {
+        let mut object = item.value();
+        if self.converts {
+            self.descriptor.present(&mut object);
+        }
+        match self.view {
+            View::Object => {
+                if let Some(fields) = object.as_object_mut() {
+                    fields.retain(|name, _| !matches!(name.as_str(), "apiVersion" | "kind"));
+                }
+                object
+            }
+            View::Metadata => table::partial(&object),
+            View::Table(include) => table::row(self.descriptor, object, include, self.now),
+        }
+    }
+
+    /// The item in JSON behind its first brace.
+    fn json(&self, item: &Item) -> Bytes {
+        if self.is_plain() {
+            let is_start = |of_type: &&String| item.json.starts_with(of_type.as_bytes());
+            let start = self.types.iter().find(is_start).map_or(1, String::len);
+            return item.json.slice(start..);
+        }
+        let made = match self.view {
+            View::Metadata if !self.converts => table::partial_json(item.metadata()),
+            _ => self.tree(item).to_string(),
+        };
+        Bytes::from(made).slice(1..)
+    }
+
+    fn protobuf(&self, item: &Item) -> Bytes {
+        match self.view {
+            _ if self.is_plain() => binary::item_message(item, self.descriptor),
+            View::Metadata if !self.converts => binary::partial_message(item.metadata()).into(),
+            _ => binary::message(&self.tree(item)).into(),
+        }
+    }
+
+    /// The item in protobuf, as long as the list needs it.
+    fn message(&self, item: &Item) -> Message {
+        if self.is_plain() {
+            Message::Stored(binary::item_length(item, self.descriptor))
+        } else {
+            Message::Made(self.protobuf(item))
+        }
+    }
+}

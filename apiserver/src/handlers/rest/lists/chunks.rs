@@ -1,0 +1,304 @@
+//! The pieces of a list's body, made item by item in turns with everybody else.
+//!
+//! Invariant: a list in plain JSON never exists as one buffer, and of what has to be made anew for a client, no more than
+//! [`READ`] is made in a turn: a table of 10,000 pods takes a second, in which writes must go on.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use corten_api::protobuf;
+use http::Response;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use serde_json::Value;
+
+use super::Form;
+use crate::fairness::throttle::Share;
+use crate::http::compress::mark_gzip;
+use crate::http::gzip::{Apart, Stream};
+use crate::http::request::{Body, BoxError, full};
+use crate::storage::cache::{Item, Spare};
+
+/// Items are gathered into pieces of about this size: large enough for TLS and HTTP/2, small enough to start early.
+const PIECE: usize = 32 << 10;
+/// Bytes of JSON that are read in a turn, where items have to be made anew: about 0.1 ms.
+const READ: usize = 8 << 10;
+/// What it costs to look at an item that is at hand, in the same unit.
+const LOOK: usize = 64;
+/// Items of this size are compressed once for all lists. Smaller ones take a few times less room among others of their kind.
+const LARGE: usize = 8 << 10;
+
+/// Lets others go first after some work.
+struct Turns {
+    share: Share,
+    /// Bytes since the last turn.
+    spent: usize,
+}
+
+impl Turns {
+    async fn spend(&mut self, bytes: usize) {
+        self.spent += bytes;
+        if self.spent >= READ {
+            self.share.turn().await;
+            self.spent = 0;
+        }
+    }
+}
+
+/// The items of a list under way.
+pub(super) struct Items {
+    left: VecDeque<Arc<Item>>,
+    form: Form,
+    turns: Turns,
+}
+
+impl Items {
+    pub(super) fn new(items: Vec<Arc<Item>>, form: Form, share: Share) -> Self {
+        let turns = Turns { share, spent: 0 };
+        Self {
+            left: items.into(),
+            form,
+            turns,
+        }
+    }
+
+    /// All items as trees.
+    pub(super) async fn trees(mut self) -> Vec<Value> {
+        let mut trees = Vec::with_capacity(self.left.len());
+        for item in self.left {
+            self.turns.spend(item.json.len()).await;
+            trees.push(self.form.tree(&item));
+        }
+        trees
+    }
+
+    /// All items in protobuf. Lists that begin together begin at different items, so that they do not all make the same ones.
+    async fn messages(&mut self) -> VecDeque<Message> {
+        let count = self.left.len();
+        let start = count / (1 + self.turns.share.before);
+        let mut messages = vec![Message::Stored(0); count];
+        for at in (start..count).chain(0..start) {
+            let item = &self.left[at];
+            let known = self.form.is_plain() && item.knows_protobuf();
+            let spent = if known { LOOK } else { item.json.len() };
+            self.turns.spend(spent).await;
+            messages[at] = self.form.message(item);
+        }
+        messages.into()
+    }
+}
+
+/// An item in protobuf.
+#[derive(Clone)]
+pub(super) enum Message {
+    /// As it is stored, so long: a list does not hold what the cache may have no room for.
+    Stored(usize),
+    /// Made for this list.
+    Made(Bytes),
+}
+
+impl Message {
+    fn len(&self) -> usize {
+        match self {
+            Self::Stored(length) => *length,
+            Self::Made(bytes) => bytes.len(),
+        }
+    }
+}
+
+/// Where a list is written.
+enum Out {
+    Plain(BytesMut),
+    /// With what compresses large items, once there is one.
+    Gzip(Box<Stream>, Option<Apart>),
+}
+
+impl Out {
+    /// Whether a piece should go out before so much is added: one that grows is copied.
+    fn is_full(&self, next: usize) -> bool {
+        match self {
+            Self::Plain(piece) => !piece.is_empty() && piece.len() + next > PIECE,
+            Self::Gzip(stream, _) => stream.ready() >= PIECE,
+        }
+    }
+
+    fn take(&mut self) -> Bytes {
+        match self {
+            Self::Plain(full) => std::mem::replace(full, piece()).freeze(),
+            Self::Gzip(stream, _) => stream.take().into(),
+        }
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Plain(piece) => piece.extend_from_slice(bytes),
+            Self::Gzip(stream, _) => stream.write(bytes),
+        }
+    }
+}
+
+fn piece() -> BytesMut {
+    // A separator and the end of the list fit in besides.
+    BytesMut::with_capacity(PIECE + 16)
+}
+
+/// A list as pieces of a body.
+pub(super) struct Pieces {
+    items: Items,
+    /// The items in protobuf. Their lengths stand in front of the first, so those are known before.
+    messages: Option<VecDeque<Message>>,
+    first: bool,
+    out: Out,
+    ended: bool,
+}
+
+impl Pieces {
+    /// Of a list whose JSON begins like this.
+    pub(super) fn of_json(start: &str, items: Items) -> Self {
+        Self::new(start.as_bytes(), items, None)
+    }
+
+    /// `head` is the list without items.
+    pub(super) async fn of_protobuf(head: &Value, mut items: Items) -> Self {
+        let messages = items.messages().await;
+        let text = |key: &str| head.get(key).and_then(Value::as_str).unwrap_or("");
+        let lengths = messages.iter().map(Message::len);
+        let (api_version, kind) = (text("apiVersion"), text("kind"));
+        let start = protobuf::list_start(api_version, kind, &head["metadata"], lengths);
+        Self::new(&start, items, Some(messages))
+    }
+
+    fn new(start: &[u8], items: Items, messages: Option<VecDeque<Message>>) -> Self {
+        let mut piece = piece();
+        piece.extend_from_slice(start);
+        Self {
+            items,
+            messages,
+            first: true,
+            out: Out::Plain(piece),
+            ended: false,
+        }
+    }
+
+    /// A small list is sent as it is. A connection would make, encrypt and send pieces of a large one until its client takes no more,
+    /// and what takes no time itself, as a write, would wait behind that of each list under way: so each piece waits for its turn.
+    pub(super) async fn body(mut self, gzip: bool) -> Response<Body> {
+        let first = self.next().await.unwrap_or_default();
+        if self.ended {
+            return Response::new(full(first));
+        }
+        let mut ready = Some(first);
+        if gzip {
+            let mut stream = Stream::start();
+            stream.write(&ready.take().unwrap_or_default());
+            self.out = Out::Gzip(Box::new(stream), None);
+        }
+        let pieces = futures::stream::unfold((ready, self), |(ready, mut pieces)| async move {
+            let piece = match ready {
+                Some(piece) => piece,
+                None => {
+                    pieces.items.turns.share.turn().await;
+                    pieces.next().await?
+                }
+            };
+            Some((Ok::<_, BoxError>(Frame::data(piece)), (None, pieces)))
+        });
+        let mut response = Response::new(StreamBody::new(pieces).boxed_unsync());
+        if gzip {
+            mark_gzip(response.headers_mut());
+        }
+        response
+    }
+
+    async fn next(&mut self) -> Option<Bytes> {
+        if self.ended {
+            return None;
+        }
+        while let Some(item) = self.items.left.front() {
+            let size = match self.messages.as_ref().and_then(VecDeque::front) {
+                Some(message) => message.len(),
+                None if self.items.form.is_plain() => item.json.len(),
+                // Not known before it is made, and small.
+                None => 0,
+            };
+            if !self.out.is_full(size) {
+                self.put().await;
+                continue;
+            }
+            return Some(self.out.take());
+        }
+        Some(self.end())
+    }
+
+    /// Writes the next item.
+    async fn put(&mut self) {
+        let Some(item) = self.items.left.pop_front() else {
+            return;
+        };
+        let message = self.messages.as_mut().and_then(VecDeque::pop_front);
+        let spent = self.write(&item, message);
+        self.items.turns.spend(spent).await;
+    }
+
+    /// Writes an item; gives the bytes of work.
+    fn write(&mut self, item: &Item, message: Option<Message>) -> usize {
+        let first = std::mem::take(&mut self.first);
+        let form = &self.items.form;
+        let spare = match &message {
+            Some(Message::Stored(_)) => Some(&item.deflated.protobuf),
+            // Only the first one has nothing before it.
+            None if form.is_plain() && !first => Some(&item.deflated.json),
+            _ => None,
+        };
+        if let Out::Gzip(stream, _) = &mut self.out
+            && let Some(part) = spare.and_then(Spare::get)
+        {
+            stream.insert(&part);
+            return LOOK;
+        }
+        let (before, bytes, at_hand) = match message {
+            None if first => (b"{".to_vec(), form.json(item), form.is_plain()),
+            None => (b",{".to_vec(), form.json(item), form.is_plain()),
+            Some(Message::Made(bytes)) => (protobuf::item_start(bytes.len()), bytes, true),
+            Some(Message::Stored(length)) => {
+                let at_hand = item.has_protobuf();
+                (protobuf::item_start(length), form.protobuf(item), at_hand)
+            }
+        };
+        match (&mut self.out, spare) {
+            (Out::Gzip(stream, apart), Some(spare)) if bytes.len() >= LARGE => {
+                let apart = apart.get_or_insert_default();
+                if self.messages.is_some() {
+                    // Go's clients want all lists compressed: this copy serves them instead.
+                    item.clear_protobuf();
+                }
+                let part = item.copy(spare, || apart.deflate(&[&before, &bytes]).into());
+                stream.insert(&part);
+            }
+            (out, _) => {
+                out.write(&before);
+                out.write(&bytes);
+            }
+        }
+        match self.out {
+            Out::Plain(_) if at_hand => LOOK,
+            Out::Plain(_) => item.json.len(),
+            Out::Gzip(..) => bytes.len(),
+        }
+    }
+
+    /// The last piece.
+    fn end(&mut self) -> Bytes {
+        self.ended = true;
+        let end = match self.messages {
+            Some(_) => protobuf::list_end(),
+            None => b"]}\n".to_vec(),
+        };
+        self.out.write(&end);
+        match std::mem::replace(&mut self.out, Out::Plain(BytesMut::new())) {
+            Out::Plain(piece) => piece.freeze(),
+            Out::Gzip(stream, _) => stream.finish().into(),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! What the client accepts: JSON, YAML or protobuf, and the object itself, a table, or its metadata alone.
+//!
+//! Invariant: the first acceptable offer wins, in the client's order of preference; nothing acceptable is 406.
+
+use corten_api::protobuf;
+use corten_api::status::Status;
+use http::HeaderMap;
+use http::header::ACCEPT;
+
+use super::query::Query;
+use crate::http::accept::{Accept, Range};
+use crate::registry::Target;
+
+/// How the bytes are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Json,
+    Yaml,
+    Protobuf,
+}
+
+/// What is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum View {
+    /// The object or list as it is.
+    Object,
+    /// Rows and columns.
+    Table(Include),
+    /// `PartialObjectMetadata` or its list.
+    Metadata,
+}
+
+/// What a table's row carries besides its cells.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Include {
+    Nothing,
+    Metadata,
+    Object,
+}
+
+/// The outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Negotiated {
+    pub(super) format: Format,
+    pub(super) view: View,
+}
+
+impl Negotiated {
+    /// The media type of the answer, with the parameters that say what it is.
+    pub(super) fn content_type(self) -> &'static str {
+        match self.format {
+            Format::Json => "application/json",
+            Format::Yaml => "application/yaml",
+            Format::Protobuf => protobuf::MEDIA_TYPE,
+        }
+    }
+
+    /// The same for a watch.
+    pub(super) fn stream_content_type(self) -> &'static str {
+        match self.format {
+            Format::Protobuf => protobuf::STREAM_MEDIA_TYPE,
+            _ => self.content_type(),
+        }
+    }
+}
+
+/// In the server's order, which counts where the client has none.
+const OFFERED: [(&str, Format); 3] = [
+    ("application/json", Format::Json),
+    ("application/yaml", Format::Yaml),
+    (protobuf::MEDIA_TYPE, Format::Protobuf),
+];
+/// What a watch can be answered in.
+const OFFERED_STREAMS: [&str; 2] = ["application/json;stream=watch", protobuf::STREAM_MEDIA_TYPE];
+
+pub(super) fn negotiate(
+    headers: &HeaderMap,
+    query: &Query,
+    target: &Target,
+    watching: bool,
+) -> Result<Negotiated, Status> {
+    let Some(accept) = Accept::read(headers, &ACCEPT) else {
+        return Ok(Negotiated {
+            format: Format::Json,
+            view: View::Object,
+        });
+    };
+    let found = accept.choose(&OFFERED, |range, format| {
+        if watching && format == Format::Yaml || !matches!(range.parameter("stream"), "" | "watch")
+        {
+            return None;
+        }
+        let view = view(range, format, query, target).transpose()?;
+        Some(view.map(|view| Negotiated { format, view }))
+    });
+    found.unwrap_or_else(|| {
+        let streams = watching.then_some(OFFERED_STREAMS).into_iter().flatten();
+        let offered = OFFERED.into_iter().map(|(name, _)| name);
+        Err(Status::not_acceptable(offered.chain(streams)))
+    })
+}
+
+/// What the parameters ask for; none when it cannot be had.
+fn view(
+    range: &Range<'_>,
+    format: Format,
+    query: &Query,
+    target: &Target,
+) -> Result<Option<View>, Status> {
+    let version = range.parameter("v");
+    let ours = range.parameter("g") == "meta.k8s.io" && version == "v1";
+    // Reviews and other answers that are not stored have neither columns nor metadata of interest.
+    let own = |kind: &str| kind == target.descriptor.kind || kind == "Scale";
+    let convertible =
+        target.descriptor.has_verb("get") && target.sub().is_none_or(|sub| own(sub.kind));
+    Ok(match range.parameter("as") {
+        "" => Some(View::Object),
+        // Tables are for people: they have no form in protobuf.
+        "Table" if ours && convertible && format != Format::Protobuf => {
+            Some(View::Table(include(query)?))
+        }
+        "PartialObjectMetadata" | "PartialObjectMetadataList" if ours && convertible => {
+            Some(View::Metadata)
+        }
+        _ => None,
+    })
+}
+
+fn include(query: &Query) -> Result<Include, Status> {
+    match query.include_object.as_deref().unwrap_or("") {
+        "" | "Metadata" => Ok(Include::Metadata),
+        "None" => Ok(Include::Nothing),
+        "Object" => Ok(Include::Object),
+        other => Err(Status::bad_request(format!(
+            "unrecognized includeObject value: {other:?}; use None, Metadata or Object"
+        ))),
+    }
+}

@@ -1,0 +1,260 @@
+//! Watches as HTTP bodies: one JSON object per line, or a frame of protobuf, until the client's time is over.
+//!
+//! Invariant: an event's line or frame is made once for all watchers of one view; a watcher that cannot keep up is ended, and its
+//! client resumes where it was.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::FutureExt;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Response};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::encode::set_headers;
+use super::negotiate::{Format, Include, View};
+use super::{Call, binary, table};
+use crate::fairness::throttle::Pace;
+use crate::http::request::{Body, BoxError};
+use crate::registry::Target;
+use crate::storage::Revision;
+use crate::storage::cache::{Delivery, Event, EventType, Item, Watch, metadata_of};
+
+/// What is ready is sent together up to this size: objects of the initial state, and events. Those wait where all watchers share them; each
+/// watcher that lags holds a piece of its own besides.
+const OBJECTS: usize = 64 << 10;
+const EVENTS: usize = 8 << 10;
+
+/// A response that streams a watch.
+pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
+    let cache = call.api.registry.caches().of(call.target.descriptor);
+    let stored = cache.is_none_or(|cache| std::ptr::eq(cache.descriptor, call.target.descriptor));
+    let state = Lines {
+        watch,
+        binary: call.accepted.format == Format::Protobuf,
+        view: call.accepted.view,
+        target: call.target.clone(),
+        stored,
+        bookmarks: call.query.allow_bookmarks,
+        marks_initial_end: call.query.marks_initial_end(),
+        columns_sent: false,
+        deadline: Instant::now() + call.query.watch_timeout(),
+        pace: Arc::clone(&call.api.watchers),
+    };
+    let pieces = futures::stream::unfold(state, |mut lines| async move {
+        let piece = lines.next_piece().await?;
+        Some((Ok::<_, BoxError>(Frame::data(piece)), lines))
+    });
+    let mut response = Response::new(StreamBody::new(pieces).boxed_unsync());
+    set_headers(call, &mut response);
+    let content_type = HeaderValue::from_static(call.accepted.stream_content_type());
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
+}
+
+struct Lines {
+    watch: Watch,
+    binary: bool,
+    view: View,
+    target: Target,
+    /// Whether the requested version is the stored one.
+    stored: bool,
+    bookmarks: bool,
+    marks_initial_end: bool,
+    columns_sent: bool,
+    deadline: Instant,
+    pace: Arc<Pace>,
+}
+
+impl Lines {
+    /// Waits for something to send; none ends the response.
+    async fn next_piece(&mut self) -> Option<Bytes> {
+        let mut lines = Vec::new();
+        let (mut size, mut has_turn) = (0, false);
+        loop {
+            let delivery = if size == 0 {
+                let next = tokio::time::timeout_at(self.deadline, self.watch.next());
+                next.await.ok()??
+            } else if let Some(Some(delivery)) = self.watch.next().now_or_never() {
+                delivery
+            } else {
+                // What this client is not told of must not hold back what it is told.
+                return Some(joined(lines, size));
+            };
+            if !has_turn {
+                self.pace.turn().await;
+                has_turn = true;
+            }
+            let room = match delivery {
+                Delivery::Initial(_) => OBJECTS,
+                _ => EVENTS,
+            };
+            if let Some(line) = self.line(&delivery) {
+                size += line.len();
+                lines.push(line);
+            }
+            if size >= room {
+                return Some(joined(lines, size));
+            }
+        }
+    }
+
+    fn line(&mut self, delivery: &Delivery) -> Option<Bytes> {
+        match delivery {
+            Delivery::Initial(item) if self.is_plain_binary() => {
+                Some(self.item_frame(EventType::Added, item))
+            }
+            Delivery::Initial(item) => {
+                Some(self.object_line(EventType::Added, &item.json, || item.value()))
+            }
+            Delivery::Event(kind, event) => Some(self.event_line(*kind, event)),
+            Delivery::Bookmark {
+                revision,
+                initial_end: true,
+            } if self.marks_initial_end => Some(self.bookmark(*revision, true)),
+            Delivery::Bookmark {
+                initial_end: true, ..
+            } => None,
+            Delivery::Bookmark { revision, .. } => {
+                self.bookmarks.then(|| self.bookmark(*revision, false))
+            }
+        }
+    }
+
+    /// The line of an event, shared between the watchers with the same view.
+    fn event_line(&mut self, kind: EventType, event: &Arc<Event>) -> Bytes {
+        let first_row = matches!(self.view, View::Table(_)) && !self.columns_sent;
+        if first_row || !self.stored {
+            let bytes = event.object(kind);
+            return self.object_line(kind, &bytes, || tree(&bytes));
+        }
+        let encoding = match self.view {
+            View::Object if self.binary => 6,
+            View::Metadata if self.binary => 7,
+            View::Object => 1,
+            View::Metadata => 2,
+            View::Table(Include::Metadata) => 3,
+            View::Table(Include::Object) => 4,
+            View::Table(Include::Nothing) => 5,
+        };
+        if self.is_plain_binary()
+            && kind != EventType::Deleted
+            && let Some(item) = &event.new
+        {
+            return event.encoded(kind, encoding, || self.item_frame(kind, item));
+        }
+        let object = event.object(kind);
+        event.encoded(kind, encoding, || {
+            self.object_line(kind, &object, || tree(&object))
+        })
+    }
+
+    /// Whether objects go out in protobuf as they are stored.
+    fn is_plain_binary(&self) -> bool {
+        self.binary && self.view == View::Object && self.stored
+    }
+
+    fn item_frame(&self, kind: EventType, item: &Item) -> Bytes {
+        binary::frame(kind.as_str(), &binary::item(item, self.target.descriptor))
+    }
+
+    /// The line or frame of any object.
+    fn written(&self, kind: &str, object: &Value) -> Bytes {
+        if self.binary {
+            binary::frame(kind, &binary::object(object))
+        } else {
+            line(kind, object.to_string().as_bytes())
+        }
+    }
+
+    fn object_line(
+        &mut self,
+        kind: EventType,
+        json: &Bytes,
+        tree: impl FnOnce() -> Value,
+    ) -> Bytes {
+        if self.view == View::Object && self.stored && !self.binary {
+            return line(kind.as_str(), json);
+        }
+        if self.view == View::Metadata && self.stored {
+            return self.metadata_line(kind.as_str(), metadata_of(json));
+        }
+        let mut object = tree();
+        if !self.stored {
+            self.target.descriptor.present(&mut object);
+        }
+        let value = match self.view {
+            View::Object => object,
+            View::Metadata => table::partial(&object),
+            View::Table(include) => self.table(object, include),
+        };
+        self.written(kind.as_str(), &value)
+    }
+
+    fn metadata_line(&self, kind: &str, metadata: &str) -> Bytes {
+        if !self.binary {
+            return line(kind, table::partial_json(metadata).as_bytes());
+        }
+        binary::frame(kind, &binary::partial(metadata))
+    }
+
+    /// A table of one row. Only the first of a watch names the columns.
+    fn table(&mut self, object: Value, include: Include) -> Value {
+        let with_columns = !std::mem::replace(&mut self.columns_sent, true);
+        let descriptor = self.target.descriptor;
+        let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
+        let row = table::row(descriptor, object, include, Timestamp::now());
+        table::table(descriptor, metadata, vec![row], with_columns)
+    }
+
+    fn bookmark(&mut self, revision: Revision, initial_end: bool) -> Bytes {
+        let mut metadata =
+            json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+        if initial_end {
+            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
+        }
+        let object = json!({
+            "kind": self.target.descriptor.kind,
+            "apiVersion": self.target.descriptor.api_version(),
+            "metadata": metadata,
+        });
+        let object = match self.view {
+            View::Object => object,
+            View::Metadata => table::partial(&object),
+            // A table's own metadata has no annotations: they are in the row, whatever the client wants there.
+            View::Table(Include::Nothing) if initial_end => self.table(object, Include::Metadata),
+            View::Table(include) => self.table(object, include),
+        };
+        self.written("BOOKMARK", &object)
+    }
+}
+
+/// Lines of this size together, in no more room than that. A single one stays shared with other watchers.
+pub(super) fn joined(mut lines: Vec<Bytes>, size: usize) -> Bytes {
+    if lines.len() == 1 {
+        return lines.swap_remove(0);
+    }
+    let mut piece = Vec::with_capacity(size);
+    for line in lines {
+        piece.extend_from_slice(&line);
+    }
+    piece.into()
+}
+
+fn tree(json: &[u8]) -> Value {
+    serde_json::from_slice(json).expect("the cache's bytes are JSON")
+}
+
+fn line(kind: &str, object: &[u8]) -> Bytes {
+    let mut line = BytesMut::with_capacity(object.len() + 40);
+    line.put_slice(b"{\"type\":\"");
+    line.put_slice(kind.as_bytes());
+    line.put_slice(b"\",\"object\":");
+    line.put_slice(object);
+    line.put_slice(b"}\n");
+    line.freeze()
+}

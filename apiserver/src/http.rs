@@ -1,0 +1,17 @@
+//! HTTP building blocks for all other layers: request parsing, content negotiation, responses, compression, metrics.
+//!
+//! Invariant: it imports no other module of this crate.
+
+pub(crate) mod accept;
+pub(crate) mod compress;
+pub mod gzip;
+pub(crate) mod metrics;
+pub mod request;
+pub mod respond;
+pub(crate) mod unread_body;
+pub(crate) mod websocket;
+
+use std::time::Duration;
+
+/// Deadline of a request, after which it fails with 504. Watches and streams have none.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

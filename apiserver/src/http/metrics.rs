@@ -1,0 +1,251 @@
+//! What the pipeline counts, under upstream's names so that dashboards keep working.
+//!
+//! Invariant: labels come from the list of known kinds and verbs; a client cannot invent one, so the number of series is
+//! bounded.
+
+use std::time::Duration;
+
+use corten_api::kinds;
+use corten_base::admin::AdminServer;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+
+use crate::http::request::{RequestInfo, query_pairs};
+
+/// What is said of a request, in upstream's labels.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(crate) struct Seen {
+    verb: &'static str,
+    dry_run: &'static str,
+    group: &'static str,
+    version: &'static str,
+    resource: &'static str,
+    subresource: &'static str,
+    scope: &'static str,
+    component: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Counted {
+    #[prometheus(flatten)]
+    seen: Seen,
+    code: u16,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Kind {
+    request_kind: &'static str,
+}
+
+/// Registered once per server.
+#[derive(Clone)]
+pub(crate) struct Metrics {
+    requests: Family<Counted, Counter>,
+    durations: Family<Seen, Histogram, fn() -> Histogram>,
+    inflight: Family<Kind, Gauge>,
+    long_running: Family<Kind, Gauge>,
+    rejected: Family<Kind, Counter>,
+    unauthenticated: Counter,
+    panics: Counter,
+}
+
+/// From a cached read to a slow list.
+const BUCKETS: [f64; 14] = [
+    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 1.5, 3.0, 10.0, 60.0,
+];
+
+impl Metrics {
+    pub(crate) fn register(admin: &AdminServer) -> Self {
+        let metrics = Self {
+            requests: Family::default(),
+            durations: Family::new_with_constructor(|| Histogram::new(BUCKETS)),
+            inflight: Family::default(),
+            long_running: Family::default(),
+            rejected: Family::default(),
+            unauthenticated: Counter::default(),
+            panics: Counter::default(),
+        };
+        admin.with_registry(|registry| {
+            let all = metrics.clone();
+            registry.register(
+                "apiserver_request",
+                "Requests by verb, resource and code.",
+                all.requests,
+            );
+            registry.register(
+                "apiserver_request_duration_seconds",
+                "Time to the response's head.",
+                all.durations,
+            );
+            registry.register(
+                "apiserver_current_inflight_requests",
+                "Requests being worked on.",
+                all.inflight,
+            );
+            registry.register(
+                "apiserver_longrunning_requests",
+                "Watches and streams under way.",
+                all.long_running,
+            );
+            registry.register(
+                "apiserver_rejected_requests",
+                "Requests refused for load.",
+                all.rejected,
+            );
+            registry.register(
+                "apiserver_authentication_failures",
+                "Requests with bad credentials.",
+                all.unauthenticated,
+            );
+            registry.register(
+                "apiserver_panics",
+                "Requests that ended in a panic.",
+                all.panics,
+            );
+        });
+        metrics
+    }
+
+    pub(crate) fn observe(&self, seen: Seen, code: u16, took: Duration) {
+        // Watches and streams last for as long as somebody listens.
+        if !matches!(seen.verb, "WATCH" | "CONNECT") {
+            let durations = self.durations.get_or_create(&seen);
+            durations.observe(took.as_secs_f64());
+        }
+        self.requests.get_or_create(&Counted { seen, code }).inc();
+    }
+
+    pub(crate) fn inflight(&self, kind: &'static str) -> Gauge {
+        self.inflight
+            .get_or_create(&Kind { request_kind: kind })
+            .clone()
+    }
+
+    pub(crate) fn long_running(&self, kind: &'static str) -> Gauge {
+        self.long_running
+            .get_or_create(&Kind { request_kind: kind })
+            .clone()
+    }
+
+    pub(crate) fn rejected(&self, kind: &'static str) {
+        self.rejected
+            .get_or_create(&Kind { request_kind: kind })
+            .inc();
+    }
+
+    pub(crate) fn unauthenticated(&self) {
+        self.unauthenticated.inc();
+    }
+
+    pub(crate) fn panicked(&self) {
+        self.panics.inc();
+    }
+}
+
+impl Seen {
+    /// `applies` tells server-side apply from other patches.
+    pub(crate) fn of(info: &RequestInfo, query: &str, applies: bool) -> Self {
+        let (group, version, resource, subresource) = known(info);
+        let one = !info.name.is_empty() || info.verb == "create";
+        let scope = match (info.is_resource_request, one, info.namespace.is_empty()) {
+            (false, ..) => "",
+            (true, true, _) => "resource",
+            (true, false, false) => "namespace",
+            (true, false, true) => "cluster",
+        };
+        Self {
+            verb: verb(info, applies),
+            dry_run: dry_run(query),
+            group,
+            version,
+            resource,
+            subresource,
+            scope,
+            component: "apiserver",
+        }
+    }
+}
+
+/// Upstream's names: methods, but for reads of collections, watches, server-side apply, and what connects to a pod or node.
+fn verb(info: &RequestInfo, applies: bool) -> &'static str {
+    match info.verb.as_str() {
+        "watch" => "WATCH",
+        _ if info.is_long_running() => "CONNECT",
+        "get" | "head" => "GET",
+        "list" => "LIST",
+        "create" | "post" => "POST",
+        "update" | "put" => "PUT",
+        "patch" if applies => "APPLY",
+        "patch" => "PATCH",
+        "delete" | "deletecollection" => "DELETE",
+        _ => "other",
+    }
+}
+
+fn dry_run(query: &str) -> &'static str {
+    let asked = || query_pairs(query).filter(|(name, _)| name == "dryRun");
+    match asked().next() {
+        None => "",
+        Some(_) if asked().all(|(_, value)| value == "All") => "All",
+        Some(_) => "invalid",
+    }
+}
+
+fn known(info: &RequestInfo) -> (&'static str, &'static str, &'static str, &'static str) {
+    let found = kinds::registry().resource(&info.api_group, &info.api_version, &info.resource);
+    let Some(descriptor) = found.filter(|_| info.is_resource_request) else {
+        return ("", "", "", "");
+    };
+    let subresource = descriptor
+        .subresource(&info.subresource)
+        .map_or("", |subresource| subresource.name);
+    (
+        descriptor.group,
+        descriptor.version,
+        descriptor.resource,
+        subresource,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Method;
+
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_by_upstreams_verbs_and_scopes() {
+        const PODS: &str = "/api/v1/namespaces/a/pods";
+        for (method, path, applies, expected) in [
+            (Method::GET, "", false, ("LIST", "namespace", "")),
+            (Method::GET, "?watch=1", false, ("WATCH", "namespace", "")),
+            (Method::GET, "/p", false, ("GET", "resource", "")),
+            (Method::GET, "/p/log", false, ("CONNECT", "resource", "")),
+            (
+                Method::POST,
+                "?dryRun=All",
+                false,
+                ("POST", "resource", "All"),
+            ),
+            (
+                Method::PUT,
+                "/p?dryRun=Some",
+                false,
+                ("PUT", "resource", "invalid"),
+            ),
+            (Method::PATCH, "/p", false, ("PATCH", "resource", "")),
+            (Method::PATCH, "/p", true, ("APPLY", "resource", "")),
+            (Method::DELETE, "/p", false, ("DELETE", "resource", "")),
+            (Method::DELETE, "", false, ("DELETE", "namespace", "")),
+        ] {
+            let uri: http::Uri = format!("{PODS}{path}").parse().expect("a path");
+            let info = RequestInfo::resolve(&method, &uri);
+            let seen = Seen::of(&info, uri.query().unwrap_or_default(), applies);
+            let found = (seen.verb, seen.scope, seen.dry_run);
+            assert_eq!(found, expected, "{method} {path}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! What a chain in a test consists of where the test does not care.
+
+use std::sync::Arc;
+
+use corten_base::admin::AdminServer;
+
+use super::{Handler, Load, Parts};
+use crate::access::audit;
+use crate::access::authn::Authenticator;
+use crate::access::authn::bearer::StaticTokens;
+use crate::access::authz::live::Live;
+use crate::handlers::streaming::Streaming;
+use crate::objects::fake::Fake;
+
+/// Knows no token, no object and no agent, and has the same handler behind both faces.
+pub(crate) fn parts(authorizer: Arc<Live>, handler: Handler) -> Parts {
+    Parts {
+        authenticator: Arc::new(Authenticator {
+            tokens: None,
+            static_tokens: StaticTokens::default(),
+        }),
+        authorizer: Arc::clone(&authorizer),
+        audit: audit::Log::off(),
+        admin: AdminServer::new("test"),
+        rest: Arc::clone(&handler),
+        grpc: handler,
+        streaming: Streaming {
+            objects: Fake::with(&[]),
+            authorizer,
+            agents: None,
+        },
+        load: Load::Fair {
+            seats: 600,
+            objects: Arc::new(|_, _| 0),
+        },
+    }
+}
