@@ -34,7 +34,7 @@ use crate::registry::Registry;
 use crate::registry::admission::Admission;
 use crate::registry::allocators::Allocators;
 use crate::server;
-use crate::server::chain::{Edge, Load, Parts, grpc_handler};
+use crate::server::chain::{Edge, Handler, Load, Parts, grpc_handler};
 use crate::storage::cache::Caches;
 use crate::storage::crypt::{Crypt, CryptError};
 use crate::storage::{ConnectError, Endpoints, Store};
@@ -106,11 +106,17 @@ impl Server {
             service_cidr: checked.service_cidr,
             node_ports: checked.node_ports,
         };
-        let registry = Registry::new(store, Arc::clone(&caches), Admission::default(), allocators);
+        let authorizer = Live::new();
+        let registry = Registry::new(
+            store,
+            Arc::clone(&caches),
+            Arc::clone(&authorizer),
+            Admission::default(),
+            allocators,
+        );
         let registry = Arc::new(registry);
         let objects: Arc<dyn Objects> = Arc::clone(&registry) as Arc<dyn Objects>;
-        let authorizer = Live::new();
-        registry.set_authorizer(Arc::clone(&authorizer));
+
         let tokens = tokens(config, &checked, &objects)?;
         let authenticator = Arc::new(Authenticator {
             tokens,
@@ -120,19 +126,14 @@ impl Server {
         let admin = AdminServer::new("apiserver");
         caches.register(&admin);
         let agents = checked.agents.as_ref().map(Agents::new).transpose()?;
-        let api = Api::new(Arc::clone(&registry));
-        let routes =
-            crate::handlers::grpc::routes(Arc::clone(&registry), Arc::clone(&authorizer) as Arc<_>);
+        let routes = crate::handlers::grpc::routes(Arc::clone(&registry));
         let audit = audit_log(config, &inner);
         let edge = Edge::new(Parts {
             authenticator,
             authorizer: Arc::clone(&authorizer),
             audit,
             admin: admin.clone(),
-            rest: Arc::new(move |request| {
-                let api = api.clone();
-                Box::pin(async move { rest::handle(&api, request).await })
-            }),
+            rest: rest_handler(Api::new(Arc::clone(&registry))),
             grpc: grpc_handler(routes),
             streaming: Streaming {
                 objects,
@@ -195,6 +196,13 @@ impl Server {
         inner.trigger();
         serving.await
     }
+}
+
+fn rest_handler(api: Api) -> Handler {
+    Arc::new(move |caller, request| {
+        let api = api.clone();
+        Box::pin(async move { rest::handle(&api, &caller, request).await })
+    })
 }
 
 fn load(checked: &Checked, caches: &Arc<Caches>) -> Load {

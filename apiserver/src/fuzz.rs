@@ -22,7 +22,6 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use crate::access::authn::bearer;
-use crate::access::authz::live::Live;
 use crate::access::tokens::Tokens;
 use crate::access::user::{Caller, User};
 use crate::http::request::{Body, RequestInfo, full};
@@ -109,14 +108,13 @@ impl Bench {
     fn get(&self, path_and_query: &str, accept: &[u8]) -> Option<(http::response::Parts, Vec<u8>)> {
         let accept = HeaderValue::from_bytes(accept).ok()?;
         let request = Request::get(path_and_query).header("accept", accept);
-        let mut request = request.body(crate::http::request::empty()).ok()?;
+        let request = request.body(crate::http::request::empty()).ok()?;
         let caller = Caller {
             info: Arc::new(RequestInfo::resolve(&Method::GET, request.uri())),
             ..Caller::internal(Arc::new(User::apiserver()), "fuzz")
         };
-        request.extensions_mut().insert(caller);
         Some(self.runtime.block_on(async {
-            read(crate::handlers::rest::handle(&self.api.rest(), request).await).await
+            read(crate::handlers::rest::handle(&self.api.rest(), &caller, request).await).await
         }))
     }
 }
@@ -369,7 +367,7 @@ fn messages() -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn grpc_requests() {
     let bench = Bench::new();
-    let routes = crate::handlers::grpc::routes(Arc::clone(&bench.api.registry), Live::new());
+    let routes = crate::handlers::grpc::routes(Arc::clone(&bench.api.registry));
     let handler = crate::server::chain::grpc_handler(routes);
     let messages = messages();
     run(
@@ -388,12 +386,11 @@ fn grpc_requests() {
             let request = request
                 .header("content-type", "application/grpc")
                 .header("te", "trailers");
-            let mut request = request.body(full(bytes)).expect("a request");
+            let request = request.body(full(bytes)).expect("a request");
             let caller = Caller::internal(Arc::new(User::apiserver()), "fuzz");
-            request.extensions_mut().insert(caller);
             let (head, _) = bench
                 .runtime
-                .block_on(async { read(handler(request).await).await });
+                .block_on(async { read(handler(caller, request).await).await });
             prop_assert_eq!(head.status.as_u16(), 200);
             let status = head
                 .headers

@@ -29,7 +29,7 @@ mod update;
 mod tests;
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_api::status::Status;
@@ -44,6 +44,7 @@ pub use read::{List, ListOptions, RevisionMatch, WatchOptions};
 pub use reply::{Answer, Content};
 pub use target::Target;
 
+use crate::access::authz::live::Live;
 use crate::fairness::throttle::Pace;
 use crate::registry::admission::Admission;
 use crate::registry::allocators::Allocators;
@@ -74,7 +75,7 @@ pub struct Registry {
     /// Turns of lists: to find their items, and to write them.
     pub(crate) lists: Arc<Pace>,
     creators: RwLock<HashMap<CreatorKey, Arc<dyn Creates>>>,
-    authorizer: OnceLock<Arc<crate::access::authz::live::Live>>,
+    authorizer: Arc<Live>,
 }
 
 impl Registry {
@@ -82,6 +83,7 @@ impl Registry {
     pub fn new(
         store: Store,
         caches: Arc<Caches>,
+        authorizer: Arc<Live>,
         admission: Admission,
         allocators: Allocators,
     ) -> Self {
@@ -92,7 +94,7 @@ impl Registry {
             allocators,
             lists: Pace::of_lists(),
             creators: RwLock::default(),
-            authorizer: OnceLock::new(),
+            authorizer,
         }
     }
 
@@ -109,15 +111,9 @@ impl Registry {
             .insert((group, resource, subresource), by);
     }
 
-    /// Gives admission the authorizer for its checks of node agents and of role writes. Without one only the server's
-    /// own components may be let in.
-    pub fn set_authorizer(&self, authorizer: Arc<crate::access::authz::live::Live>) {
-        // A second call would be a wiring fault; the first stays in force.
-        let _ = self.authorizer.set(authorizer);
-    }
-
-    pub(crate) fn authorizer(&self) -> Option<&Arc<crate::access::authz::live::Live>> {
-        self.authorizer.get()
+    /// For checks that the filter chain cannot make because they depend on the request body or the stored object.
+    pub(crate) fn authorizer(&self) -> &Live {
+        &self.authorizer
     }
 
     /// The watch caches, for readers inside the server.

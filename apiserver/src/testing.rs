@@ -8,6 +8,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use serde_json::{Value, json};
 
+use crate::access::authz::live::Live;
 use crate::handlers::rest::Api;
 use crate::registry::admission::Admission;
 use crate::registry::allocators::{Allocators, PortRange};
@@ -67,6 +68,7 @@ impl TestApi {
         let registry = Arc::new(Registry::new(
             store.clone(),
             caches,
+            Live::new(),
             Admission::default(),
             allocators,
         ));

@@ -20,8 +20,8 @@ use futures::Stream;
 use tonic::{Request, Response};
 
 use crate::access::audit;
-use crate::access::authz::{self, Attributes, Authorizer};
-use crate::access::user::{Caller, User};
+use crate::access::authz::{self, Attributes};
+use crate::access::user::Caller;
 use crate::fairness::seats::{Place, Reach};
 use crate::handlers::rest::body::{self, MediaType};
 use crate::http::request::RequestInfo;
@@ -39,17 +39,13 @@ const REQUEST_BYTES_MAX: usize = (3 << 20) + (64 << 10);
 /// See the module's words.
 pub struct Resources {
     registry: Arc<Registry>,
-    authorizer: Arc<dyn Authorizer>,
 }
 
 /// The service as tonic routes, to be mounted behind the chain.
-pub fn routes(registry: Arc<Registry>, authorizer: Arc<dyn Authorizer>) -> tonic::service::Routes {
-    let service = resources_server::ResourcesServer::new(Resources {
-        registry,
-        authorizer,
-    })
-    .max_decoding_message_size(REQUEST_BYTES_MAX)
-    .max_encoding_message_size(REPLY_BYTES_MAX);
+pub fn routes(registry: Arc<Registry>) -> tonic::service::Routes {
+    let service = resources_server::ResourcesServer::new(Resources { registry })
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
+        .max_encoding_message_size(REPLY_BYTES_MAX);
     tonic::service::Routes::new(service)
 }
 
@@ -71,11 +67,7 @@ impl Resources {
     ) -> Result<Call, Status> {
         let target = target.ok_or_else(|| Status::bad_request("the request names no target"))?;
         let caller = request.extensions().get::<Caller>();
-        // Without the chain nobody has proved anything; the authorizer will say no.
-        let user = caller.map_or_else(
-            || Arc::new(User::anonymous()),
-            |caller| Arc::clone(&caller.user),
-        );
+        let user = Arc::clone(&caller.ok_or_else(Status::unauthorized)?.user);
         let info = info_of(target, verb, selectors);
         if let Some(slot) = request.extensions().get::<audit::Slot>() {
             slot.set(info.clone());
@@ -83,7 +75,10 @@ impl Resources {
         if let Some(place) = request.extensions().get::<Place>() {
             place.enter(&info, reach).await?;
         }
-        authz::require(&*self.authorizer, &Attributes::of_request(&user, &info))?;
+        authz::require(
+            self.registry.authorizer(),
+            &Attributes::of_request(&user, &info),
+        )?;
         let target = Target::resolve(
             &target.group,
             &target.version,

@@ -24,10 +24,10 @@ use http::{Method, Request, Response};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::access::user::{Caller, User};
+use crate::access::user::Caller;
 use crate::fairness::throttle::Pace;
 use crate::http::compress::accepts_gzip;
-use crate::http::request::{Body, RequestInfo};
+use crate::http::request::Body;
 use crate::http::respond;
 use crate::registry::{Answer, Context, DeleteOptions, PatchKind, Registry, Target};
 use negotiate::Negotiated;
@@ -51,15 +51,9 @@ impl Api {
     }
 }
 
-/// Answers a request for a resource. The chain has put a [`Caller`] into the request's extensions.
-pub async fn handle(api: &Api, request: Request<Body>) -> Response<Body> {
-    let caller = request.extensions().get::<Caller>().cloned();
-    let caller = caller.unwrap_or_else(|| Caller {
-        // Only reached when somebody wires the server without its chain: then nobody has proved anything.
-        info: Arc::new(RequestInfo::resolve(request.method(), request.uri())),
-        ..Caller::internal(Arc::new(User::anonymous()), "")
-    });
-    match respond_to(api, &caller, request).await {
+/// Serves a resource request that the filter chain has authorized for `caller`.
+pub async fn handle(api: &Api, caller: &Caller, request: Request<Body>) -> Response<Body> {
+    match respond_to(api, caller, request).await {
         Ok(response) => response,
         Err(status) => respond::status(&status),
     }

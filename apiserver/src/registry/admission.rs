@@ -220,9 +220,7 @@ fn no_escalation(
     if target.descriptor.group != escalation::GROUP {
         return Ok(());
     }
-    let Some(authorizer) = registry.authorizer() else {
-        return Ok(());
-    };
+    let authorizer = registry.authorizer();
     let write = escalation::Write {
         user: &review.context.user,
         resource: target.descriptor.resource,

@@ -88,9 +88,6 @@ impl Registry {
 
     /// A PUT was authorised as an update; that it creates is only known here.
     fn require_create(&self, context: &Context, target: &Target) -> Result<(), Status> {
-        let Some(authorizer) = self.authorizer() else {
-            return Ok(());
-        };
         let descriptor = target.descriptor;
         let question = Attributes::resource(
             &context.user,
@@ -99,7 +96,7 @@ impl Registry {
             descriptor.resource,
         );
         let question = question.in_namespace(&target.namespace).named(&target.name);
-        authz::require(&**authorizer, &question)
+        authz::require(self.authorizer(), &question)
     }
 
     /// A change of the server's own to an object: no rules, but under its revision.

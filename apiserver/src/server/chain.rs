@@ -44,11 +44,14 @@ use crate::http::{REQUEST_TIMEOUT, respond};
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// Something that answers requests that have passed the chain.
-pub type Handler = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+pub type Handler =
+    Arc<dyn Fn(Caller, Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// Makes a handler out of tonic's services.
 pub fn grpc_handler(routes: tonic::service::Routes) -> Handler {
-    Arc::new(move |request: Request<Body>| {
+    Arc::new(move |caller: Caller, mut request: Request<Body>| {
+        // The signatures of tonic's methods are generated, so the caller can only travel as an extension.
+        request.extensions_mut().insert(caller);
         let mut routes = routes.clone();
         Box::pin(async move {
             let answered = routes.call(request.map(tonic::body::Body::new)).await;
@@ -298,7 +301,6 @@ impl Edge {
             user_agent: Arc::clone(&record.user_agent),
             request_id: Arc::clone(&record.id),
         };
-        request.extensions_mut().insert(caller.clone());
         request.extensions_mut().insert(record.slot.clone());
         let answer = self.dispatch(caller, request, record.grpc);
         if record.is_long_running() {

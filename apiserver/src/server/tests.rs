@@ -22,12 +22,8 @@ use crate::http::respond;
 use crate::server::chain::{Handler, fixture};
 
 fn whoami() -> Handler {
-    Arc::new(|request: Request<Body>| {
+    Arc::new(|caller: Caller, _| {
         Box::pin(async move {
-            let caller = request
-                .extensions()
-                .get::<Caller>()
-                .expect("set by the chain");
             respond::json(
                 &serde_json::json!({"user": caller.user.name, "groups": caller.user.groups}),
             )
@@ -151,7 +147,7 @@ async fn a_connection_took_400_kib_of_each_response_before_it_had_sent_any() {
     const PIECE: &[u8] = &[0; 1 << 10];
     let made = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&made);
-    let endless: Handler = Arc::new(move |_| {
+    let endless: Handler = Arc::new(move |_, _| {
         let made = Arc::clone(&counted);
         let pieces = futures::stream::repeat_with(move || {
             made.fetch_add(PIECE.len(), Ordering::Relaxed);

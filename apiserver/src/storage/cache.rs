@@ -130,6 +130,14 @@ impl Caches {
         self.of(kinds::registry().preferred(group, resource)?)
     }
 
+    /// The cache of a built-in stored resource, for admission checks, which a misspelled name must not disable.
+    ///
+    /// Panics if there is no such resource: never pass names from a request.
+    pub(crate) fn builtin(&self, group: &'static str, resource: &'static str) -> &ResourceCache {
+        self.named(group, resource)
+            .expect("every built-in stored resource has a cache")
+    }
+
     /// Shows what the caches hold among a server's metrics.
     pub fn register(self: &Arc<Self>, admin: &AdminServer) {
         metrics::register(self, admin);

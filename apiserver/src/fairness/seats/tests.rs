@@ -45,13 +45,9 @@ fn pieces(count: usize, ends: bool) -> Response<Body> {
 
 /// Takes its time for everything, for ever for what is called `stuck`.
 fn worker() -> Handler {
-    Arc::new(|request: Request<Body>| {
+    Arc::new(|caller: Caller, _| {
         Box::pin(async move {
-            let info = request
-                .extensions()
-                .get::<Caller>()
-                .map(|c| Arc::clone(&c.info));
-            let info = info.expect("the chain sets it");
+            let info = caller.info;
             match (info.verb.as_str(), info.name.as_str()) {
                 (_, "stuck") => std::future::pending().await,
                 ("watch", _) => return pieces(2, false),
@@ -358,7 +354,7 @@ async fn whoever_does_not_fit_is_told_so() {
 #[tokio::test(start_paused = true)]
 async fn grpc_calls_enter_by_themselves() {
     let authorizer = Live::new();
-    let call: Handler = Arc::new(|request: Request<Body>| {
+    let call: Handler = Arc::new(|_, request: Request<Body>| {
         Box::pin(async move {
             let place = request
                 .extensions()

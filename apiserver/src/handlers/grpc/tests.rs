@@ -4,12 +4,12 @@ use serde_json::json;
 
 use super::*;
 use crate::access::authz::live::Live;
+use crate::access::user::User;
 use crate::objects::Change;
 use crate::testing::{TestApi, config_map};
 
 /// Jane may do all to one config map and read logs in the default namespace, and all to the namespace itself.
-fn authorizer() -> Arc<Live> {
-    let live = Live::new();
+fn grant_permissions(live: &Live) {
     live.apply(
         "roles",
         Change::Set(json!({"metadata": {"name": "r", "namespace": "default"}, "rules": [
@@ -24,7 +24,6 @@ fn authorizer() -> Arc<Live> {
             "roleRef": {"kind": "Role", "name": "r"}, "subjects": [{"kind": "User", "name": "jane"}]}),
         ),
     );
-    live
 }
 
 fn target(resource: &str, name: &str, subresource: &str) -> pb::Target {
@@ -46,9 +45,9 @@ struct Jane {
 impl Jane {
     async fn new() -> Self {
         let api = TestApi::start().await;
+        grant_permissions(api.registry.authorizer());
         let resources = Resources {
             registry: Arc::clone(&api.registry),
-            authorizer: authorizer(),
         };
         for name in ["mine", "other"] {
             api.create("", "configmaps", "default", config_map(name, json!({})))
@@ -128,4 +127,15 @@ async fn a_namespaced_role_reached_cluster_scoped_objects() {
         403
     );
     assert_eq!(jane.enter("list", &own).await, 405);
+}
+
+#[tokio::test]
+async fn a_call_without_a_caller_is_unauthenticated() {
+    let jane = Jane::new().await;
+    let request = Request::new(pb::GetRequest {
+        target: Some(target("configmaps", "mine", "")),
+        ..pb::GetRequest::default()
+    });
+    let rejected = jane.resources.get_one(request).await.unwrap_err();
+    assert_eq!(rejected.code(), 401);
 }

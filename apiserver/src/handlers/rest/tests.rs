@@ -16,7 +16,8 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::http::request::full;
+use crate::access::user::User;
+use crate::http::request::{RequestInfo, full};
 use crate::testing::{TestApi, config_map};
 
 struct Call<'a> {
@@ -40,13 +41,12 @@ async fn send(api: &TestApi, call: Call<'_>) -> Response<Body> {
     for (name, value) in call.headers {
         request = request.header(*name, *value);
     }
-    let mut request = request.body(full(call.body)).unwrap();
+    let request = request.body(full(call.body)).unwrap();
     let caller = Caller {
         info: Arc::new(RequestInfo::resolve(request.method(), request.uri())),
         ..Caller::internal(Arc::new(User::apiserver()), "test/1.0")
     };
-    request.extensions_mut().insert(caller);
-    handle(&api.rest(), request).await
+    handle(&api.rest(), &caller, request).await
 }
 
 async fn json_of(response: Response<Body>) -> Value {

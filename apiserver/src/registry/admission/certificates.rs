@@ -61,9 +61,7 @@ fn require(
     verb: &'static str,
     old: &Value,
 ) -> Result<(), Status> {
-    let Some(authorizer) = registry.authorizer() else {
-        return Ok(());
-    };
+    let authorizer = registry.authorizer();
     let signer = signer(old);
     let domain = signer
         .split_once('/')

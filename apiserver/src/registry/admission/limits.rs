@@ -10,9 +10,7 @@ use super::{Operation, Review};
 use crate::registry::Registry;
 
 fn ranges(registry: &Registry, review: &Review<'_>) -> Vec<Value> {
-    let Some(cache) = registry.caches().named("", "limitranges") else {
-        return Vec::new();
-    };
+    let cache = registry.caches().builtin("", "limitranges");
     let all = cache.snapshot();
     all.range(Some(&review.target.namespace), None)
         .map(|item| item.value())

@@ -114,7 +114,7 @@ pub(super) fn warnings(
 
 /// The violated policy and how, or none. `"restricted:latest": what (where), ...`
 fn judge(registry: &Registry, review: &Review<'_>, mode: &str, pod: PodView<'_>) -> Option<String> {
-    let namespaces = registry.caches().named("", "namespaces")?.snapshot();
+    let namespaces = registry.caches().builtin("", "namespaces").snapshot();
     let labels =
         namespaces.get("", &review.target.namespace)?.value()["metadata"]["labels"].clone();
     let (level, version) = policy(&labels, mode);

@@ -36,12 +36,9 @@ pub(super) fn set_priority(
     review: &Review<'_>,
     pod: &mut Value,
 ) -> Result<(), Status> {
-    let Some(cache) = registry
+    let cache = registry
         .caches()
-        .named("scheduling.k8s.io", "priorityclasses")
-    else {
-        return Ok(());
-    };
+        .builtin("scheduling.k8s.io", "priorityclasses");
     let classes = cache.snapshot();
     let named = pod["spec"]["priorityClassName"]
         .as_str()

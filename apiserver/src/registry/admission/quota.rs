@@ -27,9 +27,7 @@ pub(super) async fn charge(
         return Ok(());
     }
     let namespace = &review.target.namespace;
-    let Some(cache) = registry.caches().named("", "resourcequotas") else {
-        return Ok(());
-    };
+    let cache = registry.caches().builtin("", "resourcequotas");
     let quotas: Vec<_> = cache
         .snapshot()
         .range(Some(namespace), None)

@@ -42,9 +42,9 @@ pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, claim: &mut
     if !review.is("", "persistentvolumeclaims") || chosen {
         return;
     }
-    let Some(cache) = registry.caches().named("storage.k8s.io", "storageclasses") else {
-        return;
-    };
+    let cache = registry
+        .caches()
+        .builtin("storage.k8s.io", "storageclasses");
     let classes = cache.snapshot();
     let defaults = classes.iter().map(|item| item.value()).filter(|class| {
         let annotations = &class["metadata"]["annotations"];

@@ -7,9 +7,8 @@ use crate::objects::Change;
 use crate::storage::{Committed, Txn};
 use crate::testing::pod;
 
-/// An authorizer that lets jane do this to leases.
-fn leases(verb: &str) -> Arc<Live> {
-    let live = Live::new();
+/// Allows jane one verb on Leases.
+fn allow_on_leases(live: &Live, verb: &str) {
     live.apply(
         "clusterroles",
         Change::Set(json!({"metadata": {"name": "r"}, "rules": [
@@ -20,14 +19,13 @@ fn leases(verb: &str) -> Arc<Live> {
         Change::Set(json!({"metadata": {"name": "r"},
             "roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "User", "name": "jane"}]})),
     );
-    live
 }
 
 #[tokio::test]
 async fn a_put_to_a_missing_object_created_it_without_the_right_to_create() {
     for (verb, code) in [("update", 403), ("create", 201)] {
         let api = TestApi::start().await;
-        api.registry.set_authorizer(leases(verb));
+        allow_on_leases(api.registry.authorizer(), verb);
         let jane = Context::new(Arc::new(User::authenticated("jane", Vec::<String>::new())));
         let target = Target::of("coordination.k8s.io", "leases", "default", "l").unwrap();
         let lease = json!({"metadata": {"name": "l"}, "spec": {"holderIdentity": "me"}});

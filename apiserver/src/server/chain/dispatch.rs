@@ -22,7 +22,7 @@ impl Edge {
         grpc: bool,
     ) -> Result<Response<Body>, Status> {
         if grpc {
-            return Ok((self.grpc)(request).await);
+            return Ok((self.grpc)(caller, request).await);
         }
         let info = std::sync::Arc::clone(&caller.info);
         if !info.is_resource_request {
@@ -55,7 +55,7 @@ impl Edge {
         }
         let gzip = matches!(info.verb.as_str(), "get" | "list")
             && compress::accepts_gzip(request.headers());
-        let response = (self.rest)(request).await;
+        let response = (self.rest)(caller, request).await;
         Ok(if gzip {
             compress::apply(response)
         } else {

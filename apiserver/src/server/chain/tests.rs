@@ -17,13 +17,8 @@ use crate::server::Local;
 
 /// Tells the caller who reached it.
 fn echo(label: &'static str) -> Handler {
-    Arc::new(move |request: Request<Body>| {
+    Arc::new(move |caller: Caller, request: Request<Body>| {
         Box::pin(async move {
-            let caller = request
-                .extensions()
-                .get::<Caller>()
-                .expect("the chain sets it")
-                .clone();
             assert!(
                 request.headers().get(AUTHORIZATION).is_none(),
                 "credentials end at the chain"
@@ -285,7 +280,7 @@ async fn nobody_gets_401_but_health_and_version() {
 
 #[tokio::test(start_paused = true)]
 async fn a_grpc_call_without_a_deadline_held_its_slot_for_ever() {
-    let stuck: Handler = Arc::new(|_| Box::pin(std::future::pending()));
+    let stuck: Handler = Arc::new(|_, _| Box::pin(std::future::pending()));
     let edge = edge_with(stuck);
     let peer = Peer {
         user: Some(Arc::new(jane())),

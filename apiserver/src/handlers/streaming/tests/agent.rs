@@ -142,7 +142,8 @@ fn edge(agents: Agents, port: u16) -> Arc<Edge> {
         (Resource::core("nodes"), node),
     ]);
     let authorizer = Live::new();
-    let unused: Handler = Arc::new(|_| Box::pin(async { respond::text(http::StatusCode::OK, "") }));
+    let unused: Handler =
+        Arc::new(|_, _| Box::pin(async { respond::text(http::StatusCode::OK, "") }));
     Edge::new(Parts {
         streaming: Streaming {
             objects,
