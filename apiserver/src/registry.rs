@@ -15,6 +15,8 @@ mod continue_token;
 mod create;
 mod delete;
 mod errors;
+mod identity;
+mod managed_fields;
 mod names;
 mod objects;
 mod patch;
@@ -24,6 +26,7 @@ mod reply;
 mod scale;
 mod target;
 mod update;
+mod write;
 
 #[cfg(test)]
 mod tests;

@@ -85,9 +85,7 @@ impl Admission {
         registry: &Registry,
         review: &Review<'_>,
         object: &mut Value,
-        old: Option<&Value>,
     ) -> Result<(), Status> {
-        let _ = old;
         // First, because everything else would complain about the consequences of a missing namespace.
         if review.operation == Operation::Create {
             namespace::require_active(registry, review.target).await?;

@@ -4,18 +4,16 @@
 //! store, and an apply that changes nothing writes nothing.
 
 use corten_api::decode;
-use corten_api::managed::{self, Managers, Operation, Writer};
+use corten_api::managed::{self, Managers, Operation};
 use corten_api::status::Status;
 use corten_api::{meta, patch, schema};
 use serde_json::Value;
 
+use super::managed_fields::{self, writer_of};
 use super::patch::check_identity;
-use super::update::{Notes, Part, object_gvk, part_of};
+use super::write::{Ownership, Part, part_of};
 use super::{Answer, Context, FieldValidation, Registry, Target};
-use crate::handlers::rest::body;
 
-/// A client that does not say who it is.
-const NOBODY: &str = "unknown";
 /// What an apply may say of an object's metadata when only its status is meant.
 const IDENTITY: [&str; 4] = ["name", "namespace", "uid", "resourceVersion"];
 
@@ -44,12 +42,12 @@ impl Registry {
             meta::metadata_mut(&mut live).shift_remove("managedFields");
             let mut applied = lay_over(&live, &wishes, managers)?;
             managed::keep_parts(ty, old, &mut applied.object);
-            let (mut new, _) = body::check(applied.object, &gvk, FieldValidation::Ignore)?;
-            note(&mut new, applied.managers.to_json());
+            let mut new = decode::check(applied.object, &gvk, FieldValidation::Ignore)?.object;
+            managed_fields::set(&mut new, applied.managers.to_json());
             Ok(new)
         };
         let changed = self
-            .modify_noted(context, target, part, Notes::Taken, &mut compute)
+            .modify_with(context, target, part, Ownership::Keep, &mut compute)
             .await;
         let answer = match changed {
             Err(status) if status.code() == 404 && part == Part::Main => {
@@ -69,12 +67,10 @@ impl Registry {
                 meta::set_revision(&mut wishes, None);
                 let empty = Value::Object(serde_json::Map::new());
                 let applied = lay_over(&empty, &wishes, Managers::default())?;
-                let context = Context {
-                    managers: Some(applied.managers.to_json()),
-                    ..context.clone()
-                };
-                let (new, _) = body::check(applied.object, &gvk, FieldValidation::Ignore)?;
-                self.create_object(&context, target, new).await
+                let mut new = decode::check(applied.object, &gvk, FieldValidation::Ignore)?.object;
+                note(&mut new, applied.managers.to_json());
+                self.create_object(context, target, new, Ownership::Keep)
+                    .await
             }
             other => other,
         };
@@ -121,62 +117,4 @@ pub(super) fn read_wishes(
         }
     }
     Ok((wishes, warnings))
-}
-
-pub(super) fn writer_of(context: &Context, target: &Target, operation: Operation) -> Writer {
-    let manager = match context.field_manager.as_str() {
-        "" => NOBODY,
-        manager => manager,
-    };
-    Writer {
-        manager: manager.to_owned(),
-        operation,
-        api_version: object_gvk(target.descriptor).api_version().into_owned(),
-        subresource: target.subresource.clone(),
-    }
-}
-
-/// Puts a list of managers into an object; null takes it out.
-pub(super) fn note(object: &mut Value, managers: Value) {
-    let metadata = meta::metadata_mut(object);
-    if managers.is_null() {
-        metadata.shift_remove("managedFields");
-    } else {
-        metadata.insert("managedFields".to_owned(), managers);
-    }
-}
-
-/// The managers of an object that is about to be made. Its status is not its maker's to own where it is written by itself.
-pub(super) fn noted_of_new(context: &Context, target: &Target, object: &mut Value) -> Value {
-    let nothing = Value::Object(serde_json::Map::new());
-    let rules = target.descriptor.strategy.rules();
-    let fields = object.as_object_mut().filter(|_| rules.status);
-    let status = fields.and_then(|fields| fields.shift_remove("status"));
-    let managers = noted(context, target, &nothing, object, None);
-    if let Some(status) = status {
-        object["status"] = status;
-    }
-    managers
-}
-
-/// The managers after a write that is no apply. `given` is what the client said of them itself.
-pub(super) fn noted(
-    context: &Context,
-    target: &Target,
-    old: &Value,
-    new: &Value,
-    given: Option<&Value>,
-) -> Value {
-    let gvk = object_gvk(target.descriptor);
-    let Some(ty) = schema::lookup(&gvk) else {
-        return old["metadata"]["managedFields"].clone();
-    };
-    // Through a subresource nobody rewrites who owns the object.
-    let known = match target.subresource.as_str() {
-        "" => Managers::given(given, old),
-        _ => Managers::of(old),
-    };
-    let writer = writer_of(context, target, Operation::Update);
-    let now = meta::format_time(context.now);
-    managed::update(ty, old, new, known, &writer, &now).to_json()
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 pub use corten_api::decode::FieldValidation;
 use corten_api::kinds::Request;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::access::user::User;
 
@@ -21,8 +20,6 @@ pub struct Context {
     pub field_manager: String,
     /// An apply takes over what belongs to others.
     pub force: bool,
-    /// The list of managers, where an apply has worked it out for a new object.
-    pub managers: Option<Value>,
     pub validation: FieldValidation,
     pub now: Timestamp,
 }
@@ -35,7 +32,6 @@ impl Context {
             dry_run: false,
             field_manager: String::new(),
             force: false,
-            managers: None,
             validation: FieldValidation::default(),
             now: Timestamp::now(),
         }

@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use super::create::{encode, time_to_live};
+use super::write::{encode, time_to_live};
 use super::{Answer, Context, List, ListOptions, Registry, Target};
 use crate::registry::admission::{Operation, Review};
 use crate::storage::cache::Item;

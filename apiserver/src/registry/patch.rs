@@ -10,7 +10,7 @@ use corten_api::status::Status;
 use corten_api::{meta, patch};
 use serde_json::Value;
 
-use super::update::part_of;
+use super::write::part_of;
 use super::{Answer, Context, Registry, Target};
 
 /// The language of a patch.
@@ -102,5 +102,5 @@ pub(super) fn check_identity(target: &Target, patched: &Value) -> Result<(), Sta
             target.name
         )));
     }
-    super::create::check_namespace(target, patched)
+    super::identity::check_namespace(target, patched)
 }

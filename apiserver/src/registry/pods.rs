@@ -9,7 +9,7 @@ use corten_api::selector::LabelSelector;
 use corten_api::status::{Reason, Status};
 use serde_json::{Map, Value, json};
 
-use super::update::Part;
+use super::write::Part;
 use super::{Answer, Context, DeleteOptions, Registry, Target};
 use crate::registry::admission::{Operation, Review};
 use crate::storage::cache::Item;

@@ -11,8 +11,11 @@ use corten_api::status::Status;
 use corten_api::{patch, schema};
 use serde_json::{Value, json};
 
-use super::apply::{note, read_wishes, writer_of};
-use super::update::{Compute, Notes, Part, check_names, object_gvk};
+use super::apply::read_wishes;
+use super::identity::check_names;
+use super::managed_fields::{self, writer_of};
+use super::update::Compute;
+use super::write::{Ownership, Part};
 use super::{Answer, Context, Registry, Target};
 
 impl Registry {
@@ -68,7 +71,7 @@ impl Registry {
     ) -> Result<Answer, Status> {
         let (scale, warnings) = read_wishes(context, target, Part::Main, body)?;
         replicas_of(target, &scale)?;
-        let gvk = object_gvk(target.descriptor);
+        let gvk = target.descriptor.gvk();
         let ty = schema::lookup(&gvk).ok_or(patch::PatchError::Unsupported)?;
         let mut wishes = json!({"apiVersion": gvk.api_version(), "kind": target.descriptor.kind});
         if let Some(replicas) = scale["spec"].get("replicas") {
@@ -92,11 +95,11 @@ impl Registry {
             if new["spec"]["replicas"].is_null() {
                 new["spec"]["replicas"] = 0.into();
             }
-            note(&mut new, applied.managers.to_json());
+            managed_fields::set(&mut new, applied.managers.to_json());
             Ok(new)
         };
         let answer = self
-            .modify_noted(context, target, Part::Main, Notes::Taken, &mut compute)
+            .modify_with(context, target, Part::Main, Ownership::Keep, &mut compute)
             .await?;
         Ok(Answer::value(scale_of(&answer.into_value())).warn(warnings))
     }

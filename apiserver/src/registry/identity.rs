@@ -1,0 +1,103 @@
+//! The metadata that identifies an object (name, namespace, UID, resourceVersion): assigned on create, checked on update.
+
+use corten_api::field::{FieldError, FieldPath};
+use corten_api::meta::{self, Revision, Uid};
+use corten_api::status::Status;
+use serde_json::Value;
+
+use super::{Context, Target};
+
+/// Gives the object its identity: type, namespace, uid and time.
+pub(super) fn assign(context: &Context, target: &Target, object: &mut Value) -> Result<(), Status> {
+    if !matches!(meta::resource_version(object), "" | "0") {
+        return Err(Status::bad_request(
+            "resourceVersion should not be set on objects to be created",
+        ));
+    }
+    check_namespace(target, object)?;
+    meta::set_gvk(object, &target.gvk());
+    meta::set_namespace(object, target.namespace.clone());
+    meta::set_revision(object, None);
+    let metadata = meta::metadata_mut(object);
+    for owned in [
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+    ] {
+        metadata.shift_remove(owned);
+    }
+    meta::set_uid(object, &Uid::random());
+    meta::set_creation_timestamp(object, context.now);
+    Ok(())
+}
+
+/// The body may repeat the path's namespace, but not contradict it.
+pub(super) fn check_namespace(target: &Target, object: &Value) -> Result<(), Status> {
+    let given = meta::namespace(object);
+    if given.is_empty() || given == target.namespace {
+        return Ok(());
+    }
+    Err(Status::bad_request(format!(
+        "the namespace of the provided object does not match the namespace sent on the request ({} != {})",
+        given, target.namespace
+    )))
+}
+
+pub(super) fn check_names(target: &Target, object: &Value) -> Result<(), Status> {
+    check_namespace(target, object)?;
+    let name = meta::name(object);
+    if name.is_empty() {
+        return Err(Status::bad_request("name must be provided"));
+    }
+    if name != target.name {
+        return Err(Status::bad_request(format!(
+            "the name of the object ({name}) does not match the name on the URL ({})",
+            target.name
+        )));
+    }
+    Ok(())
+}
+
+/// Fails with 409 if the object names a resourceVersion other than `current`, and with 422 if a `required` one is missing.
+pub(super) fn check_revision(
+    target: &Target,
+    required: bool,
+    new: &Value,
+    current: Revision,
+) -> Result<(), Status> {
+    let given = meta::resource_version(new);
+    if matches!(given, "" | "0") {
+        if !required {
+            return Ok(());
+        }
+        let path = FieldPath::new("metadata").child("resourceVersion");
+        let error = FieldError::invalid(&path, 0, "must be specified for an update");
+        return Err(Status::invalid(
+            &target.group_kind(),
+            &target.name,
+            &[error],
+        ));
+    }
+    match Revision::parse(given) {
+        Ok(revision) if revision == current => Ok(()),
+        Ok(_) => Err(Status::modified(&target.group_resource(), &target.name)),
+        Err(error) => Err(Status::bad_request(format!(
+            "metadata.resourceVersion: {error}"
+        ))),
+    }
+}
+
+/// Fails with 409 if `new` names a UID other than that of `old`.
+pub(super) fn check_uid(target: &Target, new: &Value, old: &Value) -> Result<(), Status> {
+    let (wanted, found) = (meta::uid(new), meta::uid(old));
+    if wanted.is_empty() || wanted == found {
+        return Ok(());
+    }
+    Err(Status::precondition_failed(
+        &target.group_resource(),
+        &target.name,
+        "uid",
+        wanted,
+        found,
+    ))
+}

@@ -1,0 +1,70 @@
+//! Maintains `metadata.managedFields`, which records the field manager that owns each field.
+//!
+//! The field sets are computed by `corten_api::managed`.
+
+use corten_api::managed::{self, Managers, Operation, Writer};
+use corten_api::{meta, schema};
+use serde_json::Value;
+
+use super::{Context, Target};
+
+/// A client that does not say who it is.
+const NOBODY: &str = "unknown";
+
+pub(super) fn writer_of(context: &Context, target: &Target, operation: Operation) -> Writer {
+    let manager = match context.field_manager.as_str() {
+        "" => NOBODY,
+        manager => manager,
+    };
+    Writer {
+        manager: manager.to_owned(),
+        operation,
+        api_version: target.descriptor.gvk().api_version().into_owned(),
+        subresource: target.subresource.clone(),
+    }
+}
+
+/// Puts a list of managers into an object; null takes it out.
+pub(super) fn set(object: &mut Value, managers: Value) {
+    let metadata = meta::metadata_mut(object);
+    if managers.is_null() {
+        metadata.shift_remove("managedFields");
+    } else {
+        metadata.insert("managedFields".to_owned(), managers);
+    }
+}
+
+/// The managers of an object that is about to be made. Its status is not its maker's to own where it is written by itself.
+pub(super) fn after_create(context: &Context, target: &Target, object: &mut Value) -> Value {
+    let nothing = Value::Object(serde_json::Map::new());
+    let rules = target.descriptor.strategy.rules();
+    let fields = object.as_object_mut().filter(|_| rules.status);
+    let status = fields.and_then(|fields| fields.shift_remove("status"));
+    let managers = after_update(context, target, &nothing, object, None);
+    if let Some(status) = status {
+        object["status"] = status;
+    }
+    managers
+}
+
+/// The managers after a write that is no apply. `given` is what the client said of them itself.
+pub(super) fn after_update(
+    context: &Context,
+    target: &Target,
+    old: &Value,
+    new: &Value,
+    given: Option<&Value>,
+) -> Value {
+    let gvk = target.descriptor.gvk();
+    let Some(ty) = schema::lookup(&gvk) else {
+        return old["metadata"]["managedFields"].clone();
+    };
+    // Through a subresource nobody rewrites who owns the object.
+    let known = match target.subresource.as_str() {
+        "" => Managers::given(given, old),
+        _ => Managers::of(old),
+    };
+    let writer = writer_of(context, target, Operation::Update);
+    let now = meta::format_time(context.now);
+    managed::update(ty, old, new, known, &writer, &now).to_json()
+}

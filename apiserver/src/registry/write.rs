@@ -1,0 +1,366 @@
+//! The write path of create, update, patch, server-side apply and subresources.
+//!
+//! [`Write::prepare`] has the steps in their order and [`Write::commit`] stores the result. Retries are up to `create` and
+//! `update`. Deletion, which takes no object from the client, is in `delete`.
+//! Invariant: every transaction is conditional on the revision that the object was computed from.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::field::{FieldError, FieldPath};
+use corten_api::meta;
+use corten_api::status::Status;
+use serde_json::Value;
+
+use super::admission::{Operation, Review};
+use super::allocators::{Known, Plan};
+use super::{Answer, Context, Registry, Target, identity, managed_fields, names};
+use crate::storage::cache::Item;
+use crate::storage::{Committed, Revision, Stored, Txn};
+
+/// One attempt to write an object.
+pub(super) struct Write<'a> {
+    pub(super) registry: &'a Registry,
+    pub(super) context: &'a Context,
+    /// With `generateName`, the name is empty until [`Write::prepare`] has picked one.
+    pub(super) target: Cow<'a, Target>,
+    pub(super) part: Part<'a>,
+    /// The stored object in the API version of the request, and its revision; `None` for a create.
+    pub(super) old: Option<(&'a Value, Revision)>,
+    pub(super) ownership: Ownership,
+    /// False if an earlier attempt has already charged the ResourceQuotas for this object.
+    pub(super) charge_quota: bool,
+}
+
+/// The part of the object that is written, which selects the strategy's rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part<'a> {
+    /// The main resource.
+    Main,
+    /// The `status` subresource.
+    Status,
+    /// Another subresource whose body is the object itself, such as `resize` or `finalize`.
+    Sub(&'a str),
+    /// A change computed by the server, such as a binding. Skips defaulting, field ownership, admission and validation.
+    Own,
+}
+
+/// Where `metadata.managedFields` comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ownership {
+    /// The request's field manager becomes the owner of the fields that changed.
+    Compute,
+    /// The object already has the right entries, computed by server-side apply.
+    Keep,
+}
+
+/// An object that is ready to be stored.
+pub(super) struct Prepared {
+    /// In its storage version, without a resourceVersion.
+    pub(super) object: Value,
+    /// Texts of the `Warning` headers.
+    pub(super) warnings: Vec<String>,
+    /// Cluster IPs and node ports to claim or release in the same transaction.
+    allocations: Plan,
+}
+
+/// The result of a commit.
+pub(super) enum Outcome {
+    /// The object was stored, or would have been in a dry run.
+    Written(Answer),
+    /// Another writer changed the object or took an allocation first. Has the current value of the object's key.
+    Conflict(Option<Stored>),
+}
+
+impl Write<'_> {
+    /// Turns a decoded object into the object to store. Its only side effect is the quota charge.
+    ///
+    /// Fails with 409 for a failed precondition, 422 for an invalid object, and the plugin's status if admission rejects it.
+    pub(super) async fn prepare(&mut self, mut object: Value) -> Result<Prepared, Status> {
+        let (registry, admission) = (self.registry, &self.registry.admission);
+        let strategy = self.target.descriptor.strategy;
+        let old = self.old.map(|(old, _)| old);
+
+        // Preconditions come first, so that a stale object gets a conflict and not a validation error.
+        self.identify(&mut object)?;
+        let given = meta::metadata_mut(&mut object).shift_remove("managedFields");
+        if self.part == Part::Own {
+            managed_fields::set(&mut object, given.unwrap_or_default());
+            return self.finish(object, Vec::new());
+        }
+
+        // Defaulting, so that all later steps see a complete object.
+        strategy.default(&mut object);
+
+        // Field ownership precedes admission: the client must not own what a plugin adds.
+        let managers =
+            (self.part == Part::Main).then(|| self.managers(&mut object, given.as_ref()));
+
+        // Mutating admission precedes the strategy, which resets the fields that this path may not write.
+        admission
+            .admit(registry, &self.review(), &mut object)
+            .await?;
+        self.apply_strategy(&mut object);
+        self.generate_name(&mut object)?;
+
+        // The kind's validation precedes validating admission, so that plugins can rely on a valid object.
+        self.validate(&object)?;
+        admission.validate(registry, &self.review(), Some(&object), old)?;
+
+        // Quota is the last admission step because it writes to the store. A subresource can raise usage too.
+        if self.charge_quota {
+            admission
+                .charge(registry, &self.review(), &object, old)
+                .await?;
+        }
+
+        // The client of a subresource owns only the changes that the strategy let through.
+        let managers = managers.unwrap_or_else(|| self.managers(&mut object, given.as_ref()));
+        managed_fields::set(&mut object, managers);
+
+        // Warnings and allocations are about the final, accepted object.
+        let warnings = self.warnings(&object);
+        self.finish(object, warnings)
+    }
+
+    /// Stores the object and its allocations in one transaction.
+    ///
+    /// Fails with 422 if the client asked for a cluster IP or node port that is taken, as a retry cannot help then.
+    pub(super) async fn commit(&self, prepared: Prepared) -> Result<Outcome, Status> {
+        if self.context.dry_run {
+            return self.dry_run(prepared).await;
+        }
+        let Prepared {
+            object,
+            warnings,
+            allocations,
+        } = prepared;
+        let (key, ttl) = (self.target.store_key(), time_to_live(&self.target));
+        let txn = match self.old_revision() {
+            None => Txn::create(&key, encode(&object), ttl),
+            Some(revision) => Txn::update(&key, encode(&object), revision, ttl),
+        };
+        let txn = txn.and(allocations.txn.clone());
+        match self.registry.store.commit(&txn).await? {
+            Committed::Applied(revision) => {
+                let descriptor = self.registry.cache(&self.target)?.descriptor;
+                let item = Item::from_value(descriptor, &self.target.key(), object, revision)?;
+                Ok(Outcome::Written(
+                    Answer::item(Arc::new(item)).warn(warnings),
+                ))
+            }
+            Committed::Refused(mut states) => {
+                // The first guard is the object's; the others belong to the allocations.
+                let current = states.first_mut().and_then(Option::take);
+                let taken = states.iter().flatten().map(|stored| stored.key.as_str());
+                if current.as_ref().map(|stored| stored.mod_revision) == self.old_revision()
+                    && let Some(error) = allocations.demanded(taken)
+                {
+                    return Err(self.invalid(&[error]));
+                }
+                Ok(Outcome::Conflict(current))
+            }
+        }
+    }
+
+    /// Checks the client's preconditions and sets the metadata that the request path determines.
+    fn identify(&self, object: &mut Value) -> Result<(), Status> {
+        let target = &*self.target;
+        let Some((old, revision)) = self.old else {
+            return identity::assign(self.context, target, object);
+        };
+        let required =
+            self.part == Part::Main && !target.descriptor.strategy.rules().unconditional_update;
+        identity::check_revision(target, required, object, revision)?;
+        identity::check_uid(target, object, old)?;
+        meta::set_gvk(object, &target.descriptor.gvk());
+        meta::set_name(object, target.name.clone());
+        meta::set_namespace(object, target.namespace.clone());
+        Ok(())
+    }
+
+    /// The new `managedFields`. `given` is the value that the object arrived with.
+    fn managers(&self, object: &mut Value, given: Option<&Value>) -> Value {
+        match (self.ownership, self.old) {
+            (Ownership::Keep, _) => given.cloned().unwrap_or_default(),
+            (Ownership::Compute, None) => {
+                managed_fields::after_create(self.context, &self.target, object)
+            }
+            (Ownership::Compute, Some((old, _))) => {
+                if self.part == Part::Main {
+                    // A status sent to the main resource is ignored, so the client must not own it.
+                    self.target.descriptor.strategy.keep_status(object, old);
+                }
+                managed_fields::after_update(self.context, &self.target, old, object, given)
+            }
+        }
+    }
+
+    fn apply_strategy(&self, object: &mut Value) {
+        let strategy = self.target.descriptor.strategy;
+        let old = self.old.map(|(old, _)| old);
+        match (old, self.part) {
+            (None, _) => strategy.prepare_for_create(object),
+            (Some(old), Part::Main | Part::Own) => strategy.prepare_for_update(object, old),
+            (Some(old), Part::Status) => strategy.prepare_for_status_update(object, old),
+            (Some(old), Part::Sub(sub)) => {
+                strategy.prepare_for_subresource_update(sub, object, old)
+            }
+        }
+        strategy.note_request(object, old, &self.context.request());
+    }
+
+    /// Picks a name from `generateName` if the object has none.
+    fn generate_name(&mut self, object: &mut Value) -> Result<(), Status> {
+        if !self.target.name.is_empty() {
+            return Ok(());
+        }
+        let prefix = meta::generate_name(object);
+        if prefix.is_empty() {
+            let path = FieldPath::new("metadata").child("name");
+            let error = FieldError::required(&path, "name or generateName is required");
+            return Err(self.invalid(&[error]));
+        }
+        let target = self.target.to_mut();
+        target.name = names::generate(prefix);
+        target
+            .descriptor
+            .strategy
+            .set_generated_name(object, &target.name);
+        Ok(())
+    }
+
+    /// Runs the kind's validation, which is in `api/src/kinds/<group>/<kind>.rs`.
+    fn validate(&self, object: &Value) -> Result<(), Status> {
+        let strategy = self.target.descriptor.strategy;
+        let errors = match (self.old, self.part) {
+            (None, _) => strategy.validate_create(object),
+            (Some((old, _)), Part::Main | Part::Own) => strategy.validate_update(object, old),
+            (Some((old, _)), Part::Status) => strategy.validate_status_update(object, old),
+            (Some((old, _)), Part::Sub(sub)) => {
+                strategy.validate_subresource_update(sub, object, old)
+            }
+        };
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(self.invalid(&errors))
+        }
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let (registry, strategy) = (self.registry, self.target.descriptor.strategy);
+        let old = self.old.map(|(old, _)| old);
+        let mut warnings = match old {
+            None => strategy.warnings_of_new(object),
+            Some(_) => Vec::new(),
+        };
+        // Warnings about the spec are not repeated while it stays the same.
+        let generation = meta::generation(object);
+        let same_spec =
+            generation > 0 && old.is_some_and(|old| meta::generation(old) == generation);
+        if self.part == Part::Main && !same_spec {
+            warnings.extend(strategy.warnings(object));
+        }
+        warnings.extend(
+            registry
+                .admission
+                .warnings(registry, &self.review(), object, old),
+        );
+        warnings
+    }
+
+    /// Allocates a Service's cluster IP and node ports, and converts the object to its storage version.
+    fn finish(&self, mut object: Value, warnings: Vec<String>) -> Result<Prepared, Status> {
+        let (target, old) = (&*self.target, self.old.map(|(old, _)| old));
+        let allocations = self
+            .registry
+            .plan_allocations(target, old, Some(&mut object))?;
+        target.descriptor.strategy.encode_for_storage(&mut object);
+        meta::set_revision(&mut object, None);
+        Ok(Prepared {
+            object,
+            warnings,
+            allocations,
+        })
+    }
+
+    /// Returns what would be stored. A create still conflicts with an existing object.
+    async fn dry_run(&self, prepared: Prepared) -> Result<Outcome, Status> {
+        if self.old.is_none()
+            && let Some(existing) = self.registry.store.get(&self.target.store_key()).await?
+        {
+            return Ok(Outcome::Conflict(Some(existing)));
+        }
+        let (mut object, strategy) = (prepared.object, self.target.descriptor.strategy);
+        meta::set_revision(&mut object, self.old_revision());
+        strategy.decode_from_storage(&mut object);
+        Ok(Outcome::Written(
+            Answer::value(object).warn(prepared.warnings),
+        ))
+    }
+
+    fn old_revision(&self) -> Option<Revision> {
+        self.old.map(|(_, revision)| revision)
+    }
+
+    fn review(&self) -> Review<'_> {
+        Review {
+            context: self.context,
+            target: &self.target,
+            operation: self.old.map_or(Operation::Create, |_| Operation::Update),
+        }
+    }
+
+    fn invalid(&self, errors: &[FieldError]) -> Status {
+        Status::invalid(&self.target.group_kind(), &self.target.name, errors)
+    }
+}
+
+impl Registry {
+    /// What the object's numbers and addresses need in the same transaction; nothing for kinds without.
+    pub(super) fn plan_allocations(
+        &self,
+        target: &Target,
+        old: Option<&Value>,
+        new: Option<&mut Value>,
+    ) -> Result<Plan, Status> {
+        let descriptor = target.descriptor;
+        if !(descriptor.group.is_empty() && descriptor.resource == "services") {
+            return Ok(Plan::default());
+        }
+        let services = self.cache(target)?.snapshot();
+        let known = Known::of(&self.caches, self.allocators.service_cidr);
+        let known = known.ok_or_else(|| target.method_not_allowed("create"))?;
+        self.allocators
+            .plan(&services, &known, &target.key(), old, new)
+            .map_err(|error| Status::invalid(&target.group_kind(), &target.name, &[error]))
+    }
+}
+
+/// Which rules apply to the addressed path.
+pub(super) fn part_of(target: &Target) -> Result<Part<'_>, Status> {
+    match (target.subresource.as_str(), target.sub()) {
+        ("", _) => Ok(Part::Main),
+        ("status", _) => Ok(Part::Status),
+        (name, Some(sub)) if sub.kind == target.descriptor.kind => Ok(Part::Sub(name)),
+        (name, _) => Err(Status::not_implemented(format!(
+            "writing {}/{name}",
+            target.descriptor.resource
+        ))),
+    }
+}
+
+/// The bytes that are stored: without the revision, which the store itself knows.
+pub(super) fn encode(object: &Value) -> bytes::Bytes {
+    let encoded = serde_json::to_vec(object);
+    encoded
+        .expect("a tree of JSON values always encodes")
+        .into()
+}
+
+pub(super) fn time_to_live(target: &Target) -> Option<Duration> {
+    let seconds = target.descriptor.strategy.rules().ttl_seconds?;
+    u64::try_from(seconds).ok().map(Duration::from_secs)
+}
