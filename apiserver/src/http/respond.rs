@@ -9,12 +9,16 @@ use corten_api::status::Status;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body::Body as _;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::http::request::{Body, empty, full};
 
 /// Media type of everything in JSON; clients compare it whole, so no charset.
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// The ASCII characters that are percent-encoded in `grpc-message`.
+const GRPC_MESSAGE_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// A Status as REST's answer.
 pub fn status(status: &Status) -> Response<Body> {
@@ -70,7 +74,8 @@ pub fn grpc_status(status: &Status) -> Response<Body> {
         HeaderName::from_static("grpc-status"),
         HeaderValue::from(grpc_code(status.code())),
     );
-    if let Ok(message) = HeaderValue::from_str(&percent_encode(&status.message)) {
+    let message = utf8_percent_encode(&status.message, GRPC_MESSAGE_ESCAPED).to_string();
+    if let Ok(message) = HeaderValue::from_str(&message) {
         headers.insert(HeaderName::from_static("grpc-message"), message);
     }
     let encoded =
@@ -121,17 +126,6 @@ pub fn code_of(response: &Response<Body>) -> u16 {
         "16" => 401,
         _ => 500,
     }
-}
-
-fn percent_encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'%' | 0..0x20 | 0x7f.. => out.push_str(&format!("%{byte:02X}")),
-            _ => out.push(char::from(byte)),
-        }
-    }
-    out
 }
 
 /// 304 for a client that has the document already.
