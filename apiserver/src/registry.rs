@@ -48,7 +48,7 @@ pub use reply::{Answer, Content};
 pub use target::Target;
 
 use crate::access::authz::live::Live;
-use crate::fairness::throttle::Pace;
+use crate::fairness::throttle::{Pace, available_cpus};
 use crate::registry::admission::Admission;
 use crate::registry::allocators::Allocators;
 use crate::storage::Store;
@@ -95,7 +95,7 @@ impl Registry {
             caches,
             admission,
             allocators,
-            lists: Pace::of_lists(),
+            lists: Pace::of_lists(available_cpus()),
             creators: RwLock::default(),
             authorizer,
         }

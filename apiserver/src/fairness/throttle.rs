@@ -20,11 +20,11 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-/// Turns of watchers for each round of the runtime: 0.06 to 0.2 ms of a processor, at 4 to 10 µs for an event. With 128, writes beside
-/// 10,000 watchers took 410 ms at p50 and as many events were sent.
-const WATCHERS: usize = 16;
-/// Turns of lists, of a piece each: 0.2 ms, as a list of 50 MB takes about 80 ms in all. As many lists do not stand in line.
-const LISTS: usize = 4;
+/// Permits for watchers per CPU and scheduler round; an event costs 4 to 10 µs. With 64, writes next to 10,000 watchers
+/// took 410 ms at p50 on two CPUs, and no more events were sent.
+const WATCHERS_PER_CPU: usize = 8;
+/// Permits for lists per CPU and scheduler round; a chunk costs about 50 µs. Up to this many lists run without queuing.
+const LISTS_PER_CPU: usize = 2;
 /// Processor time that a watcher's turn is taken to need: a small piece on its way through HTTP/2, TLS and the kernel.
 const WATCHERS_TURN: Duration = Duration::from_micros(25);
 /// A list is a long one from its turn of this number on: at about 3 MiB. The many short ones of nodes for their pods go on without a rest.
@@ -38,6 +38,11 @@ const WATCHERS_BURST: f64 = 0.125;
 const LISTS_BURST: f64 = 0.05;
 /// What the runtime's clock tells apart.
 const TICK: Duration = Duration::from_millis(1);
+
+/// The number of CPUs that this process may use; at least 1.
+pub(crate) fn available_cpus() -> usize {
+    available_parallelism().map_or(1, |count| count.get())
+}
 
 /// The turns of one server.
 #[derive(Debug)]
@@ -90,17 +95,16 @@ impl Drop for Share {
 
 impl Pace {
     /// For all lists.
-    pub(crate) fn of_lists() -> Arc<Self> {
+    pub(crate) fn of_lists(cpus: usize) -> Arc<Self> {
         let time = TokenBucket::new(LISTS_BURST, LISTS_SHARE, Instant::now());
-        Arc::new(Self::new(LISTS, time, None))
+        Arc::new(Self::new(LISTS_PER_CPU * cpus, time, None))
     }
 
     /// For all watchers.
-    pub(crate) fn of_watchers() -> Arc<Self> {
+    pub(crate) fn of_watchers(cpus: usize) -> Arc<Self> {
         let time = TokenBucket::new(WATCHERS_BURST, WATCHERS_SHARE, Instant::now());
-        let processors = available_parallelism().map_or(1, |count| count.get());
-        let turn = WATCHERS_TURN / u32::try_from(processors).unwrap_or(u32::MAX);
-        Arc::new(Self::new(WATCHERS, time, Some(turn)))
+        let turn = WATCHERS_TURN / u32::try_from(cpus).unwrap_or(u32::MAX);
+        Arc::new(Self::new(WATCHERS_PER_CPU * cpus, time, Some(turn)))
     }
 
     /// So many turns for each round of the runtime.
@@ -189,6 +193,10 @@ async fn deal(pace: Arc<Pace>) {
 mod tests {
     use super::*;
 
+    const CPUS: usize = 2;
+    const WATCHERS: usize = WATCHERS_PER_CPU * CPUS;
+    const LISTS: usize = LISTS_PER_CPU * CPUS;
+
     /// Lets `watchers` take `each` turns, and gives the most turns that were taken between two looks of a bystander.
     async fn most_between_looks(pace: Arc<Pace>, watchers: usize, each: usize) -> usize {
         let taken = Arc::new(AtomicUsize::new(0));
@@ -217,19 +225,19 @@ mod tests {
 
     #[tokio::test]
     async fn thousands_of_watchers_held_up_each_step_of_a_write() {
-        let most = most_between_looks(Pace::of_watchers(), 5000, 3).await;
+        let most = most_between_looks(Pace::of_watchers(CPUS), 5000, 3).await;
         assert!(most <= 2 * WATCHERS, "{most} turns at once");
     }
 
     #[tokio::test]
     async fn fifty_lists_held_up_each_step_of_a_write() {
-        let most = most_between_looks(Pace::of_lists(), 50, 100).await;
+        let most = most_between_looks(Pace::of_lists(CPUS), 50, 100).await;
         assert!(most <= 2 * LISTS, "{most} turns at once");
     }
 
     #[tokio::test(start_paused = true)]
     async fn sending_each_event_alone_took_all_processors() {
-        let pace = Pace::of_watchers();
+        let pace = Pace::of_watchers(CPUS);
         let turn = pace.turn.expect("a watcher's").as_secs_f64();
         let taken = Arc::new(AtomicUsize::new(0));
         for _ in 0..200 {
@@ -250,7 +258,7 @@ mod tests {
     /// How many times as long fifty lists of so many turns take as the work in them.
     async fn fifty_lists(turns: usize) -> f64 {
         const TURN: Duration = Duration::from_micros(200);
-        let (pace, began) = (Pace::of_lists(), Instant::now());
+        let (pace, began) = (Pace::of_lists(CPUS), Instant::now());
         let lists = (0..50).map(|_| {
             let share = pace.share();
             spawn("list", TaskKind::Background, async move {
@@ -281,7 +289,7 @@ mod tests {
     async fn nobody_waits_for_ever() {
         for watchers in [WATCHERS - 1, WATCHERS, WATCHERS + 1, 1000] {
             for _ in 0..50 {
-                most_between_looks(Pace::of_watchers(), watchers, 3).await;
+                most_between_looks(Pace::of_watchers(CPUS), watchers, 3).await;
             }
         }
     }

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::access::user::Caller;
-use crate::fairness::throttle::Pace;
+use crate::fairness::throttle::{Pace, available_cpus};
 use crate::http::compress::accepts_gzip;
 use crate::http::request::Body;
 use crate::http::respond;
@@ -46,7 +46,7 @@ impl Api {
     pub fn new(registry: Arc<Registry>) -> Self {
         Self {
             registry,
-            watchers: Pace::of_watchers(),
+            watchers: Pace::of_watchers(available_cpus()),
         }
     }
 }
