@@ -62,6 +62,7 @@ impl Registry {
                     let resource = target.group_resource();
                     return Err(Status::conflict(&resource, &target.name, &why));
                 }
+                self.require_create(context, target)?;
                 // Wishes that were taken from another cluster still say their revision there.
                 let mut wishes = wishes.clone();
                 meta::set_revision(&mut wishes, None);

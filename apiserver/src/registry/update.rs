@@ -65,7 +65,7 @@ impl Registry {
     }
 
     /// A PUT was authorised as an update; that it creates is only known here.
-    fn require_create(&self, context: &Context, target: &Target) -> Result<(), Status> {
+    pub(super) fn require_create(&self, context: &Context, target: &Target) -> Result<(), Status> {
         let descriptor = target.descriptor;
         let question = Attributes::resource(
             &context.user,

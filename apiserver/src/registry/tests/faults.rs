@@ -166,3 +166,21 @@ async fn a_sparse_body_could_not_finalize_a_namespace() {
     let found = api.registry.get(&namespace, None).await;
     assert_eq!(found.unwrap_err().code(), 404);
 }
+
+#[tokio::test]
+async fn an_apply_that_creates_requires_the_create_permission() {
+    for (verb, code) in [("patch", 403), ("create", 201)] {
+        let api = TestApi::start().await;
+        allow_on_leases(api.registry.authorizer(), verb);
+        let jane = Context::new(Arc::new(User::authenticated("jane", Vec::<String>::new())));
+        let target = Target::of("coordination.k8s.io", "leases", "default", "l").unwrap();
+        let lease = b"apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: l}\n";
+        let applied = api
+            .registry
+            .patch(&jane, &target, PatchKind::Apply, lease)
+            .await;
+        let applied = applied.map_or_else(|status| status.code(), |answer| answer.code);
+        assert_eq!(applied, code, "{verb}");
+        assert_eq!(api.registry.get(&target, None).await.is_ok(), code == 201);
+    }
+}
