@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use crate::access::audit;
 use crate::access::authn::Authenticator;
 use crate::access::authn::bearer::StaticTokens;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::tokens::Tokens;
 use crate::access::user::User;
 use crate::bootstrap::endpoints::Advertised;
@@ -34,7 +34,7 @@ use crate::registry::Registry;
 use crate::registry::admission::Admission;
 use crate::registry::allocators::Allocators;
 use crate::server;
-use crate::server::chain::{Edge, Handler, Load, Parts, grpc_handler};
+use crate::server::chain::{FilterChain, FlowControl, Handler, Parts, grpc_handler};
 use crate::storage::cache::Caches;
 use crate::storage::crypt::{Crypt, CryptError};
 use crate::storage::{ConnectError, Endpoints, Store};
@@ -44,7 +44,7 @@ use crate::storage::{ConnectError, Endpoints, Store};
 pub enum BuildError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("the store cannot be reached this way")]
+    #[error("invalid store connection settings")]
     Store(#[from] ConnectError),
     #[error("TLS files cannot be used")]
     Tls(#[from] TlsError),
@@ -53,9 +53,9 @@ pub enum BuildError {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("{path} is no encryption key")]
+    #[error("{path} is not a valid encryption key")]
     EncryptionKey { path: PathBuf, source: CryptError },
-    #[error("{path} is no key for service-account tokens")]
+    #[error("{path} is not a valid service account key")]
     TokenKey { path: PathBuf, source: KeyError },
     #[error("cannot listen on {address}")]
     Listen {
@@ -68,8 +68,8 @@ pub enum BuildError {
 pub struct Server {
     registry: Arc<Registry>,
     caches: Arc<Caches>,
-    authorizer: Arc<Live>,
-    edge: Arc<Edge>,
+    authorizer: Arc<ClusterAuthorizer>,
+    chain: Arc<FilterChain>,
     admin: AdminServer,
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
@@ -106,7 +106,7 @@ impl Server {
             service_cidr: checked.service_cidr,
             node_ports: checked.node_ports,
         };
-        let authorizer = Live::new();
+        let authorizer = ClusterAuthorizer::new();
         let registry = Registry::new(
             store,
             Arc::clone(&caches),
@@ -128,7 +128,7 @@ impl Server {
         let agents = checked.agents.as_ref().map(Agents::new).transpose()?;
         let routes = crate::handlers::grpc::routes(Arc::clone(&registry));
         let audit = audit_log(config, &inner);
-        let edge = Edge::new(Parts {
+        let chain = FilterChain::new(Parts {
             authenticator,
             authorizer: Arc::clone(&authorizer),
             audit,
@@ -142,14 +142,14 @@ impl Server {
             },
             load: load(&checked, &caches),
         });
-        tasks::readiness(&admin, &caches, &authorizer, &edge);
+        tasks::readiness(&admin, &caches, &authorizer, &chain);
         let tls = tls::server_config(&checked.serving, ClientAuth::Optional)?;
         let (listener, advertised) = listen(&checked).await?;
         Ok(Self {
             registry,
             caches,
             authorizer,
-            edge,
+            chain,
             admin,
             listener,
             tls,
@@ -166,7 +166,7 @@ impl Server {
 
     /// A gRPC channel into this server without a socket, acting as `user`. It works once the server runs.
     pub fn channel(&self, user: User) -> Channel {
-        server::local_channel(&self.edge, user, &self.inner)
+        server::local_channel(&self.chain, user, &self.inner)
     }
 
     /// The verbs, for embedders and tests.
@@ -183,7 +183,7 @@ impl Server {
     pub async fn run(self, shutdown: Shutdown) -> std::io::Result<()> {
         tasks::start(&self);
         let inner = self.inner.clone();
-        let serving = server::serve(self.edge, self.listener, self.tls, inner.clone());
+        let serving = server::serve(self.chain, self.listener, self.tls, inner.clone());
         tokio::pin!(serving);
         tokio::select! {
             biased;
@@ -205,16 +205,16 @@ fn rest_handler(api: Api) -> Handler {
     })
 }
 
-fn load(checked: &Checked, caches: &Arc<Caches>) -> Load {
+fn load(checked: &Checked, caches: &Arc<Caches>) -> FlowControl {
     let Some(seats) = checked.seats else {
-        return Load::Fixed(checked.inflight);
+        return FlowControl::Fixed(checked.inflight);
     };
     let caches = Arc::clone(caches);
     let objects = move |group: &str, resource: &str| {
         let cache = caches.named(group, resource);
         cache.map_or(0, |cache| cache.objects())
     };
-    Load::Fair {
+    FlowControl::Fair {
         seats,
         objects: Arc::new(objects),
     }

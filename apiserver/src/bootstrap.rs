@@ -26,7 +26,7 @@ use futures::TryStreamExt as _;
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::policy::{Rule, rules_of};
 use crate::fairness::seats::Seats;
 use crate::objects::{Objects, Resource};
@@ -68,27 +68,27 @@ pub async fn reconcile(objects: &dyn Objects, services: Ipv4Net) -> Result<(), S
 }
 
 /// Whether an authorizer has seen all default roles and bindings: what follows the registry comes a moment later.
-pub fn has_arrived(authorizer: &Live) -> bool {
+pub fn roles_loaded(authorizer: &ClusterAuthorizer) -> bool {
     let mut wanted = roles::roles().into_iter().chain(roles::bindings());
     wanted.all(|it| authorizer.has(it.resource, it.namespace, &it.name))
 }
 
 /// The same of the default schemas and priority levels. Who is served while some are missing is refused for want of seats.
-pub fn has_arrived_at(seats: &Seats) -> bool {
+pub fn flow_control_loaded(seats: &Seats) -> bool {
     flow_control::levels().all(|level| seats.has_level(meta::name(&level)))
         && flow_control::schemas().all(|schema| seats.has_schema(meta::name(&schema)))
 }
 
 /// There are more than a hundred, and each may wait for the store: one after another, a start would take noticeably longer.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 async fn ensure_all(
     objects: &dyn Objects,
-    wanted: Vec<roles::Wanted>,
+    wanted: Vec<roles::DefaultObject>,
     merge: fn(&mut Value, &Value) -> bool,
 ) -> Result<(), Status> {
     futures::stream::iter(wanted.into_iter().map(Ok))
-        .try_for_each_concurrent(AT_ONCE, |it| ensure(objects, it, merge))
+        .try_for_each_concurrent(CONCURRENCY, |it| ensure(objects, it, merge))
         .await
 }
 
@@ -110,7 +110,7 @@ async fn create_if_missing(
 
 async fn ensure(
     objects: &dyn Objects,
-    wanted: roles::Wanted,
+    wanted: roles::DefaultObject,
     merge: fn(&mut Value, &Value) -> bool,
 ) -> Result<(), Status> {
     let resource = Resource::rbac(wanted.resource);
@@ -152,12 +152,12 @@ async fn ensure_flow_control(
         Some("false") => fixed,
         _ => fixed || present["metadata"]["generation"] == 1,
     };
-    let told = if ours { "true" } else { "false" };
+    let expected = if ours { "true" } else { "false" };
     let stale = ours && !same_spec(&present["spec"], &wanted["spec"]);
-    if *annotation == *told && !stale {
+    if *annotation == *expected && !stale {
         return Ok(());
     }
-    present["metadata"]["annotations"][mandatory::AUTOUPDATE] = told.into();
+    present["metadata"]["annotations"][mandatory::AUTOUPDATE] = expected.into();
     if stale {
         present["spec"] = wanted["spec"].clone();
     }

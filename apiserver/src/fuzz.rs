@@ -79,12 +79,12 @@ fn changed(text: &str, edits: &[Edit]) -> Vec<u8> {
 }
 
 /// A server in a runtime whose clock jumps to the next timer when there is nothing to do: waits cost nothing.
-struct Bench {
+struct Fixture {
     runtime: tokio::runtime::Runtime,
     api: TestApi,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().start_paused(true).build();
@@ -148,7 +148,7 @@ fn escaped(bytes: &[u8]) -> String {
 }
 
 /// Holds an answer to what every one must be.
-fn judge(
+fn check_response(
     (head, bytes): &(http::response::Parts, Vec<u8>),
     what: &str,
 ) -> Result<(), TestCaseError> {
@@ -176,20 +176,20 @@ fn queries() {
         "watch=true&resourceVersion=7&fieldSelector=metadata.namespace=default",
         "pretty=true&includeObject=Object&dryRun=All&fieldValidation=Strict&fieldManager=me",
     ];
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     run((any::<usize>(), edits()), |(pick, edits)| {
         let query = escaped(&changed(QUERIES[pick % QUERIES.len()], &edits));
-        let Some(answer) = bench.get(&format!("{MAPS}?{query}"), b"*/*") else {
+        let Some(answer) = fixture.get(&format!("{MAPS}?{query}"), b"*/*") else {
             return Ok(());
         };
-        judge(&answer, &query)
+        check_response(&answer, &query)
     });
 }
 
 #[test]
 fn continue_tokens() {
-    let bench = Bench::new();
-    let first = bench
+    let fixture = Fixture::new();
+    let first = fixture
         .get(&format!("{MAPS}?limit=1"), b"*/*")
         .expect("a request");
     let first: Value = serde_json::from_slice(&first.1).expect("a list");
@@ -205,8 +205,8 @@ fn continue_tokens() {
                 false => URL_SAFE_NO_PAD.encode(changed(&inside, &edits)),
             };
             let query = format!("limit={limit}&continue={token}");
-            let answer = bench.get(&format!("{MAPS}?{query}"), b"*/*");
-            judge(&answer.expect("a request"), &query)
+            let answer = fixture.get(&format!("{MAPS}?{query}"), b"*/*");
+            check_response(&answer.expect("a request"), &query)
         },
     );
 }
@@ -219,14 +219,14 @@ fn accept_headers() {
         "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io",
         "application/vnd.kubernetes.protobuf;stream=watch,application/json;stream=watch",
     ];
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     run((any::<usize>(), edits()), |(pick, edits)| {
         let header = changed(HEADERS[pick % HEADERS.len()], &edits);
         for path in [MAPS, "/api/v1/namespaces/default/configmaps/a"] {
-            let Some(answer) = bench.get(path, &header) else {
+            let Some(answer) = fixture.get(path, &header) else {
                 return Ok(());
             };
-            judge(&answer, &text(header.clone()))?;
+            check_response(&answer, &text(header.clone()))?;
         }
         let mut headers = HeaderMap::new();
         headers.insert(
@@ -366,8 +366,8 @@ fn messages() -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn grpc_requests() {
-    let bench = Bench::new();
-    let routes = crate::handlers::grpc::routes(Arc::clone(&bench.api.registry));
+    let fixture = Fixture::new();
+    let routes = crate::handlers::grpc::routes(Arc::clone(&fixture.api.registry));
     let handler = crate::server::chain::grpc_handler(routes);
     let messages = messages();
     run(
@@ -388,7 +388,7 @@ fn grpc_requests() {
                 .header("te", "trailers");
             let request = request.body(full(bytes)).expect("a request");
             let caller = Caller::internal(Arc::new(User::apiserver()), "fuzz");
-            let (head, _) = bench
+            let (head, _) = fixture
                 .runtime
                 .block_on(async { read(handler(caller, request).await).await });
             prop_assert_eq!(head.status.as_u16(), 200);

@@ -44,11 +44,11 @@ pub use context::{Context, FieldValidation};
 pub use delete::DeleteOptions;
 pub use patch::PatchKind;
 pub use read::{List, ListOptions, RevisionMatch, WatchOptions};
-pub use reply::{Answer, Content};
+pub use reply::{Content, Reply};
 pub use target::Target;
 
-use crate::access::authz::live::Live;
-use crate::fairness::throttle::{Pace, available_cpus};
+use crate::access::authz::live::ClusterAuthorizer;
+use crate::fairness::throttle::{Throttle, available_cpus};
 use crate::registry::admission::Admission;
 use crate::registry::allocators::Allocators;
 use crate::storage::Store;
@@ -56,7 +56,7 @@ use crate::storage::cache::{Caches, ResourceCache};
 
 /// Answers a create of something that is not stored: review kinds, and subresources such as `token`.
 #[async_trait]
-pub trait Creates: Send + Sync {
+pub trait VirtualResource: Send + Sync {
     /// The answer's object; the body has been decoded and defaulted.
     async fn create(
         &self,
@@ -67,7 +67,7 @@ pub trait Creates: Send + Sync {
 }
 
 /// Group, resource and subresource (empty for the resource itself).
-type CreatorKey = (&'static str, &'static str, &'static str);
+type ResourceKey = (&'static str, &'static str, &'static str);
 
 /// See the module's words. Shared by REST, gRPC and the server's own tasks.
 pub struct Registry {
@@ -76,9 +76,9 @@ pub struct Registry {
     pub(crate) admission: Admission,
     pub(crate) allocators: Allocators,
     /// Turns of lists: to find their items, and to write them.
-    pub(crate) lists: Arc<Pace>,
-    creators: RwLock<HashMap<CreatorKey, Arc<dyn Creates>>>,
-    authorizer: Arc<Live>,
+    pub(crate) lists: Arc<Throttle>,
+    virtual_resources: RwLock<HashMap<ResourceKey, Arc<dyn VirtualResource>>>,
+    authorizer: Arc<ClusterAuthorizer>,
 }
 
 impl Registry {
@@ -86,7 +86,7 @@ impl Registry {
     pub fn new(
         store: Store,
         caches: Arc<Caches>,
-        authorizer: Arc<Live>,
+        authorizer: Arc<ClusterAuthorizer>,
         admission: Admission,
         allocators: Allocators,
     ) -> Self {
@@ -95,27 +95,27 @@ impl Registry {
             caches,
             admission,
             allocators,
-            lists: Pace::of_lists(available_cpus()),
-            creators: RwLock::default(),
+            lists: Throttle::of_lists(available_cpus()),
+            virtual_resources: RwLock::default(),
             authorizer,
         }
     }
 
     /// Puts somebody in charge of creating what is not stored.
-    pub fn answer_creates(
+    pub fn register_virtual(
         &self,
         group: &'static str,
         resource: &'static str,
         subresource: &'static str,
-        by: Arc<dyn Creates>,
+        by: Arc<dyn VirtualResource>,
     ) {
-        self.creators
+        self.virtual_resources
             .write()
             .insert((group, resource, subresource), by);
     }
 
     /// For checks that the filter chain cannot make because they depend on the request body or the stored object.
-    pub(crate) fn authorizer(&self) -> &Live {
+    pub(crate) fn authorizer(&self) -> &ClusterAuthorizer {
         &self.authorizer
     }
 
@@ -124,15 +124,15 @@ impl Registry {
         &self.caches
     }
 
-    fn creator(&self, target: &Target) -> Option<Arc<dyn Creates>> {
+    fn virtual_resource(&self, target: &Target) -> Option<Arc<dyn VirtualResource>> {
         let key = (
             target.descriptor.group,
             target.descriptor.resource,
             target.subresource.as_str(),
         );
-        let creators = self.creators.read();
-        let found = creators.iter().find(|(known, _)| **known == key);
-        found.map(|(_, creator)| Arc::clone(creator))
+        let virtual_resources = self.virtual_resources.read();
+        let found = virtual_resources.iter().find(|(known, _)| **known == key);
+        found.map(|(_, virtual_resource)| Arc::clone(virtual_resource))
     }
 
     fn cache(&self, target: &Target) -> Result<&Arc<ResourceCache>, Status> {

@@ -32,9 +32,9 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::access::authn::Peer;
 use crate::access::user::User;
-use crate::fairness::yielding::Turns;
+use crate::fairness::yielding::YieldingStream;
 use crate::http::request::Body;
-use crate::server::chain::Edge;
+use crate::server::chain::FilterChain;
 
 /// Connections at once; each may carry many streams.
 const CONNECTIONS: usize = 10_000;
@@ -45,10 +45,10 @@ const STREAMS_PER_CONNECTION: u32 = 250;
 /// had ended before would fail their next request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Tokens and impersonation make long heads.
-const HEAD_BYTES: u32 = 64 * 1024;
+const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// Bytes of one response that a connection takes before it has sent them. hyper's 400 KiB, for each of thousands of watchers that lag, are
 /// more than all objects take.
-const READY_BYTES: usize = 16 << 10;
+const SEND_BUFFER_BYTES: usize = 16 << 10;
 /// How soon a vanished HTTP/2 peer is noticed.
 const PING_EVERY: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
@@ -59,29 +59,29 @@ const DUPLEX_BYTES: usize = 256 * 1024;
 
 /// Serves the edge on a socket until shutdown, then drains.
 pub async fn serve(
-    edge: Arc<Edge>,
+    chain: Arc<FilterChain>,
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     shutdown: Shutdown,
 ) -> std::io::Result<()> {
     let mut connections = TlsListener::start(listener, tls, shutdown.clone())?;
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
-    let front = Front::new(&edge);
+    let shared = Connections::new(&chain);
     while let Some((stream, address)) = connections.next().await {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
             break;
         };
         let peer = peer_of(&stream, address);
-        front.connect(stream, peer, Some(slot));
+        shared.connect(stream, peer, Some(slot));
     }
     // GOAWAY and `connection: close` first, so that clients move to another server; then the deadline.
-    front.drain().await;
+    shared.drain().await;
     Ok(())
 }
 
 /// A gRPC channel into the edge without a socket, acting as `user`. It ends with the process or with shutdown.
-pub fn local_channel(edge: &Arc<Edge>, user: User, shutdown: &Shutdown) -> Channel {
-    let local = Local::new(edge, user, shutdown);
+pub fn local_channel(chain: &Arc<FilterChain>, user: User, shutdown: &Shutdown) -> Channel {
+    let local = Local::new(chain, user, shutdown);
     let connector = tower::service_fn(move |_: Uri| {
         let stream = local.connect();
         async move { Ok::<_, Infallible>(TokioIo::new(stream)) }
@@ -92,20 +92,20 @@ pub fn local_channel(edge: &Arc<Edge>, user: User, shutdown: &Shutdown) -> Chann
 /// Opens connections within the process, all with one identity.
 #[derive(Clone)]
 pub struct Local {
-    front: Arc<Front>,
+    shared: Arc<Connections>,
     user: Arc<User>,
     shutdown: Shutdown,
 }
 
 impl Local {
     /// Connections that act as `user`.
-    pub fn new(edge: &Arc<Edge>, user: User, shutdown: &Shutdown) -> Self {
-        let front = Arc::new(Front {
-            cut: shutdown.child(),
-            ..Front::new(edge)
+    pub fn new(chain: &Arc<FilterChain>, user: User, shutdown: &Shutdown) -> Self {
+        let shared = Arc::new(Connections {
+            abort: shutdown.child(),
+            ..Connections::new(chain)
         });
         Self {
-            front,
+            shared,
             user: Arc::new(user),
             shutdown: shutdown.clone(),
         }
@@ -119,7 +119,7 @@ impl Local {
             address: None,
         };
         if !self.shutdown.is_triggered() {
-            self.front.connect(server, peer, None);
+            self.shared.connect(server, peer, None);
         }
         client
     }
@@ -136,8 +136,8 @@ fn builder() -> Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .max_header_list_size(HEAD_BYTES)
-        .max_send_buf_size(READY_BYTES)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT);
     builder
@@ -155,29 +155,29 @@ fn peer_of(stream: &TlsStream<TcpStream>, address: SocketAddr) -> Peer {
     match peer_identity(leaf) {
         Ok(identity) => Peer::of_certificate(&identity, Some(address)),
         Err(error) => {
-            tracing::debug!(%address, %error, "client certificate names nobody");
+            tracing::debug!(%address, %error, "client certificate has no usable identity");
             nobody
         }
     }
 }
 
 /// What every connection of one listener shares.
-struct Front {
-    edge: Arc<Edge>,
+struct Connections {
+    chain: Arc<FilterChain>,
     builder: Builder<TokioExecutor>,
     graceful: GracefulShutdown,
     /// Ends connections at once.
-    cut: Shutdown,
+    abort: Shutdown,
 }
 
-impl Front {
-    fn new(edge: &Arc<Edge>) -> Self {
+impl Connections {
+    fn new(chain: &Arc<FilterChain>) -> Self {
         let graceful = GracefulShutdown::new();
         Self {
-            edge: Arc::clone(edge),
+            chain: Arc::clone(chain),
             builder: builder(),
             graceful,
-            cut: Shutdown::new(),
+            abort: Shutdown::new(),
         }
     }
 
@@ -186,30 +186,30 @@ impl Front {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (edge, peer) = (Arc::clone(&self.edge), Arc::new(peer));
+        let (chain, peer) = (Arc::clone(&self.chain), Arc::new(peer));
         let used = Arc::new(AtomicBool::new(false));
         let first = Arc::clone(&used);
         let service = service_fn(move |request: Request<Incoming>| {
             first.store(true, Ordering::Relaxed);
-            let (edge, peer) = (Arc::clone(&edge), Arc::clone(&peer));
+            let (chain, peer) = (Arc::clone(&chain), Arc::clone(&peer));
             async move {
                 let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
-                Ok::<Response<Body>, Infallible>(Box::pin(edge.handle(&peer, request)).await)
+                Ok::<Response<Body>, Infallible>(Box::pin(chain.handle(&peer, request)).await)
             }
         });
         let connection = self
             .builder
-            .serve_connection_with_upgrades(TokioIo::new(Turns::new(stream)), service)
+            .serve_connection_with_upgrades(TokioIo::new(YieldingStream::new(stream)), service)
             .into_owned();
         let watched = self.graceful.watch(connection);
-        let cut = self.cut.clone();
+        let abort = self.abort.clone();
         // Connections within the process hold no slot and may wait as long as they like.
         let limited = slot.is_some();
         spawn("connection", TaskKind::Connection, async move {
             tokio::pin!(watched);
             let ended = tokio::select! {
                 biased;
-                () = cut.wait() => return,
+                () = abort.wait() => return,
                 ended = &mut watched => Some(ended),
                 () = tokio::time::sleep(IDLE_TIMEOUT), if limited => None,
             };
@@ -218,7 +218,7 @@ impl Front {
                 None if !used.load(Ordering::Relaxed) => return,
                 None => tokio::select! {
                     biased;
-                    () = cut.wait() => return,
+                    () = abort.wait() => return,
                     ended = &mut watched => ended,
                 },
             };
@@ -234,8 +234,8 @@ impl Front {
             .await
             .is_err()
         {
-            tracing::info!("connections were still open after {DRAIN:?}, cutting them");
-            self.cut.trigger();
+            tracing::info!("connections were still open after {DRAIN:?}, closing them");
+            self.abort.trigger();
         }
     }
 }

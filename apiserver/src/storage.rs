@@ -60,7 +60,7 @@ pub enum Error {
     Unencryptable { key: String, source: CryptError },
     #[error("the store refused the request")]
     Refused { source: tonic::Status },
-    #[error("the store's answer lacks {what}")]
+    #[error("the store's response lacks {what}")]
     Malformed { what: &'static str },
 }
 
@@ -267,7 +267,7 @@ impl Store {
 
     /// What keeps each member, in the order in which they are configured, from answering a read that all acknowledged writes
     /// are in; nothing for a healthy one.
-    pub async fn ailments(&self) -> Vec<Option<String>> {
+    pub async fn member_errors(&self) -> Vec<Option<String>> {
         let read = |member: endpoints::Member| async move {
             let nothing = pb::RangeRequest {
                 key: b"health".to_vec().into(),
@@ -276,10 +276,10 @@ impl Store {
             member.kv().range(nothing).await
         };
         let answers = self.inner.endpoints.each(read).await;
-        let ailment = |answer: Result<_, tonic::Status>| {
+        let health_error = |answer: Result<_, tonic::Status>| {
             answer.err().map(|status| status.message().to_owned())
         };
-        answers.into_iter().map(ailment).collect()
+        answers.into_iter().map(health_error).collect()
     }
 
     /// Applies a transaction, repeating it over lost connections until its outcome is known.

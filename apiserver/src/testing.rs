@@ -8,7 +8,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use serde_json::{Value, json};
 
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::handlers::rest::Api;
 use crate::registry::admission::Admission;
 use crate::registry::allocators::{Allocators, PortRange};
@@ -68,7 +68,7 @@ impl TestApi {
         let registry = Arc::new(Registry::new(
             store.clone(),
             caches,
-            Live::new(),
+            ClusterAuthorizer::new(),
             Admission::default(),
             allocators,
         ));
@@ -92,11 +92,11 @@ impl TestApi {
         object: Value,
     ) -> Value {
         let target = Target::of(group, resource, namespace, "").unwrap();
-        let answer = self
+        let reply = self
             .registry
             .create(&Context::internal(), &target, object)
             .await;
-        answer
+        reply
             .unwrap_or_else(|status| panic!("{}", status.to_json()))
             .into_value()
     }

@@ -25,15 +25,15 @@ const PANICS: &str = "apiserver_panics_total";
 
 /// What must come back to where it was.
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct ResourceUsage {
     tasks: usize,
     watchers: f64,
     places: f64,
     files: f64,
 }
 
-async fn held(api: &Api) -> Held {
-    Held {
+async fn held(api: &Api) -> ResourceUsage {
+    ResourceUsage {
         tasks: tokio::runtime::Handle::current()
             .metrics()
             .num_alive_tasks(),
@@ -43,7 +43,7 @@ async fn held(api: &Api) -> Held {
     }
 }
 
-impl Held {
+impl ResourceUsage {
     /// Some tasks of the test's own clients and of the runtime come and go.
     fn is_back(&self, before: &Self) -> bool {
         const SLACK: usize = 8;
@@ -56,7 +56,7 @@ impl Held {
 
 /// Bytes that are no request, or not a whole one.
 async fn garbage(api: &Api) {
-    let pieces: [&[u8]; 6] = [
+    let chunks: [&[u8]; 6] = [
         b"\x16\x03\x01\x00\x05hello",
         b"GET / HTTP/9.9\r\n\r\n",
         b"GET /api HTTP/1.1\r\nHost: a\r\nX: ",
@@ -64,10 +64,10 @@ async fn garbage(api: &Api) {
         b"POST /api/v1/namespaces HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\xff\xff\xff\xff",
     ];
-    for (n, piece) in pieces.iter().enumerate() {
+    for (n, chunk) in chunks.iter().enumerate() {
         let h2 = n == 5;
         let mut stream = api.tls("jane", h2).await;
-        stream.write_all(piece).await.expect("sent");
+        stream.write_all(chunk).await.expect("sent");
         let mut answer = vec![0; 256];
         // Some are answered, some are waited for; the connection goes either way.
         let _ = tokio::time::timeout(Duration::from_millis(20), stream.read(&mut answer)).await;
@@ -131,9 +131,9 @@ async fn watches(api: &Api, count: usize) {
         assert_eq!(response.status(), 200);
         if n % 5 == 1 {
             let mut body = response.into_body();
-            let piece = tokio::time::timeout(LIMIT / 4, body.frame()).await;
-            let piece = piece.unwrap_or_else(|_| panic!("watch {n} says nothing"));
-            piece.expect("a piece").expect("read");
+            let chunk = tokio::time::timeout(LIMIT / 4, body.frame()).await;
+            let chunk = chunk.unwrap_or_else(|_| panic!("watch {n} says nothing"));
+            chunk.expect("a piece").expect("read");
         }
     }
 }
@@ -166,7 +166,7 @@ async fn cut_watches(api: &Api, count: usize) {
     }
 }
 
-async fn storm(api: &Api) {
+async fn burst(api: &Api) {
     for _ in 0..20 {
         within("garbage", garbage(api)).await;
     }
@@ -193,7 +193,7 @@ async fn a_storm_of_bad_input_and_dropped_watches_leaves_nothing_behind() {
     assert_eq!(made.code, 201);
     let idle = held(&api).await;
     // The first one warms caches, pools and the allocator.
-    storm(&api).await;
+    burst(&api).await;
     let before = until("all is quiet", async || {
         let now = held(&api).await;
         now.is_back(&idle).then_some(now)
@@ -201,7 +201,7 @@ async fn a_storm_of_bad_input_and_dropped_watches_leaves_nothing_behind() {
     .await;
     let memory = api.metric("process_resident_memory_bytes").await;
 
-    storm(&api).await;
+    burst(&api).await;
     let after = until("all is as it was", async || {
         let now = held(&api).await;
         now.is_back(&before).then_some(now)

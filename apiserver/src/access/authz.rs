@@ -137,7 +137,7 @@ pub trait Authorizer: Send + Sync {
     fn authorize(&self, attributes: &Attributes<'_>) -> Decision;
 
     /// Whether a refusal is final: until all rules are loaded, who is refused may be allowed a moment later.
-    fn knows_all(&self) -> bool {
+    fn is_loaded(&self) -> bool {
         true
     }
 }
@@ -149,9 +149,9 @@ const LOADING_RETRY: u32 = 1;
 pub fn require(authorizer: &dyn Authorizer, attributes: &Attributes<'_>) -> Result<(), Status> {
     match authorizer.authorize(attributes) {
         Decision::Allow(_) => Ok(()),
-        Decision::Deny(_) | Decision::NoOpinion(_) if !authorizer.knows_all() => {
+        Decision::Deny(_) | Decision::NoOpinion(_) if !authorizer.is_loaded() => {
             // A 403 would be taken for an answer; clients come back after a 503 by themselves.
-            let message = "the server is still loading the rules that say who may do what";
+            let message = "the server is still loading its authorization rules";
             Err(Status::service_unavailable(message).retry_after(LOADING_RETRY))
         }
         Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(forbidden(attributes, &reason)),

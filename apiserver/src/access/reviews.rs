@@ -15,7 +15,7 @@ use corten_api::status::Status;
 use serde_json::{Map, Value, json};
 
 use crate::access::authn::Authenticator;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::policy::Rule;
 use crate::access::authz::{Attributes, Authorizer, Decision};
 use crate::access::tokens::Tokens;
@@ -43,12 +43,12 @@ pub struct Reviewer<'a> {
     /// For TokenReview.
     pub authenticator: &'a Authenticator,
     /// For access reviews.
-    pub authorizer: &'a Live,
+    pub authorizer: &'a ClusterAuthorizer,
 }
 
 impl Reviewer<'_> {
     /// Fills in the status of a review of the kind.
-    pub async fn answer(
+    pub async fn evaluate(
         &self,
         kind: &str,
         user: &User,
@@ -122,7 +122,7 @@ impl Reviewer<'_> {
     }
 
     fn access(&self, kind: &str, user: &User, spec: &Value) -> Result<Value, Status> {
-        check_one_question(kind, spec)?;
+        check_attributes(kind, spec)?;
         let resource = &spec["resourceAttributes"];
         let of = if resource.is_null() {
             &spec["nonResourceAttributes"]
@@ -176,15 +176,15 @@ impl Reviewer<'_> {
     }
 }
 
-fn check_one_question(kind: &str, spec: &Value) -> Result<(), Status> {
-    match one_question(spec) {
+fn check_attributes(kind: &str, spec: &Value) -> Result<(), Status> {
+    match attributes_error(spec) {
         Some(error) => Err(invalid(kind, &[error])),
         None => Ok(()),
     }
 }
 
 /// A review asks about a resource or about a path, never both.
-fn one_question(spec: &Value) -> Option<FieldError> {
+fn attributes_error(spec: &Value) -> Option<FieldError> {
     let path = |field: &str| FieldPath::new("spec").child(field);
     let other = &spec["nonResourceAttributes"];
     match (spec["resourceAttributes"].is_null(), other.is_null()) {
@@ -233,7 +233,7 @@ fn subject(kind: &str, spec: &Value) -> Result<User, Status> {
         let path = FieldPath::new("spec").child("user");
         let why = "at least one of user or group must be specified";
         let nobody = FieldError::invalid(&path, "", why);
-        let errors: Vec<FieldError> = one_question(spec).into_iter().chain([nobody]).collect();
+        let errors: Vec<FieldError> = attributes_error(spec).into_iter().chain([nobody]).collect();
         return Err(invalid(kind, &errors));
     }
     let extra = spec["extra"]

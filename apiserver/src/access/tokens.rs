@@ -58,7 +58,7 @@ pub enum TokenError {
     Unbound(&'static str),
     /// The Secret that holds the token is gone or holds another one, or the account is another one.
     #[error("token has been invalidated")]
-    Withdrawn,
+    Revoked,
     /// Nobody had used it for long.
     #[error(
         "the token in secret {0} has been marked invalid. Use tokens from the TokenRequest API or manually created \
@@ -118,7 +118,7 @@ impl Tokens {
     pub async fn verify(&self, token: &str, audiences: &[String]) -> Result<Verified, TokenError> {
         let claims = self.keys.verify(token).ok_or(TokenError::Signature)?;
         if claims["iss"] == account_token::ISSUER {
-            return self.verify_held(token, &claims, audiences).await;
+            return self.verify_legacy(token, &claims, audiences).await;
         }
         let accepted = self.check_claims(&claims, audiences)?;
         let private = &claims["kubernetes.io"];

@@ -11,25 +11,25 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 
 use super::Server;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::bootstrap;
 use crate::fairness::seats::Seats;
 use crate::objects::Objects;
 use crate::registry::{Registry, allocators, create_system_objects};
-use crate::server::chain::Edge;
+use crate::server::chain::FilterChain;
 use crate::storage::cache::Caches;
 use crate::storage::{self, Revision};
 
 /// The store may still be electing a leader when the server starts.
 const RETRY: Duration = Duration::from_millis(300);
 /// How soon arrived rules are noticed.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A readiness check of its own, so that people see what is missing.
 const BOOTSTRAP: &str = "bootstrap";
 
 /// How often the store is asked whether it answers, and how long it may take: longer than an election.
 const STORE_EVERY: Duration = Duration::from_secs(2);
-const STORE_PATIENCE: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The store's check has the name that people know from upstream's server.
 const STORE: &str = "etcd";
 
@@ -52,7 +52,7 @@ pub(super) fn start(server: &Server) {
     );
     let objects: Arc<dyn Objects> = Arc::clone(&server.registry) as Arc<dyn Objects>;
     server.authorizer.start(&objects, shutdown);
-    if let Some(seats) = server.edge.seats() {
+    if let Some(seats) = server.chain.seats() {
         seats.start(&objects, shutdown);
     }
     bootstrap::aggregate::start(&objects, shutdown);
@@ -74,7 +74,7 @@ pub(super) fn start(server: &Server) {
     let (advertised, authorizer) = (server.advertised.clone(), Arc::clone(&server.authorizer));
     let services = registry.allocators.service_cidr;
     let client_ca = server.client_ca.clone();
-    let seats = server.edge.seats().map(Arc::clone);
+    let seats = server.chain.seats().map(Arc::clone);
     spawn("bootstrap", TaskKind::Critical, async move {
         system_objects(&registry, &stop).await;
         bootstrap::run(&objects, services, &stop).await;
@@ -82,20 +82,24 @@ pub(super) fn start(server: &Server) {
         bootstrap::token_tracking::start(&objects, &stop);
         let living = Arc::new(registry.store.clone());
         bootstrap::endpoints::start(&objects, living, advertised, &stop);
-        defaults_arrive(&authorizer, seats.as_deref(), &stop).await;
+        wait_for_defaults(&authorizer, seats.as_deref(), &stop).await;
         authorizer.loaded();
         admin.readiness().set(BOOTSTRAP, Ok(()));
     });
 }
 
 /// What was just written reaches those who obey it through the watch cache, a moment later.
-async fn defaults_arrive(authorizer: &Live, seats: Option<&Seats>, shutdown: &Shutdown) {
+async fn wait_for_defaults(
+    authorizer: &ClusterAuthorizer,
+    seats: Option<&Seats>,
+    shutdown: &Shutdown,
+) {
     loop {
-        let rules = authorizer.synced() && bootstrap::has_arrived(authorizer);
-        if rules && seats.is_none_or(bootstrap::has_arrived_at) || shutdown.is_triggered() {
+        let rules = authorizer.synced() && bootstrap::roles_loaded(authorizer);
+        if rules && seats.is_none_or(bootstrap::flow_control_loaded) || shutdown.is_triggered() {
             return;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -103,8 +107,8 @@ async fn defaults_arrive(authorizer: &Live, seats: Option<&Seats>, shutdown: &Sh
 pub(super) fn readiness(
     admin: &AdminServer,
     caches: &Arc<Caches>,
-    authorizer: &Arc<Live>,
-    edge: &Edge,
+    authorizer: &Arc<ClusterAuthorizer>,
+    chain: &FilterChain,
 ) {
     let readiness = admin.readiness();
     readiness.set(
@@ -124,7 +128,7 @@ pub(super) fn readiness(
             Err("rules are still being loaded".to_owned())
         }
     });
-    if let Some(seats) = edge.seats().map(Arc::clone) {
+    if let Some(seats) = chain.seats().map(Arc::clone) {
         readiness.check("priority-and-fairness", move || {
             if seats.is_configured() {
                 Ok(())
@@ -141,12 +145,12 @@ async fn check_store(store: storage::Store, admin: AdminServer, shutdown: Shutdo
         let answered = tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            answered = tokio::time::timeout(STORE_PATIENCE, store.current_revision()) => answered,
+            answered = tokio::time::timeout(STORE_TIMEOUT, store.current_revision()) => answered,
         };
         let outcome = match answered {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("the store has not answered for {STORE_PATIENCE:?}")),
+            Err(_) => Err(format!("the store has not answered for {STORE_TIMEOUT:?}")),
         };
         admin.readiness().set(STORE, outcome);
         tokio::select! {

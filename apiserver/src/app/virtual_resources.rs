@@ -9,22 +9,22 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use crate::access::authn::Authenticator;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::reviews::{self, Reviewer};
 use crate::access::tokens::Tokens;
-use crate::registry::{Context, Creates, Registry, Target};
+use crate::registry::{Context, Registry, Target, VirtualResource};
 
 /// Puts them in charge.
 pub(super) fn register(
     registry: &Registry,
-    authorizer: &Arc<Live>,
+    authorizer: &Arc<ClusterAuthorizer>,
     authenticator: &Arc<Authenticator>,
 ) {
     if let Some(tokens) = &authenticator.tokens {
         let issuer = Arc::new(TokenRequests {
             tokens: Arc::clone(tokens),
         });
-        registry.answer_creates("", "serviceaccounts", "token", issuer);
+        registry.register_virtual("", "serviceaccounts", "token", issuer);
     }
     let reviews = Arc::new(Reviews {
         authenticator: Arc::clone(authenticator),
@@ -32,7 +32,7 @@ pub(super) fn register(
     });
     for descriptor in corten_api::kinds::registry().all() {
         if reviews::kind_of(descriptor.group, descriptor.resource).is_some() {
-            registry.answer_creates(
+            registry.register_virtual(
                 descriptor.group,
                 descriptor.resource,
                 "",
@@ -47,7 +47,7 @@ struct TokenRequests {
 }
 
 #[async_trait]
-impl Creates for TokenRequests {
+impl VirtualResource for TokenRequests {
     async fn create(
         &self,
         context: &Context,
@@ -62,11 +62,11 @@ impl Creates for TokenRequests {
 
 struct Reviews {
     authenticator: Arc<Authenticator>,
-    authorizer: Arc<Live>,
+    authorizer: Arc<ClusterAuthorizer>,
 }
 
 #[async_trait]
-impl Creates for Reviews {
+impl VirtualResource for Reviews {
     async fn create(
         &self,
         context: &Context,
@@ -80,7 +80,7 @@ impl Creates for Reviews {
             authorizer: &self.authorizer,
         };
         reviewer
-            .answer(kind, &context.user, &target.namespace, body)
+            .evaluate(kind, &context.user, &target.namespace, body)
             .await
     }
 }

@@ -18,7 +18,7 @@ use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
 
 const ROLES: Resource = Resource::rbac("clusterroles");
 /// Changes come in bursts, a chart's roles for example.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// How often a failed write is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -56,7 +56,7 @@ async fn run(objects: Arc<dyn Objects>, mut changes: mpsc::Receiver<Change>) {
         };
         let Some(change) = change else { return };
         take(&mut roles, change);
-        wait = Some(SETTLE);
+        wait = Some(DEBOUNCE);
     }
 }
 

@@ -25,7 +25,7 @@ const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 const KEY: &str = "client-ca-file";
 /// How often the file and the object are compared; upstream looks as often.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the authorities of the file in the object as long as the server runs.
 pub fn start(objects: &Arc<dyn Objects>, file: PathBuf, shutdown: &Shutdown) {
@@ -44,7 +44,7 @@ pub fn start(objects: &Arc<dyn Objects>, file: PathBuf, shutdown: &Shutdown) {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     });
@@ -79,7 +79,7 @@ fn merged(present: &str, own: &str, now: Timestamp) -> String {
     for pem in [present, own] {
         // What is no certificate helps nobody who reads this.
         for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
-            if is_good(&certificate, now) && !all.iter().any(|known| **known == *certificate) {
+            if is_unexpired(&certificate, now) && !all.iter().any(|known| **known == *certificate) {
                 all.push(certificate.to_vec());
             }
         }
@@ -87,7 +87,7 @@ fn merged(present: &str, own: &str, now: Timestamp) -> String {
     all.iter().map(|der| pem_of(der)).collect()
 }
 
-fn is_good(certificate: &[u8], now: Timestamp) -> bool {
+fn is_unexpired(certificate: &[u8], now: Timestamp) -> bool {
     x509_parser::parse_x509_certificate(certificate)
         .is_ok_and(|(_, parsed)| parsed.validity().not_after.timestamp() > now.as_second())
 }
@@ -112,9 +112,9 @@ mod tests {
     use super::*;
     use crate::objects::fake::Fake;
 
-    fn authority(name: &str) -> String {
-        let authority = corten_base::pki::Authority::create(name).expect("an authority");
-        authority.cert_pem().to_owned()
+    fn ca(name: &str) -> String {
+        let ca = corten_base::pki::Authority::create(name).expect("a CA");
+        ca.cert_pem().to_owned()
     }
 
     async fn published(objects: &Fake) -> String {
@@ -126,7 +126,7 @@ mod tests {
     #[tokio::test]
     async fn each_server_adds_its_authority_and_what_has_ended_goes() {
         let objects = Fake::with(&[]);
-        let (one, two) = (authority("one"), authority("two"));
+        let (one, two) = (ca("one"), ca("two"));
         let now = Timestamp::now();
         for pem in [&one, &two, &one] {
             publish(&*objects, pem, now).await.expect("published");

@@ -28,7 +28,7 @@ const SERVICES: Resource = Resource::core("services");
 const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
 /// A dead server gets connections for at most this long.
-const LIVES_FOR: Duration = Duration::from_secs(15);
+const LEASE_TTL: Duration = Duration::from_secs(15);
 const RENEW: Duration = Duration::from_secs(5);
 
 /// What this server tells about itself.
@@ -59,7 +59,7 @@ impl Presence for Store {
             "kind": "Endpoints", "apiVersion": "v1", "metadata": {}, "subsets": [{"addresses": [{"ip": ip}]}],
         });
         let value = Bytes::from(value.to_string());
-        Ok(Self::announce(self, ip, value, LIVES_FOR).await?)
+        Ok(Self::announce(self, ip, value, LEASE_TTL).await?)
     }
 
     async fn withdraw(&self, ip: IpAddr) -> Result<(), Status> {
@@ -78,33 +78,33 @@ pub fn start(
     advertised: Advertised,
     shutdown: &Shutdown,
 ) {
-    let keeper = Keeper {
+    let reconciler = EndpointReconciler {
         objects: Arc::clone(objects),
         presence,
         advertised,
     };
-    if keeper.is_local() {
+    if reconciler.is_local() {
         tracing::warn!(
-            address = %keeper.advertised.address.ip(),
+            address = %reconciler.advertised.address.ip(),
             "the kubernetes Service gets no endpoints: the advertised address is a loopback address, which means another host in \
              every pod; set --advertise-address to an address of this host"
         );
     }
     let shutdown = shutdown.clone();
     spawn("kubernetes-service", TaskKind::Background, async move {
-        let mut complaint = String::new();
+        let mut last_error = String::new();
         while !shutdown.is_triggered() {
             // Said once for each cause: a person has to mend an address that no Endpoints may hold.
-            let outcome = keeper.renew().await.map_err(|error| error.to_string());
+            let outcome = reconciler.renew().await.map_err(|error| error.to_string());
             if let Err(error) = &outcome
-                && *error != complaint
+                && *error != last_error
             {
                 tracing::warn!(
                     error,
                     "the kubernetes Service is not up to date, will try again"
                 );
             }
-            complaint = outcome.err().unwrap_or_default();
+            last_error = outcome.err().unwrap_or_default();
             tokio::select! {
                 biased;
                 () = shutdown.wait() => {}
@@ -112,17 +112,17 @@ pub fn start(
             }
         }
         // The server may be cut off already; the lease then runs out by itself.
-        drop(tokio::time::timeout(Duration::from_secs(1), keeper.leave()).await);
+        drop(tokio::time::timeout(Duration::from_secs(1), reconciler.leave()).await);
     });
 }
 
-struct Keeper {
+struct EndpointReconciler {
     objects: Arc<dyn Objects>,
     presence: Arc<dyn Presence>,
     advertised: Advertised,
 }
 
-impl Keeper {
+impl EndpointReconciler {
     /// Whether nobody but this host could use the address; no Endpoints may hold it.
     fn is_local(&self) -> bool {
         self.advertised.address.ip().is_loopback()

@@ -16,7 +16,7 @@ use crate::access::authz::policy::Rule;
 struct Role {
     name: &'static str,
     /// The aggregate (`admin`, `edit`, `view`) that this role flows into.
-    flows_into: Option<&'static str>,
+    aggregates_to: Option<&'static str>,
     /// Whether the rules are collected from the roles that flow into this one.
     collects: bool,
     /// One rule a line.
@@ -24,7 +24,7 @@ struct Role {
 }
 
 /// An object that has to be there.
-pub(super) struct Wanted {
+pub(super) struct DefaultObject {
     /// The plural name of its kind.
     pub(super) resource: &'static str,
     /// Empty for what is of the whole cluster.
@@ -34,7 +34,7 @@ pub(super) struct Wanted {
 }
 
 /// All default roles.
-pub(super) fn roles() -> Vec<Wanted> {
+pub(super) fn roles() -> Vec<DefaultObject> {
     let cluster = ROLES.iter().map(role_object);
     let controllers = controllers::CONTROLLERS.iter().map(|(name, rules)| {
         let name = format!("{}{name}", controllers::PREFIX);
@@ -47,7 +47,7 @@ pub(super) fn roles() -> Vec<Wanted> {
 }
 
 /// All default bindings.
-pub(super) fn bindings() -> Vec<Wanted> {
+pub(super) fn bindings() -> Vec<DefaultObject> {
     const CLUSTER: &str = "clusterrolebindings";
     let cluster = BINDINGS
         .iter()
@@ -68,7 +68,7 @@ pub(super) fn bindings() -> Vec<Wanted> {
 const fn role(name: &'static str, rules: &'static str) -> Role {
     Role {
         name,
-        flows_into: None,
+        aggregates_to: None,
         collects: false,
         rules,
     }
@@ -82,12 +82,12 @@ pub(super) fn aggregate_label(aggregate: &str) -> String {
 /// The ClusterRoles for people and components.
 const ROLES: &[Role] = &[
     role("cluster-admin", "* | * | *\n* | url | *"),
-    Role { name: "admin", flows_into: None, collects: true, rules: "" },
-    Role { name: "edit", flows_into: Some("admin"), collects: true, rules: "" },
-    Role { name: "view", flows_into: Some("edit"), collects: true, rules: "" },
-    Role { name: "system:aggregate-to-admin", flows_into: Some("admin"), collects: false, rules: ADMIN },
-    Role { name: "system:aggregate-to-edit", flows_into: Some("edit"), collects: false, rules: EDIT },
-    Role { name: "system:aggregate-to-view", flows_into: Some("view"), collects: false, rules: VIEW },
+    Role { name: "admin", aggregates_to: None, collects: true, rules: "" },
+    Role { name: "edit", aggregates_to: Some("admin"), collects: true, rules: "" },
+    Role { name: "view", aggregates_to: Some("edit"), collects: true, rules: "" },
+    Role { name: "system:aggregate-to-admin", aggregates_to: Some("admin"), collects: false, rules: ADMIN },
+    Role { name: "system:aggregate-to-edit", aggregates_to: Some("edit"), collects: false, rules: EDIT },
+    Role { name: "system:aggregate-to-view", aggregates_to: Some("view"), collects: false, rules: VIEW },
     role(
         "system:discovery",
         "get | url | /api /api/* /apis /apis/* /healthz /livez /openapi /openapi/* /readyz /version /version/",
@@ -369,10 +369,10 @@ fn values(lines: &str) -> Vec<Value> {
     parse(lines).iter().map(Rule::to_value).collect()
 }
 
-fn role_object(role: &Role) -> Wanted {
+fn role_object(role: &Role) -> DefaultObject {
     let mut wanted = object("clusterroles", "", role.name, json!({}));
     let fields = &mut wanted.object;
-    if let Some(aggregate) = role.flows_into {
+    if let Some(aggregate) = role.aggregates_to {
         fields["metadata"]["labels"][aggregate_label(aggregate)] = "true".into();
     }
     if role.collects {
@@ -392,7 +392,7 @@ fn binding(
     name: &str,
     role: (&str, &str),
     subjects: &[&str],
-) -> Wanted {
+) -> DefaultObject {
     let subject = |text: &&str| {
         let (kind, name) = text.split_once(' ').unwrap_or(("User", text));
         match (kind, name.split_once('/')) {
@@ -416,7 +416,7 @@ fn object(
     namespace: &'static str,
     name: &str,
     mut object: Value,
-) -> Wanted {
+) -> DefaultObject {
     object["apiVersion"] = "rbac.authorization.k8s.io/v1".into();
     object["kind"] = match resource {
         "clusterroles" => "ClusterRole",
@@ -429,7 +429,7 @@ fn object(
     if !namespace.is_empty() {
         object["metadata"]["namespace"] = namespace.into();
     }
-    Wanted {
+    DefaultObject {
         resource,
         namespace,
         name: name.to_owned(),

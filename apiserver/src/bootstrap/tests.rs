@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::*;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::{Attributes, Authorizer};
 use crate::access::user::User;
 use crate::objects::Change;
@@ -112,7 +112,7 @@ async fn levels_come_back_unless_they_are_the_operators() {
 }
 
 /// The default roles, aggregated, as an authorizer.
-async fn defaults() -> Arc<Live> {
+async fn defaults() -> Arc<ClusterAuthorizer> {
     let objects = Fake::with(&[]);
     pass(&objects).await.expect("reconciled");
     let name = |role: &Value| {
@@ -135,14 +135,14 @@ async fn defaults() -> Arc<Live> {
         assert!(round < 5, "aggregation must settle");
         roles.extend(stale.into_iter().map(|role| (name(&role), role)));
     }
-    let live = Live::new();
+    let live = ClusterAuthorizer::new();
     live.apply("clusterroles", Change::Reset(roles.into_values().collect()));
     live.apply("clusterrolebindings", Change::Reset(objects.all(BINDINGS)));
     live
 }
 
 /// User, verb, group, resource, subresource, whether it is allowed in the namespace `ns`.
-type Right = (
+type Permission = (
     &'static str,
     &'static str,
     &'static str,
@@ -151,7 +151,7 @@ type Right = (
     bool,
 );
 
-const DEFAULT_RIGHTS: &[Right] = &[
+const DEFAULT_PERMISSIONS: &[Permission] = &[
     ("vera", "list", "", "pods", "", true),
     ("vera", "get", "", "secrets", "", false),
     ("vera", "create", "", "pods", "", false),
@@ -251,7 +251,7 @@ async fn what_the_default_roles_allow() {
         );
     }
     let user = |name: &str| User::authenticated(name, Vec::<String>::new());
-    for &(name, verb, group, resource, subresource, expected) in DEFAULT_RIGHTS {
+    for &(name, verb, group, resource, subresource, expected) in DEFAULT_PERMISSIONS {
         let user = user(name);
         let question = Attributes::resource(&user, verb, group, resource)
             .in_namespace("ns")

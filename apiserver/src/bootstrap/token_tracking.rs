@@ -18,7 +18,7 @@ use crate::objects::{Objects, Resource};
 
 const NAMESPACE: &str = "kube-system";
 /// How soon it comes back when somebody has deleted it, or its day.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the ConfigMap there as long as the server runs.
 pub fn start(objects: &Arc<dyn Objects>, shutdown: &Shutdown) {
@@ -31,7 +31,7 @@ pub fn start(objects: &Arc<dyn Objects>, shutdown: &Shutdown) {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     });

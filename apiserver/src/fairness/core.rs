@@ -32,7 +32,7 @@ use self::classify::{Classifier, Flow};
 use self::demand::Demand;
 use self::level::{Config, Discipline};
 use self::queues::QueueSet;
-use self::retry_after::Refusals;
+use self::retry_after::RetryAfter;
 use self::shares::{Bounds, Sharing};
 
 /// How often seats are lent and taken back.
@@ -59,12 +59,12 @@ pub enum Outcome {
     /// It waits until its ticket is started.
     Wait,
     /// It is not taken; its ticket means nothing.
-    Refuse(Refusal),
+    Refuse(Rejection),
 }
 
 /// Why a request is not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// Its queue is full.
     QueueFull,
     /// The level has no queues and no seat left.
@@ -73,7 +73,7 @@ pub enum Refusal {
     TimedOut,
 }
 
-impl Refusal {
+impl Rejection {
     /// The name that upstream's metrics give it.
     pub fn reason(self) -> &'static str {
         match self {
@@ -97,7 +97,7 @@ pub struct Arrived {
 
 /// The answer to a request that does not want to wait any more.
 #[derive(Debug, PartialEq, Eq)]
-pub enum GivenUp {
+pub enum Cancelled {
     /// It has left its queue, and these start in its wake.
     Left(Vec<Ticket>),
     /// Too late: it has been started, and must leave.
@@ -121,7 +121,7 @@ struct Level {
     sharing: Sharing,
     queues: QueueSet,
     demand: Demand,
-    refusals: Refusals,
+    rejections: RetryAfter,
 }
 
 impl Fairness {
@@ -193,9 +193,9 @@ impl Fairness {
     pub fn arrive(&mut self, flow: &Flow, seats: u32, now: Duration) -> Arrived {
         let ticket = Ticket(self.next);
         self.next += 1;
-        let refuse = |refusal| Arrived {
+        let refuse = |rejection| Arrived {
             ticket,
-            outcome: Outcome::Refuse(refusal),
+            outcome: Outcome::Refuse(rejection),
             started: Vec::new(),
         };
         // The level may have gone since the flow was classified.
@@ -205,12 +205,12 @@ impl Fairness {
             Arc::from(mandatory::CATCH_ALL)
         };
         let Some(level) = self.levels.get_mut(&name) else {
-            return refuse(Refusal::ConcurrencyLimit);
+            return refuse(Rejection::ConcurrencyLimit);
         };
         let answer = level.queues.arrive(ticket, flow.hash, seats.max(1), now);
-        level.note_demand(now);
+        level.record_demand(now);
         match answer {
-            Err(refusal) => refuse(refusal),
+            Err(rejection) => refuse(rejection),
             Ok(mut started) => {
                 self.tickets.insert(ticket, name);
                 let mine = started.iter().position(|started| *started == ticket);
@@ -239,7 +239,7 @@ impl Fairness {
             return Vec::new();
         };
         let started = level.queues.leave(ticket, now);
-        level.note_demand(now);
+        level.record_demand(now);
         if level.wanted || !level.queues.is_idle() {
             return started;
         }
@@ -250,27 +250,27 @@ impl Fairness {
     }
 
     /// A request does not want to wait any longer.
-    pub fn give_up(&mut self, ticket: Ticket, now: Duration) -> GivenUp {
+    pub fn cancel(&mut self, ticket: Ticket, now: Duration) -> Cancelled {
         let level = self
             .tickets
             .get(&ticket)
             .and_then(|name| self.levels.get_mut(name));
         let Some(level) = level else {
-            return GivenUp::Left(Vec::new());
+            return Cancelled::Left(Vec::new());
         };
-        let Some(started) = level.queues.give_up(ticket, now) else {
-            return GivenUp::Running;
+        let Some(started) = level.queues.cancel(ticket, now) else {
+            return Cancelled::Running;
         };
-        level.note_demand(now);
+        level.record_demand(now);
         self.tickets.remove(&ticket);
-        GivenUp::Left(started)
+        Cancelled::Left(started)
     }
 
     /// Counts a refused request of the flow, and tells after how many seconds its client should come again.
     pub fn refuse(&mut self, flow: &Flow, now: Duration) -> u32 {
         self.levels
             .get_mut(&flow.level)
-            .map_or(1, |level| level.refusals.note(now))
+            .map_or(1, |level| level.rejections.record(now))
     }
 
     /// Lends seats from the levels that have too many to those that want more, by what they have wanted since the last time.
@@ -280,10 +280,10 @@ impl Fairness {
             .levels
             .values_mut()
             .map(|level| {
-                let wish = level.demand.take(now);
+                let stats = level.demand.take(now);
                 level
                     .sharing
-                    .bounds(&wish, level.config.discipline == Discipline::Exempt)
+                    .bounds(&stats, level.config.discipline == Discipline::Exempt)
             })
             .collect();
         let total: u32 = self
@@ -295,7 +295,7 @@ impl Fairness {
         let mut started = Vec::new();
         for (level, limit) in self.levels.values_mut().zip(limits) {
             started.extend(level.queues.set_limit(limit, now));
-            level.note_demand(now);
+            level.record_demand(now);
         }
         started
     }
@@ -348,7 +348,7 @@ impl Level {
             wanted: true,
             sharing: Sharing::default(),
             demand: Demand::new(now),
-            refusals: Refusals::default(),
+            rejections: RetryAfter::default(),
         }
     }
 
@@ -357,7 +357,7 @@ impl Level {
         self.config = config;
     }
 
-    fn note_demand(&mut self, now: Duration) {
+    fn record_demand(&mut self, now: Duration) {
         let wanted = self.queues.seats_running() + self.queues.seats_waiting();
         self.demand.set(wanted, now);
     }

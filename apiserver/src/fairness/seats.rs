@@ -6,8 +6,8 @@
 //! and one that waits gives up when its client goes away.
 //!
 //! ```text
-//!  request ── Place::enter ── classify ── arrive ──┬── Seat ── answer, or a watch's first state ── leave
-//!                                                  ├── wait ── woken by whoever leaves, or 429 after a while
+//!  request ── permit.enter ── classify ── arrive ──┬── Seat ── response, or initial events of a watch ── leave
+//!                                                  ├── wait ── dispatched when seats are released, or 429 on timeout
 //!                                                  └── 429
 //! ```
 
@@ -37,19 +37,19 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::access::user::User;
 use crate::fairness::core::classify::{Classifier, Flow};
 use crate::fairness::core::{
-    Fairness, GivenUp, Outcome, REBALANCE_PERIOD, Refusal, Ticket, wait_max,
+    Cancelled, Fairness, Outcome, REBALANCE_PERIOD, Rejection, Ticket, wait_max,
 };
 use crate::http::REQUEST_TIMEOUT;
 use crate::http::metrics::Metrics;
 use crate::http::request::RequestInfo;
 use crate::objects::Objects;
 use metrics::{FlowMetrics, Route};
-pub(crate) use permit::Place;
-use permit::{HandedOn, LOOK_EVERY};
-pub(crate) use work::Reach;
+pub(crate) use permit::RequestPermit;
+use permit::{OpenResponses, STALL_CHECK_INTERVAL};
+pub(crate) use work::WorkEstimate;
 
 /// How many objects of a resource there are, by group and plural name.
-pub type Count = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;
+pub type ObjectCounter = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;
 
 const REFUSED: &str = "too many requests, please try again later";
 
@@ -58,8 +58,8 @@ pub struct Seats {
     state: Mutex<State>,
     routes: ArcSwap<Routes>,
     /// Places whose answers are on their way to their clients.
-    handed_on: HandedOn,
-    objects: Count,
+    open_responses: OpenResponses,
+    objects: ObjectCounter,
     flows: FlowMetrics,
     requests: Metrics,
     reading: Gauge,
@@ -77,9 +77,9 @@ struct State {
 impl State {
     fn start(&mut self, tickets: Vec<Ticket>) {
         for ticket in tickets {
-            if let Some(turn) = self.waiting.remove(&ticket) {
+            if let Some(dispatched) = self.waiting.remove(&ticket) {
                 // Whoever has gone away meanwhile gives the seats back by himself.
-                let _ = turn.send(());
+                let _ = dispatched.send(());
             }
         }
     }
@@ -127,14 +127,14 @@ struct Waiting<'a> {
     seats: &'a Seats,
     route: &'a Route,
     ticket: Ticket,
-    turn: oneshot::Receiver<()>,
+    dispatched: oneshot::Receiver<()>,
     settled: bool,
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.route.waits_no_more();
-        if !self.settled && !self.seats.give_up(self.ticket) {
+        self.route.dequeued();
+        if !self.settled && !self.seats.cancel(self.ticket) {
             self.seats.leave(self.ticket);
         }
     }
@@ -144,14 +144,14 @@ impl Drop for Waiting<'_> {
 enum Arrival<'a> {
     Runs(Ticket),
     Waits(Waiting<'a>),
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
 impl Seats {
     /// So many seats for everybody, and the mandatory schemas and levels.
     pub(crate) fn new(
         total: u32,
-        objects: Count,
+        objects: ObjectCounter,
         admin: &AdminServer,
         requests: &Metrics,
     ) -> Arc<Self> {
@@ -164,7 +164,7 @@ impl Seats {
                 core,
                 waiting: HashMap::new(),
             }),
-            handed_on: HandedOn::default(),
+            open_responses: OpenResponses::default(),
             objects,
             flows,
             requests: requests.clone(),
@@ -183,7 +183,7 @@ impl Seats {
             tokio::select! {
                 biased;
                 () = stop.wait() => {}
-                () = seats.look_after() => {}
+                () = seats.maintain() => {}
             }
         });
     }
@@ -205,16 +205,16 @@ impl Seats {
         self.state.lock().core.level(name).is_some()
     }
 
-    async fn look_after(&self) {
+    async fn maintain(&self) {
         let mut rebalance = tokio::time::interval(REBALANCE_PERIOD);
-        let mut look = tokio::time::interval(LOOK_EVERY);
+        let mut stall_check = tokio::time::interval(STALL_CHECK_INTERVAL);
         rebalance.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 _ = rebalance.tick() => self.rebalance(),
-                _ = look.tick() => self.handed_on.look(),
+                _ = stall_check.tick() => self.open_responses.release_stalled(),
             }
         }
     }
@@ -264,18 +264,21 @@ impl Seats {
                 return Ok(self.seat(ticket, route, read_only));
             }
             Arrival::Waits(waiting) => waiting,
-            Arrival::Refused(refusal) => return Err(self.refuse(flow, route, refusal, read_only)),
+            Arrival::Refused(rejection) => {
+                return Err(self.refuse(flow, route, rejection, read_only));
+            }
         };
         let since = Instant::now();
-        let turn = tokio::time::timeout(wait_max(REQUEST_TIMEOUT), &mut waiting.turn).await;
+        let dispatched =
+            tokio::time::timeout(wait_max(REQUEST_TIMEOUT), &mut waiting.dispatched).await;
         // Its turn may come in the very moment in which it has waited for too long.
-        let runs = matches!(turn, Ok(Ok(()))) || !self.give_up(waiting.ticket);
+        let runs = matches!(dispatched, Ok(Ok(()))) || !self.cancel(waiting.ticket);
         waiting.settled = true;
         route.waited(runs, since.elapsed());
         if runs {
             Ok(self.seat(waiting.ticket, route, read_only))
         } else {
-            Err(self.refuse(flow, route, Refusal::TimedOut, read_only))
+            Err(self.refuse(flow, route, Rejection::TimedOut, read_only))
         }
     }
 
@@ -290,16 +293,16 @@ impl Seats {
         let ticket = arrived.ticket;
         match arrived.outcome {
             Outcome::Run => Arrival::Runs(ticket),
-            Outcome::Refuse(refusal) => Arrival::Refused(refusal),
+            Outcome::Refuse(rejection) => Arrival::Refused(rejection),
             Outcome::Wait => {
-                let (sender, turn) = oneshot::channel();
+                let (sender, dispatched) = oneshot::channel();
                 state.waiting.insert(ticket, sender);
                 route.waits();
                 Arrival::Waits(Waiting {
                     seats: self,
                     route,
                     ticket,
-                    turn,
+                    dispatched,
                     settled: false,
                 })
             }
@@ -326,24 +329,24 @@ impl Seats {
         }
     }
 
-    fn refuse(&self, flow: &Flow, route: &Route, refusal: Refusal, read_only: bool) -> Status {
+    fn refuse(&self, flow: &Flow, route: &Route, rejection: Rejection, read_only: bool) -> Status {
         let seconds = self.state.lock().core.refuse(flow, self.now());
-        self.flows.refused(route, refusal);
+        self.flows.refused(route, rejection);
         self.requests
             .rejected(if read_only { "readOnly" } else { "mutating" });
         Status::too_many_requests(REFUSED, seconds)
     }
 
     /// False when it is too late, because it has been started.
-    fn give_up(&self, ticket: Ticket) -> bool {
+    fn cancel(&self, ticket: Ticket) -> bool {
         let mut state = self.state.lock();
         state.waiting.remove(&ticket);
-        match state.core.give_up(ticket, self.now()) {
-            GivenUp::Left(started) => {
+        match state.core.cancel(ticket, self.now()) {
+            Cancelled::Left(started) => {
                 state.start(started);
                 true
             }
-            GivenUp::Running => false,
+            Cancelled::Running => false,
         }
     }
 

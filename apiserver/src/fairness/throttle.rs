@@ -26,9 +26,9 @@ const WATCHERS_PER_CPU: usize = 8;
 /// Permits for lists per CPU and scheduler round; a chunk costs about 50 µs. Up to this many lists run without queuing.
 const LISTS_PER_CPU: usize = 2;
 /// Processor time that a watcher's turn is taken to need: a small piece on its way through HTTP/2, TLS and the kernel.
-const WATCHERS_TURN: Duration = Duration::from_micros(25);
+const WATCHER_STEP_COST: Duration = Duration::from_micros(25);
 /// A list is a long one from its turn of this number on: at about 3 MiB. The many short ones of nodes for their pods go on without a rest.
-const LONG: usize = 100;
+const LONG_LIST_STEPS: usize = 100;
 /// What watchers may have of all processors, and lists of the time while more than [`LISTS`] long ones are under way. With half of it for
 /// lists, the slowest hundredth of writes still took 1.0 to 1.4 times as long as without any.
 const WATCHERS_SHARE: f64 = 0.25;
@@ -46,54 +46,54 @@ pub(crate) fn available_cpus() -> usize {
 
 /// The turns of one server.
 #[derive(Debug)]
-pub(crate) struct Pace {
-    turns: Semaphore,
+pub(crate) struct Throttle {
+    permits: Semaphore,
     /// Turns for each round of the runtime.
-    each_round: usize,
+    permits_per_round: usize,
     /// A task deals out new turns.
-    dealing: AtomicBool,
+    refilling: AtomicBool,
     /// [`Share`]s that there are, and those of them that have taken [`LONG`] turns.
-    shares: AtomicUsize,
+    participants: AtomicUsize,
     long: AtomicUsize,
     /// Seconds that there are for these turns.
     time: Mutex<TokenBucket>,
     /// What one turn takes of them; nothing: what a round with such turns took.
-    turn: Option<Duration>,
+    step_cost: Option<Duration>,
 }
 
 /// Of one that takes many turns. While there are few, it only lets others go first: standing in line costs each list a fifth more.
 #[derive(Debug)]
-pub(crate) struct Share {
-    pace: Arc<Pace>,
+pub(crate) struct Participant {
+    throttle: Arc<Throttle>,
     /// How many there were when it came.
     pub(crate) before: usize,
-    turns: AtomicUsize,
+    steps: AtomicUsize,
 }
 
-impl Share {
+impl Participant {
     /// Waits for the next turn.
-    pub(crate) async fn turn(&self) {
-        if self.turns.fetch_add(1, Ordering::Relaxed) + 1 == LONG {
-            self.pace.long.fetch_add(1, Ordering::Relaxed);
+    pub(crate) async fn acquire(&self) {
+        if self.steps.fetch_add(1, Ordering::Relaxed) + 1 == LONG_LIST_STEPS {
+            self.throttle.long.fetch_add(1, Ordering::Relaxed);
         }
-        if self.pace.shares.load(Ordering::Relaxed) > self.pace.each_round {
-            self.pace.turn().await;
+        if self.throttle.participants.load(Ordering::Relaxed) > self.throttle.permits_per_round {
+            self.throttle.acquire().await;
         } else {
             yield_now().await;
         }
     }
 }
 
-impl Drop for Share {
+impl Drop for Participant {
     fn drop(&mut self) {
-        self.pace.shares.fetch_sub(1, Ordering::Relaxed);
-        if self.turns.load(Ordering::Relaxed) >= LONG {
-            self.pace.long.fetch_sub(1, Ordering::Relaxed);
+        self.throttle.participants.fetch_sub(1, Ordering::Relaxed);
+        if self.steps.load(Ordering::Relaxed) >= LONG_LIST_STEPS {
+            self.throttle.long.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
-impl Pace {
+impl Throttle {
     /// For all lists.
     pub(crate) fn of_lists(cpus: usize) -> Arc<Self> {
         let time = TokenBucket::new(LISTS_BURST, LISTS_SHARE, Instant::now());
@@ -103,43 +103,43 @@ impl Pace {
     /// For all watchers.
     pub(crate) fn of_watchers(cpus: usize) -> Arc<Self> {
         let time = TokenBucket::new(WATCHERS_BURST, WATCHERS_SHARE, Instant::now());
-        let turn = WATCHERS_TURN / u32::try_from(cpus).unwrap_or(u32::MAX);
-        Arc::new(Self::new(WATCHERS_PER_CPU * cpus, time, Some(turn)))
+        let cost = WATCHER_STEP_COST / u32::try_from(cpus).unwrap_or(u32::MAX);
+        Arc::new(Self::new(WATCHERS_PER_CPU * cpus, time, Some(cost)))
     }
 
     /// So many turns for each round of the runtime.
-    fn new(each_round: usize, time: TokenBucket, turn: Option<Duration>) -> Self {
+    fn new(permits_per_round: usize, time: TokenBucket, step_cost: Option<Duration>) -> Self {
         Self {
-            turns: Semaphore::new(each_round),
-            each_round,
-            dealing: AtomicBool::new(false),
-            shares: AtomicUsize::new(0),
+            permits: Semaphore::new(permits_per_round),
+            permits_per_round,
+            refilling: AtomicBool::new(false),
+            participants: AtomicUsize::new(0),
             long: AtomicUsize::new(0),
             time: Mutex::new(time),
-            turn,
+            step_cost,
         }
     }
 
     /// For one that will take many turns.
-    pub(crate) fn share(self: &Arc<Self>) -> Share {
-        Share {
-            before: self.shares.fetch_add(1, Ordering::Relaxed),
-            turns: AtomicUsize::new(0),
-            pace: Arc::clone(self),
+    pub(crate) fn participant(self: &Arc<Self>) -> Participant {
+        Participant {
+            before: self.participants.fetch_add(1, Ordering::Relaxed),
+            steps: AtomicUsize::new(0),
+            throttle: Arc::clone(self),
         }
     }
 
     /// Waits for a turn. Cancel-safe: who stops waiting leaves the line.
-    pub(crate) async fn turn(self: &Arc<Self>) {
-        let mut turn = std::pin::pin!(self.turns.acquire());
-        let taken = match poll!(turn.as_mut()) {
+    pub(crate) async fn acquire(self: &Arc<Self>) {
+        let mut permit = std::pin::pin!(self.permits.acquire());
+        let taken = match poll!(permit.as_mut()) {
             std::task::Poll::Ready(taken) => taken,
             std::task::Poll::Pending => {
                 // Looked at only once it stands in line: so either it sees that nobody deals, or who deals sees it.
-                if !self.dealing.swap(true, Ordering::SeqCst) {
-                    spawn("pace", TaskKind::Background, deal(Arc::clone(self)));
+                if !self.refilling.swap(true, Ordering::SeqCst) {
+                    spawn("throttle", TaskKind::Background, refill(Arc::clone(self)));
                 }
-                turn.await
+                permit.await
             }
         };
         if let Ok(taken) = taken {
@@ -149,16 +149,16 @@ impl Pace {
 
     /// Turns that were taken in this round.
     fn taken(&self) -> usize {
-        self.each_round
-            .saturating_sub(self.turns.available_permits())
+        self.permits_per_round
+            .saturating_sub(self.permits.available_permits())
     }
 
     /// How long to rest after a round with so many turns.
-    fn rest(&self, taken: usize, round: Duration) -> Duration {
+    fn pause(&self, taken: usize, round: Duration) -> Duration {
         let taken = u32::try_from(taken).unwrap_or(u32::MAX);
-        let spent = match self.turn {
-            Some(turn) => turn.saturating_mul(taken),
-            None if self.long.load(Ordering::Relaxed) > self.each_round => round,
+        let spent = match self.step_cost {
+            Some(cost) => cost.saturating_mul(taken),
+            None if self.long.load(Ordering::Relaxed) > self.permits_per_round => round,
             None => return Duration::ZERO,
         };
         let mut time = self.time.lock();
@@ -167,23 +167,23 @@ impl Pace {
 }
 
 /// Gives new turns after each round of the runtime, until a round leaves all of them.
-async fn deal(pace: Arc<Pace>) {
+async fn refill(throttle: Arc<Throttle>) {
     loop {
         let began = Instant::now();
         yield_now().await;
-        let taken = pace.taken();
+        let taken = throttle.taken();
         if taken > 0 {
-            let rest = pace.rest(taken, began.elapsed());
+            let pause = throttle.pause(taken, began.elapsed());
             // Shorter ones than the runtime's clock tells apart are collected.
-            if rest >= TICK {
-                tokio::time::sleep(rest).await;
+            if pause >= TICK {
+                tokio::time::sleep(pause).await;
             }
-            pace.turns.add_permits(taken);
+            throttle.permits.add_permits(taken);
             continue;
         }
-        pace.dealing.store(false, Ordering::SeqCst);
+        throttle.refilling.store(false, Ordering::SeqCst);
         // Some may have come to stand in line just before.
-        if pace.taken() == 0 || pace.dealing.swap(true, Ordering::SeqCst) {
+        if throttle.taken() == 0 || throttle.refilling.swap(true, Ordering::SeqCst) {
             return;
         }
     }
@@ -198,14 +198,18 @@ mod tests {
     const LISTS: usize = LISTS_PER_CPU * CPUS;
 
     /// Lets `watchers` take `each` turns, and gives the most turns that were taken between two looks of a bystander.
-    async fn most_between_looks(pace: Arc<Pace>, watchers: usize, each: usize) -> usize {
+    async fn max_steps_between_polls(
+        throttle: Arc<Throttle>,
+        watchers: usize,
+        each: usize,
+    ) -> usize {
         let taken = Arc::new(AtomicUsize::new(0));
         let mut tasks = Vec::new();
         for _ in 0..watchers {
-            let (share, taken) = (pace.share(), Arc::clone(&taken));
+            let (participant, taken) = (throttle.participant(), Arc::clone(&taken));
             tasks.push(spawn("watcher", TaskKind::Background, async move {
                 for _ in 0..each {
-                    share.turn().await;
+                    participant.acquire().await;
                     taken.fetch_add(1, Ordering::Relaxed);
                 }
             }));
@@ -225,63 +229,63 @@ mod tests {
 
     #[tokio::test]
     async fn thousands_of_watchers_held_up_each_step_of_a_write() {
-        let most = most_between_looks(Pace::of_watchers(CPUS), 5000, 3).await;
-        assert!(most <= 2 * WATCHERS, "{most} turns at once");
+        let most = max_steps_between_polls(Throttle::of_watchers(CPUS), 5000, 3).await;
+        assert!(most <= 2 * WATCHERS, "{most} steps in one round");
     }
 
     #[tokio::test]
     async fn fifty_lists_held_up_each_step_of_a_write() {
-        let most = most_between_looks(Pace::of_lists(CPUS), 50, 100).await;
-        assert!(most <= 2 * LISTS, "{most} turns at once");
+        let most = max_steps_between_polls(Throttle::of_lists(CPUS), 50, 100).await;
+        assert!(most <= 2 * LISTS, "{most} steps in one round");
     }
 
     #[tokio::test(start_paused = true)]
     async fn sending_each_event_alone_took_all_processors() {
-        let pace = Pace::of_watchers(CPUS);
-        let turn = pace.turn.expect("a watcher's").as_secs_f64();
+        let throttle = Throttle::of_watchers(CPUS);
+        let cost = throttle.step_cost.expect("a watcher's").as_secs_f64();
         let taken = Arc::new(AtomicUsize::new(0));
         for _ in 0..200 {
-            let (pace, taken) = (Arc::clone(&pace), Arc::clone(&taken));
+            let (throttle, taken) = (Arc::clone(&throttle), Arc::clone(&taken));
             spawn("watcher", TaskKind::Background, async move {
                 loop {
-                    pace.turn().await;
+                    throttle.acquire().await;
                     taken.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let spent = turn * f64::from(u32::try_from(taken.load(Ordering::Relaxed)).expect("few"));
+        let spent = cost * f64::from(u32::try_from(taken.load(Ordering::Relaxed)).expect("few"));
         let allowed = 10.0 * WATCHERS_SHARE + WATCHERS_BURST;
         assert!((0.95..1.01).contains(&(spent / allowed)), "{spent} s");
     }
 
     /// How many times as long fifty lists of so many turns take as the work in them.
-    async fn fifty_lists(turns: usize) -> f64 {
-        const TURN: Duration = Duration::from_micros(200);
-        let (pace, began) = (Pace::of_lists(CPUS), Instant::now());
+    async fn fifty_lists(steps: usize) -> f64 {
+        const STEP: Duration = Duration::from_micros(200);
+        let (throttle, began) = (Throttle::of_lists(CPUS), Instant::now());
         let lists = (0..50).map(|_| {
-            let share = pace.share();
+            let participant = throttle.participant();
             spawn("list", TaskKind::Background, async move {
-                for _ in 0..turns {
-                    share.turn().await;
-                    tokio::time::advance(TURN).await;
+                for _ in 0..steps {
+                    participant.acquire().await;
+                    tokio::time::advance(STEP).await;
                 }
             })
         });
         for list in lists.collect::<Vec<_>>() {
             list.await.expect("no panic");
         }
-        let worked = TURN * u32::try_from(50 * turns).expect("few");
+        let worked = STEP * u32::try_from(50 * steps).expect("few");
         began.elapsed().div_duration_f64(worked)
     }
 
     #[tokio::test(start_paused = true)]
     async fn writes_were_slower_while_lists_had_all_processors() {
-        let long = fifty_lists(10 * LONG).await;
+        let long = fifty_lists(10 * LONG_LIST_STEPS).await;
         // A tenth of its turns makes a list a long one.
         let rested = long / (0.1 + 0.9 / LISTS_SHARE);
         assert!((0.95..1.05).contains(&rested), "{long}");
-        let short = fifty_lists(LONG - 1).await;
+        let short = fifty_lists(LONG_LIST_STEPS - 1).await;
         assert!((1.0..1.01).contains(&short), "{short}");
     }
 
@@ -289,7 +293,7 @@ mod tests {
     async fn nobody_waits_for_ever() {
         for watchers in [WATCHERS - 1, WATCHERS, WATCHERS + 1, 1000] {
             for _ in 0..50 {
-                most_between_looks(Pace::of_watchers(CPUS), watchers, 3).await;
+                max_steps_between_polls(Throttle::of_watchers(CPUS), watchers, 3).await;
             }
         }
     }

@@ -11,20 +11,20 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Sent in one turn: 0.2 to 0.4 ms of a processor, as a list of 52 MB takes 86 to 153 ms in all.
-const TURN_BYTES: usize = 128 << 10;
+const YIELD_BYTES: usize = 128 << 10;
 
 /// A stream whose writer gives way after each turn.
-pub(crate) struct Turns<S> {
+pub(crate) struct YieldingStream<S> {
     stream: S,
     /// Of this turn.
     left: usize,
 }
 
-impl<S> Turns<S> {
+impl<S> YieldingStream<S> {
     pub(crate) fn new(stream: S) -> Self {
         Self {
             stream,
-            left: TURN_BYTES,
+            left: YIELD_BYTES,
         }
     }
 
@@ -33,7 +33,7 @@ impl<S> Turns<S> {
         W: FnOnce(&mut S, &mut Context<'_>) -> Poll<io::Result<usize>>,
     {
         if self.left == 0 {
-            self.left = TURN_BYTES;
+            self.left = YIELD_BYTES;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -41,13 +41,13 @@ impl<S> Turns<S> {
         self.left = match written {
             Poll::Ready(Ok(bytes)) => self.left.saturating_sub(bytes),
             // It waits by itself.
-            _ => TURN_BYTES,
+            _ => YIELD_BYTES,
         };
         written
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Turns<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for YieldingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -57,7 +57,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Turns<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Turns<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for YieldingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -69,10 +69,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Turns<S> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        chunks: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.write(cx, |stream, cx| {
-            Pin::new(stream).poll_write_vectored(cx, pieces)
+            Pin::new(stream).poll_write_vectored(cx, chunks)
         })
     }
 
@@ -109,8 +109,8 @@ mod tests {
             }
         };
         // A sink takes everything at once.
-        let mut stream = Turns::new(tokio::io::sink());
-        let much = vec![7; TURN_BYTES];
+        let mut stream = YieldingStream::new(tokio::io::sink());
+        let much = vec![7; YIELD_BYTES];
         let send = async {
             for _ in 0..20 {
                 stream.write_all(&much).await.expect("taken");

@@ -95,7 +95,7 @@ pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
         Form::Aggregated => (DOCUMENTS.aggregated.get(path), AGGREGATED_JSON),
     };
     let document = document.ok_or_else(Status::no_such_path)?;
-    if has_already(request.headers(), &document.etag) {
+    if matches_etag(request.headers(), &document.etag) {
         return Ok(not_modified(&document.etag));
     }
     let mut response = respond::json_bytes(document.bytes.clone());
@@ -107,7 +107,7 @@ pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
 }
 
 /// Whether the client named the tag in If-None-Match.
-pub(crate) fn has_already(headers: &HeaderMap, etag: &HeaderValue) -> bool {
+pub(crate) fn matches_etag(headers: &HeaderMap, etag: &HeaderValue) -> bool {
     let wanted = etag.as_bytes();
     headers.get_all(IF_NONE_MATCH).iter().any(|value| {
         value

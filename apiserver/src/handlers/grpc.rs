@@ -22,11 +22,11 @@ use tonic::{Request, Response};
 use crate::access::audit;
 use crate::access::authz::{self, Attributes};
 use crate::access::user::Caller;
-use crate::fairness::seats::{Place, Reach};
+use crate::fairness::seats::{RequestPermit, WorkEstimate};
 use crate::handlers::rest::body::{self, MediaType};
 use crate::http::request::RequestInfo;
 use crate::registry::{
-    Answer, Content, Context, DeleteOptions, FieldValidation, ListOptions, PatchKind, Registry,
+    Content, Context, DeleteOptions, FieldValidation, ListOptions, PatchKind, Registry, Reply,
     RevisionMatch, Target,
 };
 use errors::to_grpc;
@@ -63,7 +63,7 @@ impl Resources {
         target: Option<&pb::Target>,
         verb: &str,
         selectors: (&str, &str),
-        reach: Reach,
+        work: WorkEstimate,
     ) -> Result<Call, Status> {
         let target = target.ok_or_else(|| Status::bad_request("the request names no target"))?;
         let caller = request.extensions().get::<Caller>();
@@ -72,8 +72,8 @@ impl Resources {
         if let Some(slot) = request.extensions().get::<audit::Slot>() {
             slot.set(info.clone());
         }
-        if let Some(place) = request.extensions().get::<Place>() {
-            place.enter(&info, reach).await?;
+        if let Some(permit) = request.extensions().get::<RequestPermit>() {
+            permit.enter(&info, work).await?;
         }
         authz::require(
             self.registry.authorizer(),
@@ -97,7 +97,13 @@ impl Resources {
     async fn get_one(&self, request: Request<pb::GetRequest>) -> Result<pb::ObjectReply, Status> {
         let message = request.get_ref();
         let call = self
-            .enter(&request, message.target.as_ref(), "get", NO_SELECTORS, ONE)
+            .enter(
+                &request,
+                message.target.as_ref(),
+                "get",
+                NO_SELECTORS,
+                SINGLE_OBJECT,
+            )
             .await?;
         let revision = Some(message.resource_version.as_str());
         Ok(self.reply(
@@ -148,16 +154,16 @@ impl Resources {
                 message.target.as_ref(),
                 "create",
                 NO_SELECTORS,
-                ONE,
+                SINGLE_OBJECT,
             )
             .await?;
         call.write(&message.field_manager, message.dry_run);
         let (object, warnings) = call.decode(&message.object)?;
-        let answer = self
+        let reply = self
             .registry
             .create(&call.context, &call.target, object)
             .await?;
-        Ok(self.reply(&call.target, answer.warn(warnings)))
+        Ok(self.reply(&call.target, reply.warn(warnings)))
     }
 
     async fn update_one(
@@ -171,16 +177,16 @@ impl Resources {
                 message.target.as_ref(),
                 "update",
                 NO_SELECTORS,
-                ONE,
+                SINGLE_OBJECT,
             )
             .await?;
         call.write(&message.field_manager, message.dry_run);
         let (object, warnings) = call.decode(&message.object)?;
-        let answer = self
+        let reply = self
             .registry
             .update(&call.context, &call.target, object)
             .await?;
-        Ok(self.reply(&call.target, answer.warn(warnings)))
+        Ok(self.reply(&call.target, reply.warn(warnings)))
     }
 
     async fn patch_one(
@@ -194,7 +200,7 @@ impl Resources {
                 message.target.as_ref(),
                 "patch",
                 NO_SELECTORS,
-                ONE,
+                SINGLE_OBJECT,
             )
             .await?;
         call.write(&message.field_manager, message.dry_run);
@@ -208,11 +214,11 @@ impl Resources {
                 return Err(Status::bad_request("the patch has no kind"));
             }
         };
-        let answer = self
+        let reply = self
             .registry
             .patch(&call.context, &call.target, kind, &message.patch)
             .await?;
-        Ok(self.reply(&call.target, answer))
+        Ok(self.reply(&call.target, reply))
     }
 
     async fn delete_one(
@@ -226,15 +232,15 @@ impl Resources {
                 message.target.as_ref(),
                 "delete",
                 NO_SELECTORS,
-                ONE,
+                SINGLE_OBJECT,
             )
             .await?;
         let options = delete_options(&message.options)?;
-        let answer = self
+        let reply = self
             .registry
             .delete(&call.context, &call.target, &options)
             .await?;
-        Ok(self.reply(&call.target, answer))
+        Ok(self.reply(&call.target, reply))
     }
 
     async fn delete_all(
@@ -252,7 +258,7 @@ impl Resources {
                 message.target.as_ref(),
                 "deletecollection",
                 selectors,
-                ONE,
+                SINGLE_OBJECT,
             )
             .await?;
         let options = delete_options(&message.options)?;
@@ -268,15 +274,15 @@ impl Resources {
         Ok(self.list_reply(&call.target, list))
     }
 
-    fn reply(&self, target: &Target, answer: Answer) -> pb::ObjectReply {
-        let object = match &answer.content {
+    fn reply(&self, target: &Target, reply: Reply) -> pb::ObjectReply {
+        let object = match &reply.content {
             Content::Item(item) => watch::object_bytes(&self.registry, target, item.json.clone()),
             Content::Value(value) => Bytes::from(value.to_string()),
             Content::Status(status) => Bytes::from(status.to_json().to_string()),
         };
         pb::ObjectReply {
             object,
-            warnings: answer.warnings,
+            warnings: reply.warnings,
         }
     }
 
@@ -297,15 +303,15 @@ impl Resources {
 const JSON: MediaType = MediaType::Text(Encoding::Json);
 const NO_SELECTORS: (&str, &str) = ("", "");
 /// Calls that go through no list.
-const ONE: Reach = Reach {
+const SINGLE_OBJECT: WorkEstimate = WorkEstimate {
     limit: 0,
-    from_state: false,
+    initial_events: false,
 };
 
-fn page(message: &pb::ListRequest) -> Reach {
-    Reach {
+fn page(message: &pb::ListRequest) -> WorkEstimate {
+    WorkEstimate {
         limit: usize::try_from(message.limit).unwrap_or_default(),
-        ..ONE
+        ..SINGLE_OBJECT
     }
 }
 
@@ -389,12 +395,12 @@ impl resources_server::Resources for Resources {
             message.label_selector.as_str(),
             message.field_selector.as_str(),
         );
-        let reach = Reach {
-            from_state: message.resource_version.is_empty(),
-            ..Reach::default()
+        let work = WorkEstimate {
+            initial_events: message.resource_version.is_empty(),
+            ..WorkEstimate::default()
         };
         let target = message.target.as_ref();
-        let entered = self.enter(&request, target, "watch", selectors, reach);
+        let entered = self.enter(&request, target, "watch", selectors, work);
         let call = entered.await.map_err(to_grpc)?;
         let stream = watch::open(&self.registry, call.target, message)
             .await

@@ -19,7 +19,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::handlers::discovery::has_already;
+use crate::handlers::discovery::matches_etag;
 use crate::http::accept::Accept;
 use crate::http::compress::{accepts_gzip, gzip};
 use crate::http::request::{Body, empty, full, query_value};
@@ -166,7 +166,7 @@ fn send_hashed(
 }
 
 fn send(request: &Request<Body>, document: &Document) -> Response<Body> {
-    if has_already(request.headers(), &document.etag) {
+    if matches_etag(request.headers(), &document.etag) {
         return not_modified(&document.etag);
     }
     let zip = accepts_gzip(request.headers());

@@ -25,11 +25,11 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::access::user::Caller;
-use crate::fairness::throttle::{Pace, available_cpus};
+use crate::fairness::throttle::{Throttle, available_cpus};
 use crate::http::compress::accepts_gzip;
 use crate::http::request::Body;
 use crate::http::respond;
-use crate::registry::{Answer, Context, DeleteOptions, PatchKind, Registry, Target};
+use crate::registry::{Context, DeleteOptions, PatchKind, Registry, Reply, Target};
 use negotiate::Negotiated;
 use query::Query;
 
@@ -38,7 +38,7 @@ use query::Query;
 pub struct Api {
     pub registry: Arc<Registry>,
     /// Turns of watchers; those of lists are the registry's.
-    watchers: Arc<Pace>,
+    watchers: Arc<Throttle>,
 }
 
 impl Api {
@@ -46,7 +46,7 @@ impl Api {
     pub fn new(registry: Arc<Registry>) -> Self {
         Self {
             registry,
-            watchers: Pace::of_watchers(available_cpus()),
+            watchers: Throttle::of_watchers(available_cpus()),
         }
     }
 }
@@ -123,14 +123,14 @@ impl Call<'_> {
         target.check_scope(verb)?;
         match verb {
             "get" => {
-                let answer = registry
+                let reply = registry
                     .get(target, self.query.resource_version.as_deref())
                     .await?;
-                self.answer(answer)
+                self.reply(reply)
             }
             "list" => {
                 let list = registry.list(target, &self.query.list()?).await?;
-                lists::answer(self, list).await
+                lists::reply(self, list).await
             }
             "watch" if *request.method() != Method::GET => Err(Status::method_not_supported()),
             "watch" => {
@@ -139,28 +139,28 @@ impl Call<'_> {
             }
             "create" => {
                 let object = self.read_object(request).await?;
-                self.answer(registry.create(context, target, object).await?)
+                self.reply(registry.create(context, target, object).await?)
             }
             "update" => {
                 let object = self.read_object(request).await?;
-                self.answer(registry.update(context, target, object).await?)
+                self.reply(registry.update(context, target, object).await?)
             }
             "patch" => {
                 let kind = patch_kind(&request)?;
                 self.query.check_patch(kind)?;
                 let patch = body::read(request.into_body()).await?;
-                self.answer(registry.patch(context, target, kind, &patch).await?)
+                self.reply(registry.patch(context, target, kind, &patch).await?)
             }
             "delete" => {
                 let options = self.read_options(request).await?;
-                self.answer(registry.delete(context, target, &options).await?)
+                self.reply(registry.delete(context, target, &options).await?)
             }
             "deletecollection" => {
                 let options = self.read_options(request).await?;
                 let list = registry
                     .delete_collection(context, target, &self.query.list()?, &options)
                     .await?;
-                lists::answer(self, list).await
+                lists::reply(self, list).await
             }
             _ => Err(Status::method_not_supported()),
         }
@@ -198,8 +198,8 @@ impl Call<'_> {
         Ok(options)
     }
 
-    fn answer(&self, answer: Answer) -> Result<Response<Body>, Status> {
-        encode::answer(self, answer)
+    fn reply(&self, reply: Reply) -> Result<Response<Body>, Status> {
+        encode::reply(self, reply)
     }
 }
 

@@ -27,7 +27,7 @@ pub use agent::Agents;
 use location::Location;
 use pipe::pipe;
 
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::{self, Attributes};
 use crate::access::user::Caller;
 use crate::http::request::{Body, empty};
@@ -38,7 +38,7 @@ pub struct Streaming {
     /// Where pods and nodes are read.
     pub objects: Arc<dyn Objects>,
     /// For the second right that upgrades need.
-    pub authorizer: Arc<Live>,
+    pub authorizer: Arc<ClusterAuthorizer>,
     /// How agents are reached; `None` when the server has no certificate for them.
     pub agents: Option<Agents>,
 }
@@ -103,11 +103,11 @@ impl Streaming {
         if !upgrade {
             return Ok(());
         }
-        let question = Attributes {
+        let attributes = Attributes {
             verb: "create",
             ..Attributes::of_request(&caller.user, info)
         };
-        authz::require(&*self.authorizer, &question)
+        authz::require(&*self.authorizer, &attributes)
     }
 
     async fn node_of(
@@ -176,7 +176,7 @@ async fn forward(
     let answered = connection.sender.send_request(outgoing).await;
     let mut answer = answered.map_err(|error| {
         Status::internal(format!(
-            "error talking to the node agent at {}: {error}",
+            "error communicating with the node agent at {}: {error}",
             connection.host
         ))
     })?;

@@ -47,13 +47,13 @@ impl<'a> Accept<'a> {
     pub(crate) fn choose<O: Copy, T>(
         &self,
         offers: &[(&str, O)],
-        mut judge: impl FnMut(&Range<'a>, O) -> Option<T>,
+        mut select: impl FnMut(&Range<'a>, O) -> Option<T>,
     ) -> Option<T> {
         let wanted = self.ranges.iter().filter(|range| range.quality > 0);
         let mut pairs = wanted.flat_map(|range| offers.iter().map(move |offer| (range, offer)));
         pairs.find_map(|(range, (name, offer))| {
             let taken = range.covers(name) && !self.refuses(range, name);
-            taken.then(|| judge(range, *offer))?
+            taken.then(|| select(range, *offer))?
         })
     }
 

@@ -8,7 +8,7 @@ use flate2::{Compress, Compression, Crc, FlushCompress};
 /// Magic, method deflate, no flags, no time, fastest, unknown system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 255];
 /// For parts that are sent many times. Higher ones take longer and save little of what is large.
-const APART: u32 = 2;
+const PRECOMPRESSION_LEVEL: u32 = 2;
 
 /// Bytes that were compressed to be inserted into any stream.
 #[derive(Debug)]
@@ -26,15 +26,15 @@ impl Deflated {
 
 /// Compresses bytes apart from others. Worth keeping: it takes a quarter of a MiB.
 #[derive(Debug)]
-pub struct Apart(Compress);
+pub struct Deflater(Compress);
 
-impl Default for Apart {
+impl Default for Deflater {
     fn default() -> Self {
-        Self(Compress::new(Compression::new(APART), false))
+        Self(Compress::new(Compression::new(PRECOMPRESSION_LEVEL), false))
     }
 }
 
-impl Apart {
+impl Deflater {
     /// These bytes, one after the other.
     pub fn deflate(&mut self, parts: &[&[u8]]) -> Deflated {
         let (mut sum, mut bytes) = (Crc::new(), Vec::new());
@@ -158,7 +158,7 @@ mod tests {
             parts in prop::collection::vec((any::<bool>(), any::<bool>(), prop::collection::vec(0_u8..6, 0..2000), 1_usize..60), 0..12),
         ) {
             let (mut stream, mut sent, mut whole) = (Stream::start(), Vec::new(), Vec::new());
-            let mut packer = Apart::default();
+            let mut packer = Deflater::default();
             for (apart, taken, bytes, times) in parts {
                 let bytes = bytes.repeat(times);
                 if apart {

@@ -17,7 +17,7 @@ use crate::http::request::{RequestInfo, query_pairs};
 
 /// What is said of a request, in upstream's labels.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct Seen {
+pub(crate) struct RequestLabels {
     verb: &'static str,
     dry_run: &'static str,
     group: &'static str,
@@ -29,9 +29,9 @@ pub(crate) struct Seen {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Counted {
+struct ResponseLabels {
     #[prometheus(flatten)]
-    seen: Seen,
+    labels: RequestLabels,
     code: u16,
 }
 
@@ -43,8 +43,8 @@ struct Kind {
 /// Registered once per server.
 #[derive(Clone)]
 pub(crate) struct Metrics {
-    requests: Family<Counted, Counter>,
-    durations: Family<Seen, Histogram, fn() -> Histogram>,
+    requests: Family<ResponseLabels, Counter>,
+    durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     inflight: Family<Kind, Gauge>,
     long_running: Family<Kind, Gauge>,
     rejected: Family<Kind, Counter>,
@@ -77,22 +77,22 @@ impl Metrics {
             );
             registry.register(
                 "apiserver_request_duration_seconds",
-                "Time to the response's head.",
+                "Time until the response headers, in seconds.",
                 all.durations,
             );
             registry.register(
                 "apiserver_current_inflight_requests",
-                "Requests being worked on.",
+                "Requests in flight.",
                 all.inflight,
             );
             registry.register(
                 "apiserver_longrunning_requests",
-                "Watches and streams under way.",
+                "Long-running requests in flight.",
                 all.long_running,
             );
             registry.register(
                 "apiserver_rejected_requests",
-                "Requests refused for load.",
+                "Requests rejected because of overload.",
                 all.rejected,
             );
             registry.register(
@@ -109,13 +109,15 @@ impl Metrics {
         metrics
     }
 
-    pub(crate) fn observe(&self, seen: Seen, code: u16, took: Duration) {
+    pub(crate) fn observe(&self, labels: RequestLabels, code: u16, took: Duration) {
         // Watches and streams last for as long as somebody listens.
-        if !matches!(seen.verb, "WATCH" | "CONNECT") {
-            let durations = self.durations.get_or_create(&seen);
+        if !matches!(labels.verb, "WATCH" | "CONNECT") {
+            let durations = self.durations.get_or_create(&labels);
             durations.observe(took.as_secs_f64());
         }
-        self.requests.get_or_create(&Counted { seen, code }).inc();
+        self.requests
+            .get_or_create(&ResponseLabels { labels, code })
+            .inc();
     }
 
     pub(crate) fn inflight(&self, kind: &'static str) -> Gauge {
@@ -145,7 +147,7 @@ impl Metrics {
     }
 }
 
-impl Seen {
+impl RequestLabels {
     /// `applies` tells server-side apply from other patches.
     pub(crate) fn of(info: &RequestInfo, query: &str, applies: bool) -> Self {
         let (group, version, resource, subresource) = known(info);
@@ -243,8 +245,8 @@ mod tests {
         ] {
             let uri: http::Uri = format!("{PODS}{path}").parse().expect("a path");
             let info = RequestInfo::resolve(&method, &uri);
-            let seen = Seen::of(&info, uri.query().unwrap_or_default(), applies);
-            let found = (seen.verb, seen.scope, seen.dry_run);
+            let labels = RequestLabels::of(&info, uri.query().unwrap_or_default(), applies);
+            let found = (labels.verb, labels.scope, labels.dry_run);
             assert_eq!(found, expected, "{method} {path}");
         }
     }

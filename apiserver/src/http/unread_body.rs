@@ -23,9 +23,9 @@ const WAIT: Duration = Duration::from_secs(5);
 
 /// Where a body comes back to when its reader lets go of it.
 #[derive(Clone, Default)]
-pub(crate) struct Leftover(Arc<Mutex<Option<Body>>>);
+pub(crate) struct UnreadBody(Arc<Mutex<Option<Body>>>);
 
-impl Leftover {
+impl UnreadBody {
     /// The same body, which comes back here unless it is read to its end.
     pub(crate) fn watch(&self, body: Body) -> Body {
         if body.is_end_stream() {
@@ -61,7 +61,7 @@ async fn drain(mut body: Body) {
 struct Watched {
     /// `None` after the end.
     body: Option<Body>,
-    home: Leftover,
+    home: UnreadBody,
 }
 
 impl HttpBody for Watched {

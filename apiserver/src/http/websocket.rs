@@ -42,7 +42,7 @@ enum Framing {
 }
 
 /// A WebSocket that waits for its answer.
-pub(crate) struct Waiting {
+pub(crate) struct PendingUpgrade {
     upgrade: OnUpgrade,
     accept: HeaderValue,
     protocol: Option<&'static str>,
@@ -50,10 +50,10 @@ pub(crate) struct Waiting {
 }
 
 /// Takes the wish for a WebSocket out of a request for a watch or a log; none when there is no such wish.
-pub(crate) fn wanted(
+pub(crate) fn take_upgrade(
     info: &RequestInfo,
     request: &mut Request<Body>,
-) -> Result<Option<Waiting>, Status> {
+) -> Result<Option<PendingUpgrade>, Status> {
     let is_log = info.resource == "pods" && info.subresource == "log";
     let upgrade = request.headers().get(UPGRADE);
     let asks = upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
@@ -63,7 +63,7 @@ pub(crate) fn wanted(
     let key = request.headers().get(SEC_WEBSOCKET_KEY);
     let key = key.ok_or_else(|| Status::bad_request("Sec-WebSocket-Key is missing"))?;
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
-    let (protocol, framing) = agreed(request.headers(), is_log)?;
+    let (protocol, framing) = negotiate_protocol(request.headers(), is_log)?;
     let upgrade = hyper::upgrade::on(&mut *request);
     for name in [
         CONNECTION,
@@ -73,7 +73,7 @@ pub(crate) fn wanted(
     ] {
         request.headers_mut().remove(name);
     }
-    Ok(Some(Waiting {
+    Ok(Some(PendingUpgrade {
         upgrade,
         accept: accept.map_err(Status::internal)?,
         protocol,
@@ -81,7 +81,10 @@ pub(crate) fn wanted(
     }))
 }
 
-fn agreed(headers: &HeaderMap, is_log: bool) -> Result<(Option<&'static str>, Framing), Status> {
+fn negotiate_protocol(
+    headers: &HeaderMap,
+    is_log: bool,
+) -> Result<(Option<&'static str>, Framing), Status> {
     let offered: Vec<&str> = headers
         .get_all(SEC_WEBSOCKET_PROTOCOL)
         .iter()
@@ -101,9 +104,9 @@ fn agreed(headers: &HeaderMap, is_log: bool) -> Result<(Option<&'static str>, Fr
     }
 }
 
-impl Waiting {
+impl PendingUpgrade {
     /// The answer as a WebSocket, if it is one that can be.
-    pub(crate) fn answer(self, response: Response<Body>) -> Response<Body> {
+    pub(crate) fn respond(self, response: Response<Body>) -> Response<Body> {
         let kind = response.headers().get(http::header::CONTENT_TYPE);
         let is_json = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
         if response.status() != StatusCode::OK || (self.framing == Framing::Lines && !is_json) {
@@ -124,7 +127,7 @@ impl Waiting {
                 Ok(upgraded) => {
                     let io = TokioIo::new(upgraded);
                     let socket = WebSocketStream::from_raw_socket(io, Role::Server, None).await;
-                    carry(socket, response.into_body(), framing).await;
+                    send_body(socket, response.into_body(), framing).await;
                 }
                 Err(error) => tracing::debug!(%error, "the client left before the upgrade"),
             }
@@ -134,7 +137,7 @@ impl Waiting {
 }
 
 /// Sends the body to its end, unless the client leaves before.
-async fn carry<S>(socket: WebSocketStream<S>, mut body: Body, framing: Framing)
+async fn send_body<S>(socket: WebSocketStream<S>, mut body: Body, framing: Framing)
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
 {
@@ -142,10 +145,10 @@ where
     let sending = async {
         let mut rest = BytesMut::new();
         while let Some(Ok(frame)) = body.frame().await {
-            let Ok(piece) = frame.into_data() else {
+            let Ok(chunk) = frame.into_data() else {
                 continue;
             };
-            for message in messages(framing, &mut rest, piece) {
+            for message in messages(framing, &mut rest, chunk) {
                 if sink.send(message).await.is_err() {
                     return;
                 }
@@ -167,19 +170,19 @@ where
         () = sending => {}
         () = leaving => {}
     }
-    drop(body); // a watch need not wait for the client's goodbye
+    drop(body); // a watch need not wait for the client's close frame
     if let Ok(socket) = sink.reunite(source) {
         linger::close(socket.into_inner()).await;
     }
 }
 
 /// What a piece of the body completes; `rest` holds the beginning of what is not complete.
-fn messages(framing: Framing, rest: &mut BytesMut, piece: Bytes) -> Vec<Message> {
+fn messages(framing: Framing, rest: &mut BytesMut, chunk: Bytes) -> Vec<Message> {
     match framing {
-        Framing::Binary => vec![Message::Binary(piece)],
-        Framing::Base64 => vec![Message::Text(BASE64.encode(piece).into())],
+        Framing::Binary => vec![Message::Binary(chunk)],
+        Framing::Base64 => vec![Message::Text(BASE64.encode(chunk).into())],
         Framing::Lines => {
-            rest.extend_from_slice(&piece);
+            rest.extend_from_slice(&chunk);
             let mut lines = Vec::new();
             while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
                 let line = rest.split_to(end + 1);
@@ -198,33 +201,36 @@ mod tests {
     #[test]
     fn messages_end_where_events_end() {
         let mut rest = BytesMut::new();
-        let mut told = |piece: &'static str| messages(Framing::Lines, &mut rest, piece.into());
-        assert_eq!(told("{\"a\""), []);
+        let mut split = |chunk: &'static str| messages(Framing::Lines, &mut rest, chunk.into());
+        assert_eq!(split("{\"a\""), []);
         let both = [Message::text("{\"a\":1}"), Message::text("{}")];
-        assert_eq!(told(":1}\n{}\n{\"b"), both);
-        assert_eq!(told("\":2}\n"), [Message::text("{\"b\":2}")]);
-        let piece = || Bytes::from_static(b"hi");
-        let binary = messages(Framing::Binary, &mut rest, piece());
-        assert_eq!(binary, [Message::binary(piece())]);
-        let letters = messages(Framing::Base64, &mut rest, piece());
+        assert_eq!(split(":1}\n{}\n{\"b"), both);
+        assert_eq!(split("\":2}\n"), [Message::text("{\"b\":2}")]);
+        let chunk = || Bytes::from_static(b"hi");
+        let binary = messages(Framing::Binary, &mut rest, chunk());
+        assert_eq!(binary, [Message::binary(chunk())]);
+        let letters = messages(Framing::Base64, &mut rest, chunk());
         assert_eq!(letters, [Message::text("aGk=")]);
     }
 
     #[test]
     fn protocols_are_agreed_on() {
-        let agreed = |offered: &str, is_log| {
+        let negotiate_protocol = |offered: &str, is_log| {
             let mut headers = HeaderMap::new();
             if !offered.is_empty() {
                 headers.insert(SEC_WEBSOCKET_PROTOCOL, offered.parse().expect("a header"));
             }
-            agreed(&headers, is_log).map_err(|status| status.code())
+            negotiate_protocol(&headers, is_log).map_err(|status| status.code())
         };
-        assert_eq!(agreed("", true), Ok((None, Framing::Binary)));
+        assert_eq!(negotiate_protocol("", true), Ok((None, Framing::Binary)));
         let letters = Ok((Some(BASE64_BINARY), Framing::Base64));
-        assert_eq!(agreed("base64.binary.k8s.io", true), letters);
+        assert_eq!(negotiate_protocol("base64.binary.k8s.io", true), letters);
         let binary = Ok((Some(BINARY), Framing::Binary));
-        assert_eq!(agreed("base64.binary.k8s.io, binary.k8s.io", true), binary);
-        assert_eq!(agreed("v4.channel.k8s.io", true), Err(400));
-        assert_eq!(agreed("", false), Ok((None, Framing::Lines)));
+        assert_eq!(
+            negotiate_protocol("base64.binary.k8s.io, binary.k8s.io", true),
+            binary
+        );
+        assert_eq!(negotiate_protocol("v4.channel.k8s.io", true), Err(400));
+        assert_eq!(negotiate_protocol("", false), Ok((None, Framing::Lines)));
     }
 }

@@ -130,13 +130,13 @@ impl Admission {
         old: Option<&Value>,
     ) -> Result<(), Status> {
         if review.operation == Operation::Delete {
-            keep_what_the_cluster_needs(review)?;
+            protect_system_objects(review)?;
         }
         node_restriction(review, object, old)?;
         certificates::validate(registry, review, object, old)?;
         pod_security::validate(registry, review, object, old)?;
         limits::validate(registry, review, object)?;
-        storage::let_grow(registry, review, object, old)?;
+        storage::validate_expansion(registry, review, object, old)?;
         if let Some(object) = object {
             no_escalation(registry, review, object, old)?;
         }
@@ -170,7 +170,7 @@ impl Admission {
 }
 
 /// Refuses to delete namespaces that hold the cluster's own objects, and the priorities of its own pods.
-fn keep_what_the_cluster_needs(review: &Review<'_>) -> Result<(), Status> {
+fn protect_system_objects(review: &Review<'_>) -> Result<(), Status> {
     const NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
     let name = review.target.name.as_str();
     let why = if review.is("", "namespaces") && NAMESPACES.contains(&name) {

@@ -21,7 +21,7 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-pub use addresses::Known;
+pub use addresses::AddressPool;
 pub use pick::PortRange;
 pub use repair::repair;
 
@@ -63,7 +63,7 @@ impl Allocators {
     pub fn plan(
         &self,
         services: &Snapshot,
-        known: &Known,
+        pool: &AddressPool,
         key: &str,
         old: Option<&Value>,
         new: Option<&mut Value>,
@@ -74,8 +74,8 @@ impl Allocators {
             Some(new) => {
                 // Fields of the client; what it left out is filled in below and may be picked again.
                 plan.demanded = errors_if_taken(new);
-                self.check_ranges(known, &held, new)?;
-                self.fill(services, known, new)?;
+                self.check_ranges(pool, &held, new)?;
+                self.fill(services, pool, new)?;
                 keys_of(new)
             }
             None => Vec::new(),
@@ -100,7 +100,7 @@ impl Allocators {
     /// Numbers that are held already stay, whatever has become of their range.
     fn check_ranges(
         &self,
-        known: &Known,
+        pool: &AddressPool,
         held: &[String],
         service: &Value,
     ) -> Result<(), FieldError> {
@@ -111,7 +111,7 @@ impl Allocators {
             && needs_cluster_ip(service)
             && !meant_ip(text).is_some_and(|ip| held.contains(&format!("{IP_PREFIX}{ip}")))
         {
-            let inside = meant_ipv4(text).is_some_and(|ip| known.contains(ip));
+            let inside = meant_ipv4(text).is_some_and(|ip| pool.contains(ip));
             if !inside {
                 let why = format!(
                     "failed to allocate IP {text}: the provided network does not match the current range"
@@ -135,10 +135,10 @@ impl Allocators {
     fn fill(
         &self,
         services: &Snapshot,
-        known: &Known,
+        pool: &AddressPool,
         service: &mut Value,
     ) -> Result<(), FieldError> {
-        fill_cluster_ip(known, service)?;
+        fill_cluster_ip(pool, service)?;
         let mut mine: Vec<u16> = ports_of(service).map(|(_, port)| port).collect();
         let mut used = None;
         let mut pick = || {
@@ -194,7 +194,7 @@ fn fill_node_ports(
     Ok(())
 }
 
-fn fill_cluster_ip(known: &Known, service: &mut Value) -> Result<(), FieldError> {
+fn fill_cluster_ip(pool: &AddressPool, service: &mut Value) -> Result<(), FieldError> {
     if !needs_cluster_ip(service) {
         return Ok(());
     }
@@ -205,7 +205,7 @@ fn fill_cluster_ip(known: &Known, service: &mut Value) -> Result<(), FieldError>
     let chosen = if given.is_empty() {
         let full =
             || FieldError::internal(&ip_path(), "failed to allocate a serviceIP: range is full");
-        known.free().ok_or_else(full)?.to_string()
+        pool.free().ok_or_else(full)?.to_string()
     } else {
         given
     };

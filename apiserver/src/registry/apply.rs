@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::managed_fields::{self, writer_of};
 use super::patch::check_identity;
 use super::write::{Ownership, Part, part_of};
-use super::{Answer, Context, FieldValidation, Registry, Target};
+use super::{Context, FieldValidation, Registry, Reply, Target};
 
 /// What an apply may say of an object's metadata when only its status is meant.
 const IDENTITY: [&str; 4] = ["name", "namespace", "uid", "resourceVersion"];
@@ -24,23 +24,23 @@ impl Registry {
         context: &Context,
         target: &Target,
         body: &[u8],
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         if target.subresource == "scale" {
             return self.apply_scale(context, target, body).await;
         }
         let (part, gvk) = (part_of(target)?, target.gvk());
         let ty = schema::lookup(&gvk).ok_or(patch::PatchError::Unsupported)?;
-        let (wishes, warnings) = read_wishes(context, target, part, body)?;
+        let (config, warnings) = decode_configuration(context, target, part, body)?;
         let writer = writer_of(context, target, Operation::Apply);
         let now = meta::format_time(context.now);
-        let lay_over = |live: &Value, wishes: &Value, managers: Managers| {
-            let applied = managed::apply(ty, live, wishes, managers, &writer, context.force, &now);
+        let merge = |live: &Value, config: &Value, managers: Managers| {
+            let applied = managed::apply(ty, live, config, managers, &writer, context.force, &now);
             applied.map_err(|conflicts| managed::conflicts_status(&conflicts))
         };
         let mut compute = |old: &Value| {
             let (mut live, managers) = (old.clone(), Managers::of(old));
             meta::metadata_mut(&mut live).shift_remove("managedFields");
-            let mut applied = lay_over(&live, &wishes, managers)?;
+            let mut applied = merge(&live, &config, managers)?;
             managed::keep_parts(ty, old, &mut applied.object);
             let mut new = decode::check(applied.object, &gvk, FieldValidation::Ignore)?.object;
             managed_fields::set(&mut new, applied.managers.to_json());
@@ -49,12 +49,12 @@ impl Registry {
         let changed = self
             .modify_with(context, target, part, Ownership::Keep, &mut compute)
             .await;
-        let answer = match changed {
+        let reply = match changed {
             Err(status) if status.code() == 404 && part == Part::Main => {
-                if meta::name(&wishes).is_empty() {
+                if meta::name(&config).is_empty() {
                     return Err(Status::bad_request("name must be provided"));
                 }
-                let uid = meta::uid(&wishes);
+                let uid = meta::uid(&config);
                 if !uid.is_empty() {
                     let why = format!(
                         "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
@@ -64,44 +64,44 @@ impl Registry {
                 }
                 self.require_create(context, target)?;
                 // Wishes that were taken from another cluster still say their revision there.
-                let mut wishes = wishes.clone();
-                meta::set_revision(&mut wishes, None);
+                let mut config = config.clone();
+                meta::set_revision(&mut config, None);
                 let empty = Value::Object(serde_json::Map::new());
-                let applied = lay_over(&empty, &wishes, Managers::default())?;
+                let applied = merge(&empty, &config, Managers::default())?;
                 let mut new = decode::check(applied.object, &gvk, FieldValidation::Ignore)?.object;
-                note(&mut new, applied.managers.to_json());
+                managed_fields::set(&mut new, applied.managers.to_json());
                 self.create_object(context, target, new, Ownership::Keep)
                     .await
             }
             other => other,
         };
-        Ok(answer?.warn(warnings))
+        Ok(reply?.warn(warnings))
     }
 }
 
-pub(super) fn read_wishes(
+pub(super) fn decode_configuration(
     context: &Context,
     target: &Target,
     part: Part<'_>,
     body: &[u8],
 ) -> Result<(Value, Vec<String>), Status> {
-    let (said, _) = patch::parse(body)?;
+    let (parsed, _) = patch::parse(body)?;
     for field in ["apiVersion", "kind"] {
-        if said[field].as_str().is_none_or(str::is_empty) {
+        if parsed[field].as_str().is_none_or(str::is_empty) {
             return Err(Status::bad_request(format!(
                 "an applied object must say its {field}"
             )));
         }
     }
     let decoded = decode::decode_applied(body, &target.gvk(), context.validation)?;
-    let (mut wishes, warnings) = (decoded.object, decoded.warnings);
-    if !wishes["metadata"]["managedFields"].is_null() {
+    let (mut config, warnings) = (decoded.object, decoded.warnings);
+    if !config["metadata"]["managedFields"].is_null() {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
-    check_identity(target, &wishes)?;
+    check_identity(target, &config)?;
     // What the path does not write is not the manager's to own either.
     let status = target.descriptor.strategy.rules().status;
-    if let Some(fields) = wishes.as_object_mut() {
+    if let Some(fields) = config.as_object_mut() {
         match part {
             Part::Status => {
                 fields.retain(|name, _| {
@@ -117,5 +117,5 @@ pub(super) fn read_wishes(
             _ => {}
         }
     }
-    Ok((wishes, warnings))
+    Ok((config, warnings))
 }

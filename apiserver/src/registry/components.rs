@@ -15,7 +15,7 @@ use crate::storage::Revision;
 use crate::storage::cache::{Item, Selection};
 
 /// Name of the component, name of its lease.
-const LED: [(&str, &str); 2] = [
+const LEADER_LEASES: [(&str, &str); 2] = [
     ("controller-manager", "kube-controller-manager"),
     ("scheduler", "kube-scheduler"),
 ];
@@ -49,13 +49,13 @@ impl Registry {
     async fn all_components(&self, target: &Target) -> Result<Vec<Arc<Item>>, Status> {
         let now = Timestamp::now();
         let mut states = Vec::new();
-        for (name, lease) in LED {
-            states.push((name.to_owned(), self.led(lease, now)?));
+        for (name, lease) in LEADER_LEASES {
+            states.push((name.to_owned(), self.leader_error(lease, now)?));
         }
-        let members = self.store.ailments().await.into_iter().enumerate();
-        states.extend(members.map(|(i, ailment)| (format!("etcd-{i}"), ailment)));
-        let item = |(name, ailment): (String, Option<String>)| {
-            let object = object(&name, ailment);
+        let members = self.store.member_errors().await.into_iter().enumerate();
+        states.extend(members.map(|(i, lease_error)| (format!("etcd-{i}"), lease_error)));
+        let item = |(name, lease_error): (String, Option<String>)| {
+            let object = object(&name, lease_error);
             let item = Item::from_value(target.descriptor, &name, object, Revision::ZERO)?;
             Ok(Arc::new(item))
         };
@@ -63,19 +63,19 @@ impl Registry {
     }
 
     /// Why nobody leads, if so.
-    fn led(&self, lease: &str, now: Timestamp) -> Result<Option<String>, Status> {
+    fn leader_error(&self, lease: &str, now: Timestamp) -> Result<Option<String>, Status> {
         let target = Target::of("coordination.k8s.io", "leases", "kube-system", lease)?;
         let snapshot = self.cache(&target)?.snapshot();
         let found = snapshot.get(&target.namespace, &target.name);
         Ok(match found {
             None => Some(format!("nobody has taken the lease {lease} yet")),
-            Some(item) => ailment(lease, &item.value()["spec"], now),
+            Some(item) => lease_error(lease, &item.value()["spec"], now),
         })
     }
 }
 
 /// What a lease says against its holder.
-fn ailment(lease: &str, spec: &Value, now: Timestamp) -> Option<String> {
+fn lease_error(lease: &str, spec: &Value, now: Timestamp) -> Option<String> {
     let renewed: Option<Timestamp> = spec["renewTime"].as_str().and_then(|it| it.parse().ok());
     let good_for = spec["leaseDurationSeconds"].as_i64().unwrap_or(0);
     let holder = spec["holderIdentity"].as_str().unwrap_or("");
@@ -89,8 +89,12 @@ fn ailment(lease: &str, spec: &Value, now: Timestamp) -> Option<String> {
     }
 }
 
-fn object(name: &str, ailment: Option<String>) -> Value {
-    let healthy = if ailment.is_none() { "True" } else { "False" };
+fn object(name: &str, lease_error: Option<String>) -> Value {
+    let healthy = if lease_error.is_none() {
+        "True"
+    } else {
+        "False"
+    };
     json!({
         "apiVersion": "v1",
         "kind": "ComponentStatus",
@@ -98,7 +102,7 @@ fn object(name: &str, ailment: Option<String>) -> Value {
         "conditions": [{
             "type": "Healthy",
             "status": healthy,
-            "message": ailment.unwrap_or_else(|| "ok".to_owned()),
+            "message": lease_error.unwrap_or_else(|| "ok".to_owned()),
         }],
     })
 }
@@ -110,7 +114,7 @@ mod tests {
     #[test]
     fn a_leader_is_healthy_while_its_lease_is_good() {
         let now: Timestamp = "2026-01-01T00:01:00Z".parse().expect("a time");
-        let said = |spec: Value| ailment("kube-scheduler", &spec, now);
+        let said = |spec: Value| lease_error("kube-scheduler", &spec, now);
         let spec = |renewed: &str, holder: &str| json!({"renewTime": renewed, "holderIdentity": holder, "leaseDurationSeconds": 15});
         assert_eq!(said(spec("2026-01-01T00:00:50.000000Z", "a")), None);
         let cases = [

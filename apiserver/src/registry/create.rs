@@ -10,7 +10,7 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use super::write::{Outcome, Ownership, Part, Write};
-use super::{Answer, Context, Registry, Target};
+use super::{Context, Registry, Reply, Target};
 use crate::storage::Stored;
 
 /// Limit on collisions of a generated name, and separately of an allocated cluster IP or node port.
@@ -23,11 +23,11 @@ impl Registry {
         context: &Context,
         target: &Target,
         object: Value,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         target.require_verb("create")?;
-        if let Some(creator) = self.creator(target) {
-            let answer = creator.create(context, target, object).await?;
-            return Ok(Answer::value(answer).created());
+        if let Some(virtual_resource) = self.virtual_resource(target) {
+            let reply = virtual_resource.create(context, target, object).await?;
+            return Ok(Reply::value(reply).created());
         }
         match (target.descriptor.resource, target.subresource.as_str()) {
             ("pods", "binding") | ("bindings", "") => self.bind(context, target, object).await,
@@ -50,7 +50,7 @@ impl Registry {
         target: &Target,
         object: Value,
         ownership: Ownership,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         let target = target.named(meta::name(&object));
         let (mut name_collisions, mut allocation_collisions) = (0, 0);
         while allocation_collisions < ATTEMPTS {
@@ -65,7 +65,7 @@ impl Registry {
             };
             let prepared = write.prepare(object.clone()).await?;
             match write.commit(prepared).await? {
-                Outcome::Written(answer) => return Ok(answer.created()),
+                Outcome::Written(reply) => return Ok(reply.created()),
                 Outcome::Conflict(None) => allocation_collisions += 1,
                 Outcome::Conflict(Some(_)) if target.name.is_empty() => name_collisions += 1,
                 Outcome::Conflict(Some(existing)) => return Err(self.exists(&target, existing)),
@@ -87,7 +87,7 @@ impl Registry {
     /// Why a name is not free. Who waits for an object to go is told that it is on its way.
     fn exists(&self, target: &Target, present: Stored) -> Status {
         let mut status = Status::already_exists(&target.group_resource(), &target.name);
-        let present = self.take_in(target, Some(present));
+        let present = self.decode_stored(target, Some(present));
         if present.is_ok_and(|item| meta::is_deleting(&item.value())) {
             status.message.insert_str(0, "object is being deleted: ");
         }

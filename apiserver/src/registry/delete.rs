@@ -15,7 +15,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::write::{encode, time_to_live};
-use super::{Answer, Context, List, ListOptions, Registry, Target};
+use super::{Context, List, ListOptions, Registry, Reply, Target};
 use crate::registry::admission::{Operation, Review};
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Txn};
@@ -23,7 +23,7 @@ use crate::storage::{Committed, Txn};
 /// Objects of a collection that are deleted at the same time.
 const CONCURRENT_MAX: usize = 16;
 /// See `modify`.
-const ROUNDS_MAX: usize = 50;
+const ATTEMPTS_MAX: usize = 50;
 
 /// What becomes of the objects that the deleted one owns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +107,7 @@ fn invalid(error: FieldError) -> Status {
 
 /// What is to be done with the object.
 #[derive(Debug, PartialEq)]
-enum Fate {
+enum Deletion {
     /// Nothing holds it.
     Remove,
     /// It is marked, and waits for its finalizers or its grace period.
@@ -123,12 +123,12 @@ impl Registry {
         context: &Context,
         target: &Target,
         options: &DeleteOptions,
-    ) -> Result<Answer, Status> {
-        let answer = self.delete_object(context, target, options).await?;
+    ) -> Result<Reply, Status> {
+        let reply = self.delete_object(context, target, options).await?;
         let warning = target.descriptor.strategy.deletion_warning();
         // Who said what shall become of the dependents knows.
         let warning = warning.filter(|_| options.propagation.is_none());
-        Ok(answer.warn(warning.map(str::to_owned).into_iter().collect()))
+        Ok(reply.warn(warning.map(str::to_owned).into_iter().collect()))
     }
 
     async fn delete_object(
@@ -136,37 +136,37 @@ impl Registry {
         context: &Context,
         target: &Target,
         options: &DeleteOptions,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         target.require_verb("delete")?;
         let (mut current, mut fresh) = self.current(target).await?;
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let old = current.value();
             let checked = self.check_delete(context, target, options, &old, &current);
             if let Err(status) = checked {
                 if fresh {
                     return Err(status);
                 }
-                current = self.take_in(target, self.store.get(&target.store_key()).await?)?;
+                current = self.decode_stored(target, self.store.get(&target.store_key()).await?)?;
                 fresh = true;
                 continue;
             }
-            let fate = fate(target.descriptor, &old, options, context.now);
+            let plan_deletion = plan_deletion(target.descriptor, &old, options, context.now);
             if context.dry_run || options.dry_run {
-                return Ok(dry(target, &current, old, fate, context.now));
+                return Ok(dry(target, &current, old, plan_deletion, context.now));
             }
             let key = target.store_key();
-            let (txn, marked) = match fate {
-                Fate::Pending if fresh => return Ok(Answer::item(current)),
-                Fate::Pending => {
-                    current = self.take_in(target, self.store.get(&key).await?)?;
+            let (txn, marked) = match plan_deletion {
+                Deletion::Pending if fresh => return Ok(Reply::item(current)),
+                Deletion::Pending => {
+                    current = self.decode_stored(target, self.store.get(&key).await?)?;
                     fresh = true;
                     continue;
                 }
-                Fate::Remove => {
+                Deletion::Remove => {
                     let plan = self.plan_allocations(target, Some(&old), None)?;
                     (Txn::delete(&key, current.revision).and(plan.txn), None)
                 }
-                Fate::Mark(mut new) => {
+                Deletion::Mark(mut new) => {
                     meta::set_revision(&mut new, None);
                     let ttl = time_to_live(target);
                     (
@@ -182,10 +182,10 @@ impl Registry {
                 (Committed::Applied(revision), Some(new)) => {
                     let descriptor = self.cache(target)?.descriptor;
                     let item = Item::from_value(descriptor, &target.key(), new, revision)?;
-                    return Ok(Answer::item(Arc::new(item)));
+                    return Ok(Reply::item(Arc::new(item)));
                 }
                 (Committed::Refused(mut states), _) => {
-                    current = self.take_in(target, states.swap_remove(0))?;
+                    current = self.decode_stored(target, states.swap_remove(0))?;
                     fresh = true;
                 }
             }
@@ -270,12 +270,12 @@ impl Registry {
 /// Whether a deleted object has nothing left that holds it.
 pub(super) fn is_released(descriptor: &ResourceDescriptor, object: &Value) -> bool {
     meta::is_deleting(object)
-        && !is_held(descriptor, object)
+        && !has_finalizers(descriptor, object)
         && meta::deletion_grace_seconds(object).is_none_or(|seconds| seconds == 0)
 }
 
 /// Finalizers hold an object; a namespace's content holds it too, by a list of its own.
-fn is_held(descriptor: &ResourceDescriptor, object: &Value) -> bool {
+fn has_finalizers(descriptor: &ResourceDescriptor, object: &Value) -> bool {
     let content = is_namespace(descriptor)
         && object["spec"]["finalizers"]
             .as_array()
@@ -287,12 +287,12 @@ fn is_namespace(descriptor: &ResourceDescriptor) -> bool {
     descriptor.group.is_empty() && descriptor.resource == "namespaces"
 }
 
-fn fate(
+fn plan_deletion(
     descriptor: &ResourceDescriptor,
     old: &Value,
     options: &DeleteOptions,
     now: Timestamp,
-) -> Fate {
+) -> Deletion {
     let mut new = old.clone();
     let graceful = descriptor
         .strategy
@@ -301,18 +301,18 @@ fn fate(
         // Nothing runs down: a client may still change its mind about the dependents.
         set_propagation(&mut new, options.propagation);
         return match new {
-            new if !is_held(descriptor, &new) => Fate::Remove,
-            new if new != *old => Fate::Mark(new),
-            _ => Fate::Pending,
+            new if !has_finalizers(descriptor, &new) => Deletion::Remove,
+            new if new != *old => Deletion::Mark(new),
+            _ => Deletion::Pending,
         };
     }
     if meta::is_deleting(old) {
         // A running deletion can only be hastened.
         let Some(running) = meta::deletion_grace_seconds(old) else {
-            return if is_held(descriptor, old) {
-                Fate::Pending
+            return if has_finalizers(descriptor, old) {
+                Deletion::Pending
             } else {
-                Fate::Remove
+                Deletion::Remove
             };
         };
         let Some(wanted) = options
@@ -320,9 +320,9 @@ fn fate(
             .filter(|wanted| *wanted < running)
         else {
             return if is_released(descriptor, old) {
-                Fate::Remove
+                Deletion::Remove
             } else {
-                Fate::Pending
+                Deletion::Pending
             };
         };
         let end = meta::parse_time(meta::deletion_timestamp(old)).unwrap_or(now);
@@ -332,9 +332,9 @@ fn fate(
             wanted,
         );
         return if is_released(descriptor, &new) {
-            Fate::Remove
+            Deletion::Remove
         } else {
-            Fate::Mark(new)
+            Deletion::Mark(new)
         };
     }
     let wanted = options
@@ -351,7 +351,7 @@ fn fate(
         meta::metadata_mut(&mut new).shift_remove("deletionGracePeriodSeconds");
     }
     if is_released(descriptor, &new) {
-        return Fate::Remove;
+        return Deletion::Remove;
     }
     if meta::generation(old) > 0 {
         meta::set_generation(&mut new, meta::generation(old) + 1);
@@ -359,7 +359,7 @@ fn fate(
     if is_namespace(descriptor) {
         new["status"]["phase"] = Value::from("Terminating");
     }
-    Fate::Mark(new)
+    Deletion::Mark(new)
 }
 
 /// Kinds older than the garbage collector leave their dependents alone, unless the object's finalizers say otherwise.
@@ -385,7 +385,7 @@ fn set_propagation(object: &mut Value, wanted: Option<Propagation>) {
 }
 
 /// What a deletion answers that took the object away; `last` is the item as a tree.
-fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -> Answer {
+fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -> Reply {
     let graceful = target.descriptor.strategy.graceful_delete(&last, Some(0));
     if graceful != GracefulDelete::Immediate {
         // As if it had been marked on its way.
@@ -394,12 +394,12 @@ fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -
             meta::set_generation(&mut last, generation);
         }
         meta::set_deletion(&mut last, now, 0);
-        return Answer::value(last);
+        return Reply::value(last);
     }
     if target.descriptor.answers_deleted() {
-        return Answer::item(Arc::clone(item));
+        return Reply::item(Arc::clone(item));
     }
-    Answer::status(Status::success(Some(Details {
+    Reply::status(Status::success(Some(Details {
         name: target.name.clone(),
         group: target.descriptor.group.to_owned(),
         kind: target.descriptor.resource.to_owned(),
@@ -408,11 +408,17 @@ fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -
     })))
 }
 
-fn dry(target: &Target, current: &Arc<Item>, old: Value, fate: Fate, now: Timestamp) -> Answer {
-    match fate {
-        Fate::Remove => removed(target, current, old, now),
-        Fate::Mark(new) => Answer::value(new),
-        Fate::Pending => Answer::item(Arc::clone(current)),
+fn dry(
+    target: &Target,
+    current: &Arc<Item>,
+    old: Value,
+    plan_deletion: Deletion,
+    now: Timestamp,
+) -> Reply {
+    match plan_deletion {
+        Deletion::Remove => removed(target, current, old, now),
+        Deletion::Mark(new) => Reply::value(new),
+        Deletion::Pending => Reply::item(Arc::clone(current)),
     }
 }
 

@@ -37,7 +37,7 @@ impl From<storage::Error> for Status {
             | E::Malformed { .. } => {
                 tracing::error!(
                     error = &error as &dyn std::error::Error,
-                    "the store's answer cannot be used"
+                    "unusable response from the store"
                 );
                 Self::internal(&error)
             }
@@ -61,7 +61,7 @@ impl From<cache::DecodeError> for Status {
     fn from(error: cache::DecodeError) -> Self {
         tracing::error!(
             error = &error as &dyn std::error::Error,
-            "an object cannot be taken in"
+            "failed to decode a stored object"
         );
         Self::internal(&error)
     }

@@ -9,11 +9,11 @@ use serde_json::Value;
 use super::{Context, Target};
 
 /// A client that does not say who it is.
-const NOBODY: &str = "unknown";
+const UNKNOWN_MANAGER: &str = "unknown";
 
 pub(super) fn writer_of(context: &Context, target: &Target, operation: Operation) -> Writer {
     let manager = match context.field_manager.as_str() {
-        "" => NOBODY,
+        "" => UNKNOWN_MANAGER,
         manager => manager,
     };
     Writer {

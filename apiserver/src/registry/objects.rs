@@ -44,8 +44,8 @@ impl Objects for Registry {
         object: Value,
     ) -> Result<Value, Status> {
         let target = Target::of(resource.group, resource.name, namespace, "")?;
-        let answer = Registry::create(self, &Context::internal(), &target, object).await?;
-        Ok(answer.into_value())
+        let reply = Registry::create(self, &Context::internal(), &target, object).await?;
+        Ok(reply.into_value())
     }
 
     async fn update(
@@ -56,8 +56,8 @@ impl Objects for Registry {
     ) -> Result<Value, Status> {
         let name = corten_api::meta::name(&object).to_owned();
         let target = Target::of(resource.group, resource.name, namespace, &name)?;
-        let answer = Registry::update(self, &Context::internal(), &target, object).await?;
-        Ok(answer.into_value())
+        let reply = Registry::update(self, &Context::internal(), &target, object).await?;
+        Ok(reply.into_value())
     }
 
     async fn update_status(
@@ -71,8 +71,8 @@ impl Objects for Registry {
             subresource: "status".to_owned(),
             ..Target::of(resource.group, resource.name, namespace, &name)?
         };
-        let answer = Registry::update(self, &Context::internal(), &target, object).await?;
-        Ok(answer.into_value())
+        let reply = Registry::update(self, &Context::internal(), &target, object).await?;
+        Ok(reply.into_value())
     }
 
     async fn follow(&self, resource: Resource, into: mpsc::Sender<Change>) {

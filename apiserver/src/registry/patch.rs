@@ -11,7 +11,7 @@ use corten_api::{meta, patch};
 use serde_json::Value;
 
 use super::write::part_of;
-use super::{Answer, Context, Registry, Target};
+use super::{Context, Registry, Reply, Target};
 
 /// The language of a patch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Registry {
         target: &Target,
         kind: PatchKind,
         patch: &[u8],
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         target.require_verb("patch")?;
         if kind == PatchKind::Apply {
             return self.apply(context, target, patch).await;
@@ -54,13 +54,13 @@ impl Registry {
             check_uid(target, &patched.object, old)?;
             Ok(patched.object)
         };
-        let answer = if target.subresource == "scale" {
+        let reply = if target.subresource == "scale" {
             self.patch_scale(context, target, &mut compute).await?
         } else {
             self.modify(context, target, part_of(target)?, &mut compute)
                 .await?
         };
-        Ok(answer.warn(warnings))
+        Ok(reply.warn(warnings))
     }
 }
 
@@ -74,7 +74,9 @@ fn apply(
         PatchKind::Json => patch::json_patch(old, patch)?,
         PatchKind::Merge => patch::merge_patch(old, patch)?,
         PatchKind::Strategic => patch::strategic_merge_patch(gvk, old, patch)?,
-        PatchKind::Apply => return Err(Status::internal("an apply is no patch in this sense")),
+        PatchKind::Apply => {
+            return Err(Status::internal("server-side apply is handled separately"));
+        }
     })
 }
 

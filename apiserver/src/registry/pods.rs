@@ -10,7 +10,7 @@ use corten_api::status::{Reason, Status};
 use serde_json::{Map, Value, json};
 
 use super::write::Part;
-use super::{Answer, Context, DeleteOptions, Registry, Target};
+use super::{Context, DeleteOptions, Registry, Reply, Target};
 use crate::registry::admission::{Operation, Review};
 use crate::storage::cache::Item;
 
@@ -28,7 +28,7 @@ impl Registry {
         context: &Context,
         target: &Target,
         mut binding: Value,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         let named = meta::name(&binding);
         let name = match target.name.as_str() {
             "" => named,
@@ -67,8 +67,9 @@ impl Registry {
             meta::metadata_mut(&mut new).insert("resourceVersion".to_owned(), revision.into());
             Ok(new)
         };
-        self.modify(context, &pod, Part::Own, &mut compute).await?;
-        Ok(Answer::status(Status::success(None)).created())
+        self.modify(context, &pod, Part::Internal, &mut compute)
+            .await?;
+        Ok(Reply::status(Status::success(None)).created())
     }
 
     /// `pods/eviction`: deletes a pod if its disruption budget allows it.
@@ -77,7 +78,7 @@ impl Registry {
         context: &Context,
         target: &Target,
         eviction: &Value,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         let name = meta::name(eviction);
         if !name.is_empty() && name != target.name {
             return Err(Status::bad_request(
@@ -127,7 +128,7 @@ impl Registry {
             (Err(status), Some(budget)) if status.is(&Reason::Conflict) => {
                 Err(being_processed(budget))
             }
-            (ended, _) => ended.map(|()| Answer::status(Status::success(None)).created()),
+            (ended, _) => ended.map(|()| Reply::status(Status::success(None)).created()),
         }
     }
 
@@ -162,7 +163,9 @@ impl Registry {
             set_disruption_target(&mut new, context.now);
             Ok(new)
         };
-        let marked = self.modify(context, pod, Part::Own, &mut compute).await?;
+        let marked = self
+            .modify(context, pod, Part::Internal, &mut compute)
+            .await?;
         if let Some(revision) = &mut options.resource_version {
             // The mark is our own write; the deletion is to follow it and no other.
             meta::resource_version(&marked.into_value()).clone_into(revision);
@@ -210,7 +213,7 @@ impl Registry {
             new["status"]["disruptedPods"][meta::name(pod)] = meta::format_time(context.now).into();
             Ok(new)
         };
-        self.modify(&context, budget, Part::Own, &mut compute)
+        self.modify(&context, budget, Part::Internal, &mut compute)
             .await?;
         Ok(counted)
     }
@@ -287,26 +290,26 @@ fn check_budget(name: &str, budget: &Value) -> Result<(), Status> {
     }
     match count("disruptionsAllowed") {
         // Without a time to ask again: clients that were told one would wait in silence, and evict as soon as they may.
-        ..=0 => Err(refused(why_not(name, status))),
+        ..=0 => Err(refused(denial_reason(name, status))),
         _ => Ok(()),
     }
 }
 
 /// Why a budget allows nothing. Its numbers say nothing after a failed calculation.
-fn why_not(name: &str, status: &Value) -> String {
+fn denial_reason(name: &str, status: &Value) -> String {
     let conditions = status["conditions"].as_array().into_iter().flatten();
-    let mut told = conditions.filter(|condition| {
+    let mut cause = conditions.filter(|condition| {
         condition["type"] == "DisruptionAllowed" && condition["status"] == "False"
     });
-    let told = told.next().map(|condition| {
+    let cause = cause.next().map(|condition| {
         let text = |field: &str| condition[field].as_str().unwrap_or_default();
         (text("reason"), text("message"))
     });
-    let told = told.filter(|(_, message)| !message.is_empty());
+    let cause = cause.filter(|(_, message)| !message.is_empty());
     let count = |field: &str| status[field].as_i64().unwrap_or(0);
     let (desired, healthy) = (count("desiredHealthy"), count("currentHealthy"));
     let refuses = format!("The disruption budget {name} does not allow evicting pods currently");
-    match told {
+    match cause {
         Some(("SyncFailed", message)) => format!("{refuses} because it failed sync: {message}"),
         _ if healthy <= desired => {
             format!(
@@ -347,7 +350,7 @@ mod tests {
 
     #[test]
     fn a_refusal_blames_numbers_only_when_they_explain_it() {
-        let told = |reason: &str, message: &str, healthy: i64| {
+        let cause = |reason: &str, message: &str, healthy: i64| {
             let condition = json!({
                 "type": "DisruptionAllowed", "status": "False", "reason": reason, "message": message,
             });
@@ -373,7 +376,7 @@ mod tests {
             ),
         ];
         for (reason, message, healthy, rest) in cases {
-            assert_eq!(told(reason, message, healthy), format!("{refuses}{rest}"));
+            assert_eq!(cause(reason, message, healthy), format!("{refuses}{rest}"));
         }
     }
 }

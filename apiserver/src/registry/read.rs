@@ -10,8 +10,8 @@ use corten_api::selector::{FieldSelector, LabelSelector};
 use corten_api::status::Status;
 
 use super::continue_token::Token;
-use super::{Answer, Registry, Target};
-use crate::fairness::throttle::Pace;
+use super::{Registry, Reply, Target};
+use crate::fairness::throttle::Throttle;
 use crate::storage::cache::{Item, ResourceCache, Selection, Snapshot, Watch, WatchStart};
 use crate::storage::{self, RangeQuery, Revision, prefix_end};
 
@@ -58,7 +58,7 @@ pub struct List {
 }
 
 /// Objects that a list looks at in a turn: about 0.05 ms.
-const LOOKS: usize = 512;
+const OBJECTS_PER_STEP: usize = 512;
 
 /// Where a list reads.
 enum Source {
@@ -73,7 +73,7 @@ impl Registry {
         &self,
         target: &Target,
         resource_version: Option<&str>,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         target.require_verb("get")?;
         if target.subresource == "scale" {
             return self.get_scale(target).await;
@@ -85,7 +85,7 @@ impl Registry {
         if !own_kind || target.subresource == "log" {
             return Err(target.method_not_allowed("get"));
         }
-        Ok(Answer::item(self.item(target, resource_version).await?))
+        Ok(Reply::item(self.item(target, resource_version).await?))
     }
 
     /// One stored object.
@@ -101,7 +101,8 @@ impl Registry {
             return self.component(target).await;
         }
         let cache = self.cache(target)?;
-        self.reach(resource_version.unwrap_or("")).await?;
+        self.wait_for_version(resource_version.unwrap_or(""))
+            .await?;
         let snapshot = cache.snapshot();
         let found = snapshot.get(&target.namespace, &target.name);
         found.cloned().ok_or_else(|| target.not_found())
@@ -138,7 +139,7 @@ impl Registry {
             }
             None if exact && !matches!(given, "" | "0") => {
                 let revision = parse(given)?;
-                self.reach(given).await?;
+                self.wait_for_version(given).await?;
                 (revision, at_revision(cache, revision))
             }
             // A client that goes on behind a token that has expired takes the present state.
@@ -180,7 +181,7 @@ impl Registry {
             (None, "" | "0") => true,
             (None, _) => false,
         };
-        self.reach(given).await?;
+        self.wait_for_version(given).await?;
         let observed = self.caches.observed();
         let start = match given {
             _ if state => WatchStart::State,
@@ -191,7 +192,7 @@ impl Registry {
     }
 
     /// Waits until the cache may answer for this resourceVersion: empty for everything acknowledged, "0" for anything.
-    async fn reach(&self, resource_version: &str) -> Result<(), Status> {
+    async fn wait_for_version(&self, resource_version: &str) -> Result<(), Status> {
         match resource_version {
             "" => {
                 self.caches.wait_fresh().await?;
@@ -208,7 +209,7 @@ impl Registry {
         cache: &ResourceCache,
         resource_version: &str,
     ) -> Result<(Revision, Arc<Snapshot>), Status> {
-        self.reach(resource_version).await?;
+        self.wait_for_version(resource_version).await?;
         // In this order: what is observed is in the snapshot that is taken afterwards.
         let observed = self.caches.observed();
         let snapshot = cache.snapshot();
@@ -240,7 +241,7 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    async fn of_snapshot(&self, snapshot: &Arc<Snapshot>, pace: &Arc<Pace>) -> List {
+    async fn of_snapshot(&self, snapshot: &Arc<Snapshot>, throttle: &Arc<Throttle>) -> List {
         if let Some(item) = self.only(snapshot) {
             let items = item.into_iter().collect();
             return List {
@@ -250,11 +251,11 @@ impl Page<'_> {
                 remaining: None,
             };
         }
-        let share = pace.share();
+        let participant = throttle.participant();
         let (mut items, mut following) = (Vec::new(), 0);
         for (seen, item) in (1_usize..).zip(snapshot.candidates(self.selection, self.start)) {
-            if seen.is_multiple_of(LOOKS) {
-                share.turn().await;
+            if seen.is_multiple_of(OBJECTS_PER_STEP) {
+                participant.acquire().await;
             }
             if !self.selection.matches(item) {
                 continue;

@@ -22,13 +22,13 @@ pub enum Content {
 
 /// Content with the HTTP code and the warnings for the client.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct Reply {
     pub content: Content,
     pub code: u16,
     pub warnings: Vec<String>,
 }
 
-impl Answer {
+impl Reply {
     /// 200 with a stored object.
     pub fn item(item: Arc<Item>) -> Self {
         Self::of(Content::Item(item))

@@ -11,17 +11,17 @@ use corten_api::status::Status;
 use corten_api::{patch, schema};
 use serde_json::{Value, json};
 
-use super::apply::read_wishes;
+use super::apply::decode_configuration;
 use super::identity::check_names;
 use super::managed_fields::{self, writer_of};
 use super::update::Compute;
 use super::write::{Ownership, Part};
-use super::{Answer, Context, Registry, Target};
+use super::{Context, Registry, Reply, Target};
 
 impl Registry {
-    pub(super) async fn get_scale(&self, target: &Target) -> Result<Answer, Status> {
+    pub(super) async fn get_scale(&self, target: &Target) -> Result<Reply, Status> {
         let item = self.item(target, None).await?;
-        Ok(Answer::value(scale_of(&item.value())))
+        Ok(Reply::value(scale_of(&item.value())))
     }
 
     pub(super) async fn update_scale(
@@ -29,7 +29,7 @@ impl Registry {
         context: &Context,
         target: &Target,
         scale: &Value,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         check_names(target, scale)?;
         self.patch_scale(context, target, &mut |_| Ok(scale.clone()))
             .await
@@ -41,7 +41,7 @@ impl Registry {
         context: &Context,
         target: &Target,
         compute: &mut Compute<'_>,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         let mut on_object = |old: &Value| {
             let scale = compute(&scale_of(old))?;
             let replicas = replicas_of(target, &scale)?;
@@ -55,10 +55,10 @@ impl Registry {
             }
             Ok(new)
         };
-        let answer = self
+        let reply = self
             .modify(context, target, Part::Main, &mut on_object)
             .await?;
-        Ok(Answer::value(scale_of(&answer.into_value())))
+        Ok(Reply::value(scale_of(&reply.into_value())))
     }
 
     /// Server-side apply of a Scale. The number has the same path in the object, so the wish is laid over the object
@@ -68,18 +68,18 @@ impl Registry {
         context: &Context,
         target: &Target,
         body: &[u8],
-    ) -> Result<Answer, Status> {
-        let (scale, warnings) = read_wishes(context, target, Part::Main, body)?;
+    ) -> Result<Reply, Status> {
+        let (scale, warnings) = decode_configuration(context, target, Part::Main, body)?;
         replicas_of(target, &scale)?;
         let gvk = target.descriptor.gvk();
         let ty = schema::lookup(&gvk).ok_or(patch::PatchError::Unsupported)?;
-        let mut wishes = json!({"apiVersion": gvk.api_version(), "kind": target.descriptor.kind});
+        let mut config = json!({"apiVersion": gvk.api_version(), "kind": target.descriptor.kind});
         if let Some(replicas) = scale["spec"].get("replicas") {
-            wishes["spec"]["replicas"] = replicas.clone();
+            config["spec"]["replicas"] = replicas.clone();
         }
         for precondition in ["uid", "resourceVersion"] {
             if let Some(given) = scale["metadata"].get(precondition) {
-                wishes["metadata"][precondition] = given.clone();
+                config["metadata"][precondition] = given.clone();
             }
         }
         let writer = writer_of(context, target, managed::Operation::Apply);
@@ -88,7 +88,7 @@ impl Registry {
             let (mut live, managers) = (old.clone(), Managers::of(old));
             meta::metadata_mut(&mut live).shift_remove("managedFields");
             let applied =
-                managed::apply(ty, &live, &wishes, managers, &writer, context.force, &now)
+                managed::apply(ty, &live, &config, managers, &writer, context.force, &now)
                     .map_err(|conflicts| managed::conflicts_status(&conflicts))?;
             let mut new = applied.object;
             // Who applied a number and wishes none any more gets what a Scale without one says.
@@ -98,10 +98,10 @@ impl Registry {
             managed_fields::set(&mut new, applied.managers.to_json());
             Ok(new)
         };
-        let answer = self
+        let reply = self
             .modify_with(context, target, Part::Main, Ownership::Keep, &mut compute)
             .await?;
-        Ok(Answer::value(scale_of(&answer.into_value())).warn(warnings))
+        Ok(Reply::value(scale_of(&reply.into_value())).warn(warnings))
     }
 }
 

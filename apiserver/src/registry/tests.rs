@@ -37,12 +37,12 @@ async fn an_object_lives_from_create_to_delete() {
         .create(&context, &maps(""), config_map("a", json!({})))
         .await;
     assert!(again.unwrap_err().is(&Reason::AlreadyExists));
-    let answer = api
+    let reply = api
         .registry
         .delete(&context, &maps("a"), &DeleteOptions::default())
         .await
         .unwrap();
-    assert_eq!(answer.into_value()["status"], "Success");
+    assert_eq!(reply.into_value()["status"], "Success");
     assert_eq!(
         api.registry.get(&maps("a"), None).await.unwrap_err().code(),
         404
@@ -200,12 +200,12 @@ async fn names_are_generated_and_dry_runs_leave_nothing() {
         dry_run: true,
         ..Context::internal()
     };
-    let answer = api
+    let reply = api
         .registry
         .create(&dry, &maps(""), config_map("dry", json!({})))
         .await
         .unwrap();
-    assert!(answer.into_value()["metadata"]["uid"].is_string());
+    assert!(reply.into_value()["metadata"]["uid"].is_string());
     assert_eq!(
         api.registry
             .get(&maps("dry"), None)
@@ -408,7 +408,13 @@ async fn pages_survive_a_change_of_server_until_compaction() {
         service_cidr: "10.96.0.0/24".parse().unwrap(),
         node_ports: Default::default(),
     };
-    let second_server = Registry::new(store, caches, Admission::default(), allocators);
+    let second_server = Registry::new(
+        store,
+        caches,
+        ClusterAuthorizer::new(),
+        Admission::default(),
+        allocators,
+    );
     options.continue_token = first.continue_token.clone().unwrap();
     let second = second_server.list(&maps(""), &options).await.unwrap();
     assert_eq!(second.revision, first.revision);

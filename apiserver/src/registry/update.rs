@@ -12,24 +12,24 @@ use serde_json::Value;
 
 use super::identity::{check_names, check_uid};
 use super::write::{Outcome, Ownership, Part, Write, part_of};
-use super::{Answer, Context, Registry, Target};
+use super::{Context, Registry, Reply, Target};
 use crate::access::authz::{self, Attributes};
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Stored, Txn};
 
 /// Rounds before the client is told to come back; each lost round means that another writer won.
-const ROUNDS_MAX: usize = 50;
+const ATTEMPTS_MAX: usize = 50;
 
 /// Computes the new object from the present one.
 pub(super) type Compute<'a> = dyn FnMut(&Value) -> Result<Value, Status> + Send + 'a;
 
 /// One round's end.
-enum Round {
-    Done(Answer),
+enum Attempt {
+    Done(Reply),
     /// Nothing to write.
     Unchanged(Vec<String>),
     /// Somebody else wrote; this is there now.
-    Lost(Option<Stored>),
+    Conflict(Option<Stored>),
 }
 
 impl Registry {
@@ -39,7 +39,7 @@ impl Registry {
         context: &Context,
         target: &Target,
         object: Value,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         target.require_verb("update")?;
         if target.subresource == "scale" {
             return self.update_scale(context, target, &object).await;
@@ -67,24 +67,26 @@ impl Registry {
     /// A PUT was authorised as an update; that it creates is only known here.
     pub(super) fn require_create(&self, context: &Context, target: &Target) -> Result<(), Status> {
         let descriptor = target.descriptor;
-        let question = Attributes::resource(
+        let attributes = Attributes::resource(
             &context.user,
             "create",
             descriptor.group,
             descriptor.resource,
         );
-        let question = question.in_namespace(&target.namespace).named(&target.name);
-        authz::require(self.authorizer(), &question)
+        let attributes = attributes
+            .in_namespace(&target.namespace)
+            .named(&target.name);
+        authz::require(self.authorizer(), &attributes)
     }
 
     /// A change of the server's own to an object: no rules, but under its revision.
-    pub(crate) async fn change_own(
+    pub(crate) async fn modify_internal(
         &self,
         target: &Target,
         compute: &mut Compute<'_>,
     ) -> Result<(), Status> {
         let context = Context::internal();
-        self.modify(&context, target, Part::Own, compute)
+        self.modify(&context, target, Part::Internal, compute)
             .await
             .map(drop)
     }
@@ -96,7 +98,7 @@ impl Registry {
         target: &Target,
         part: Part<'_>,
         compute: &mut Compute<'_>,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         self.modify_with(context, target, part, Ownership::Compute, compute)
             .await
     }
@@ -109,20 +111,20 @@ impl Registry {
         part: Part<'_>,
         ownership: Ownership,
         compute: &mut Compute<'_>,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         let (mut current, mut fresh) = self.current(target).await?;
-        for _ in 0..ROUNDS_MAX {
-            let round = self.round(context, target, (part, ownership), &current, compute);
-            let round = round.await;
-            let result = match round {
-                Ok(Round::Done(answer)) => return Ok(answer),
-                Ok(Round::Lost(stored)) => {
-                    current = self.take_in(target, stored)?;
+        for _ in 0..ATTEMPTS_MAX {
+            let attempt = self.attempt(context, target, (part, ownership), &current, compute);
+            let attempt = attempt.await;
+            let result = match attempt {
+                Ok(Attempt::Done(reply)) => return Ok(reply),
+                Ok(Attempt::Conflict(stored)) => {
+                    current = self.decode_stored(target, stored)?;
                     fresh = true;
                     continue;
                 }
-                Ok(Round::Unchanged(warnings)) => {
-                    Ok(Answer::item(Arc::clone(&current)).warn(warnings))
+                Ok(Attempt::Unchanged(warnings)) => {
+                    Ok(Reply::item(Arc::clone(&current)).warn(warnings))
                 }
                 // Asking the store again would only cost the client the same patience a second time.
                 Err(status) if status.is(&Reason::ServiceUnavailable) => return Err(status),
@@ -138,7 +140,7 @@ impl Registry {
             {
                 return result;
             }
-            current = self.take_in(target, stored)?;
+            current = self.decode_stored(target, stored)?;
             fresh = true;
         }
         Err(Status::server_timeout(
@@ -155,10 +157,10 @@ impl Registry {
             return Ok((Arc::clone(item), false));
         }
         let stored = self.store.get(&target.store_key()).await?;
-        Ok((self.take_in(target, stored)?, true))
+        Ok((self.decode_stored(target, stored)?, true))
     }
 
-    pub(super) fn take_in(
+    pub(super) fn decode_stored(
         &self,
         target: &Target,
         stored: Option<Stored>,
@@ -174,14 +176,14 @@ impl Registry {
         Ok(Arc::new(item))
     }
 
-    async fn round(
+    async fn attempt(
         &self,
         context: &Context,
         target: &Target,
         (part, ownership): (Part<'_>, Ownership),
         current: &Arc<Item>,
         compute: &mut Compute<'_>,
-    ) -> Result<Round, Status> {
+    ) -> Result<Attempt, Status> {
         let mut stored = current.value();
         let mut old = stored.clone();
         target.descriptor.strategy.decode_from_storage(&mut old);
@@ -202,11 +204,11 @@ impl Registry {
         }
         meta::set_revision(&mut stored, None);
         if prepared.object == stored {
-            return Ok(Round::Unchanged(prepared.warnings));
+            return Ok(Attempt::Unchanged(prepared.warnings));
         }
         Ok(match write.commit(prepared).await? {
-            Outcome::Written(answer) => Round::Done(answer),
-            Outcome::Conflict(stored) => Round::Lost(stored),
+            Outcome::Written(reply) => Attempt::Done(reply),
+            Outcome::Conflict(stored) => Attempt::Conflict(stored),
         })
     }
 
@@ -217,16 +219,16 @@ impl Registry {
         target: &Target,
         current: &Arc<Item>,
         last: Value,
-    ) -> Result<Round, Status> {
+    ) -> Result<Attempt, Status> {
         if !context.dry_run {
             let plan = self.plan_allocations(target, Some(&last), None)?;
             let txn = Txn::delete(&target.store_key(), current.revision).and(plan.txn);
             if let Committed::Refused(mut states) = self.store.commit(&txn).await? {
-                return Ok(Round::Lost(states.swap_remove(0)));
+                return Ok(Attempt::Conflict(states.swap_remove(0)));
             }
         }
         let descriptor = self.cache(target)?.descriptor;
         let item = Item::from_value(descriptor, &target.key(), last, current.revision)?;
-        Ok(Round::Done(Answer::item(Arc::new(item))))
+        Ok(Attempt::Done(Reply::item(Arc::new(item))))
     }
 }

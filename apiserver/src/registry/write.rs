@@ -14,8 +14,8 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use super::admission::{Operation, Review};
-use super::allocators::{Known, Plan};
-use super::{Answer, Context, Registry, Target, identity, managed_fields, names};
+use super::allocators::{AddressPool, Plan};
+use super::{Context, Registry, Reply, Target, identity, managed_fields, names};
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Revision, Stored, Txn};
 
@@ -43,7 +43,7 @@ pub(super) enum Part<'a> {
     /// Another subresource whose body is the object itself, such as `resize` or `finalize`.
     Sub(&'a str),
     /// A change computed by the server, such as a binding. Skips defaulting, field ownership, admission and validation.
-    Own,
+    Internal,
 }
 
 /// Where `metadata.managedFields` comes from.
@@ -68,7 +68,7 @@ pub(super) struct Prepared {
 /// The result of a commit.
 pub(super) enum Outcome {
     /// The object was stored, or would have been in a dry run.
-    Written(Answer),
+    Written(Reply),
     /// Another writer changed the object or took an allocation first. Has the current value of the object's key.
     Conflict(Option<Stored>),
 }
@@ -85,7 +85,7 @@ impl Write<'_> {
         // Preconditions come first, so that a stale object gets a conflict and not a validation error.
         self.identify(&mut object)?;
         let given = meta::metadata_mut(&mut object).shift_remove("managedFields");
-        if self.part == Part::Own {
+        if self.part == Part::Internal {
             managed_fields::set(&mut object, given.unwrap_or_default());
             return self.finish(object, Vec::new());
         }
@@ -146,9 +146,7 @@ impl Write<'_> {
             Committed::Applied(revision) => {
                 let descriptor = self.registry.cache(&self.target)?.descriptor;
                 let item = Item::from_value(descriptor, &self.target.key(), object, revision)?;
-                Ok(Outcome::Written(
-                    Answer::item(Arc::new(item)).warn(warnings),
-                ))
+                Ok(Outcome::Written(Reply::item(Arc::new(item)).warn(warnings)))
             }
             Committed::Refused(mut states) => {
                 // The first guard is the object's; the others belong to the allocations.
@@ -202,7 +200,7 @@ impl Write<'_> {
         let old = self.old.map(|(old, _)| old);
         match (old, self.part) {
             (None, _) => strategy.prepare_for_create(object),
-            (Some(old), Part::Main | Part::Own) => strategy.prepare_for_update(object, old),
+            (Some(old), Part::Main | Part::Internal) => strategy.prepare_for_update(object, old),
             (Some(old), Part::Status) => strategy.prepare_for_status_update(object, old),
             (Some(old), Part::Sub(sub)) => {
                 strategy.prepare_for_subresource_update(sub, object, old)
@@ -236,7 +234,7 @@ impl Write<'_> {
         let strategy = self.target.descriptor.strategy;
         let errors = match (self.old, self.part) {
             (None, _) => strategy.validate_create(object),
-            (Some((old, _)), Part::Main | Part::Own) => strategy.validate_update(object, old),
+            (Some((old, _)), Part::Main | Part::Internal) => strategy.validate_update(object, old),
             (Some((old, _)), Part::Status) => strategy.validate_status_update(object, old),
             (Some((old, _)), Part::Sub(sub)) => {
                 strategy.validate_subresource_update(sub, object, old)
@@ -297,7 +295,7 @@ impl Write<'_> {
         meta::set_revision(&mut object, self.old_revision());
         strategy.decode_from_storage(&mut object);
         Ok(Outcome::Written(
-            Answer::value(object).warn(prepared.warnings),
+            Reply::value(object).warn(prepared.warnings),
         ))
     }
 
@@ -331,10 +329,10 @@ impl Registry {
             return Ok(Plan::default());
         }
         let services = self.cache(target)?.snapshot();
-        let known = Known::of(&self.caches, self.allocators.service_cidr);
-        let known = known.ok_or_else(|| target.method_not_allowed("create"))?;
+        let pool = AddressPool::of(&self.caches, self.allocators.service_cidr);
+        let pool = pool.ok_or_else(|| target.method_not_allowed("create"))?;
         self.allocators
-            .plan(&services, &known, &target.key(), old, new)
+            .plan(&services, &pool, &target.key(), old, new)
             .map_err(|error| Status::invalid(&target.group_kind(), &target.name, &[error]))
     }
 }

@@ -13,7 +13,7 @@ mod tests;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use corten_api::status::Status;
 use corten_base::admin::AdminServer;
@@ -29,15 +29,15 @@ use tracing::Instrument;
 
 use crate::access::audit;
 use crate::access::authn::{Authenticator, Peer, bearer, impersonation};
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::{self, Attributes};
 use crate::access::user::{Caller, GROUP_MASTERS, User};
 use crate::fairness::max_in_flight::{InFlight, Limits, Slot};
-use crate::fairness::seats::{Count, Place, Reach, Seats};
+use crate::fairness::seats::{ObjectCounter, RequestPermit, Seats, WorkEstimate};
 use crate::handlers::streaming::Streaming;
-use crate::http::metrics::{Metrics, Seen};
+use crate::http::metrics::{Metrics, RequestLabels};
 use crate::http::request::{self, Body, RequestInfo};
-use crate::http::unread_body::Leftover;
+use crate::http::unread_body::UnreadBody;
 use crate::http::{REQUEST_TIMEOUT, respond};
 
 /// Where the audit id is told to the client.
@@ -66,7 +66,7 @@ pub struct Parts {
     /// Who is asking.
     pub authenticator: Arc<Authenticator>,
     /// What they may do.
-    pub authorizer: Arc<Live>,
+    pub authorizer: Arc<ClusterAuthorizer>,
     /// Where it is written down.
     pub audit: audit::Log,
     /// Health checks and metrics of this process.
@@ -78,17 +78,17 @@ pub struct Parts {
     /// Logs, exec, attach, port-forward.
     pub streaming: Streaming,
     /// How many requests are worked on at once.
-    pub load: Load,
+    pub load: FlowControl,
 }
 
 /// By what it is decided whether there is room for a request.
-pub enum Load {
+pub enum FlowControl {
     /// Priority and fairness.
     Fair {
         /// Of the whole server.
         seats: u32,
         /// By which the work of lists is estimated.
-        objects: Count,
+        objects: ObjectCounter,
     },
     /// One bound for reads and one for writes.
     Fixed(InFlight),
@@ -100,11 +100,11 @@ enum Gate {
 }
 
 /// The pipeline's outside. Connections hold it in an `Arc`.
-pub struct Edge {
+pub struct FilterChain {
     authenticator: Arc<Authenticator>,
-    authorizer: Arc<Live>,
+    authorizer: Arc<ClusterAuthorizer>,
     audit: audit::Log,
-    admin: AdminServer,
+    pub(crate) admin: AdminServer,
     rest: Handler,
     grpc: Handler,
     streaming: Streaming,
@@ -113,7 +113,7 @@ pub struct Edge {
 }
 
 /// What is remembered of a request for audit and metrics.
-struct Record {
+struct RequestRecord {
     id: Arc<str>,
     info: Arc<RequestInfo>,
     uri: String,
@@ -124,12 +124,12 @@ struct Record {
     user: Option<Arc<User>>,
     impersonated: Option<Arc<User>>,
     slot: audit::Slot,
-    place: Option<Place>,
+    permit: Option<RequestPermit>,
     received: Timestamp,
     started: Instant,
 }
 
-impl Record {
+impl RequestRecord {
     fn of(request: &Request<Body>) -> Self {
         let grpc = is_grpc(request);
         let mut info = RequestInfo::resolve(request.method(), request.uri());
@@ -155,7 +155,7 @@ impl Record {
             user: None,
             impersonated: None,
             slot: audit::Slot::default(),
-            place: None,
+            permit: None,
             received: Timestamp::now(),
             started: Instant::now(),
         }
@@ -171,15 +171,15 @@ impl Record {
     }
 }
 
-impl Edge {
+impl FilterChain {
     /// Puts the parts together.
     pub fn new(parts: Parts) -> Arc<Self> {
         let metrics = Metrics::register(&parts.admin);
         let gate = match parts.load {
-            Load::Fair { seats, objects } => {
+            FlowControl::Fair { seats, objects } => {
                 Gate::Fair(Seats::new(seats, objects, &parts.admin, &metrics))
             }
-            Load::Fixed(sizes) => Gate::Fixed(Box::new(Limits::new(sizes, &metrics))),
+            FlowControl::Fixed(sizes) => Gate::Fixed(Box::new(Limits::new(sizes, &metrics))),
         };
         Arc::new(Self {
             authenticator: parts.authenticator,
@@ -204,13 +204,13 @@ impl Edge {
 
     /// Answers a request, whatever happens inside.
     pub async fn handle(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
-        let mut record = Record::of(&request);
+        let mut record = RequestRecord::of(&request);
         let head_only = request.method() == Method::HEAD;
-        let leftover = Leftover::default();
+        let unread_body = UnreadBody::default();
         // Streams and gRPC have ends of their own.
         let request = match record.is_long_running() || record.grpc {
             true => request,
-            false => request.map(|body| leftover.watch(body)),
+            false => request.map(|body| unread_body.watch(body)),
         };
         let span = trace::request(
             "api",
@@ -219,25 +219,25 @@ impl Edge {
             request.headers(),
         );
         // A panic costs its request a 500, not the connection's other streams their lives.
-        let outcome = AssertUnwindSafe(self.pass(peer, request, &mut record))
+        let outcome = AssertUnwindSafe(self.run_filters(peer, request, &mut record))
             .catch_unwind()
             .instrument(span.clone())
             .await;
-        let answer = outcome.unwrap_or_else(|_| {
+        let result = outcome.unwrap_or_else(|_| {
             self.metrics.panicked();
             tracing::error!(uri = record.uri, "request handler panicked");
             Err(Status::internal(
                 "the request could not be completed because of a fault in the server",
             ))
         });
-        let mut response = answer.unwrap_or_else(|status| match record.grpc {
+        let mut response = result.unwrap_or_else(|status| match record.grpc {
             true => respond::grpc_status(&status),
             false => respond::status(&status),
         });
-        if let Some(place) = record.place.take() {
-            response = place.hand_on(response);
+        if let Some(permit) = record.permit.take() {
+            response = permit.attach_to(response);
         }
-        leftover.read().await;
+        unread_body.read().await;
         if let Ok(id) = HeaderValue::from_str(&record.id) {
             response.headers_mut().insert(AUDIT_ID, id);
         }
@@ -256,21 +256,21 @@ impl Edge {
         response
     }
 
-    async fn pass(
+    async fn run_filters(
         &self,
         peer: &Peer,
         mut request: Request<Body>,
-        record: &mut Record,
+        record: &mut RequestRecord,
     ) -> Result<Response<Body>, Status> {
         let info = Arc::clone(&record.info);
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
 
         // Identity first: every later step, the refusals included, belongs to somebody.
-        let proved = self
+        let authenticated = self
             .authenticator
             .authenticate(peer, request.headers(), &info.path)
             .await;
-        let user = proved.map_err(|error| {
+        let user = authenticated.map_err(|error| {
             self.metrics.unauthenticated();
             tracing::debug!(%error, uri = record.uri, "not authenticated");
             Status::unauthorized()
@@ -302,12 +302,12 @@ impl Edge {
             request_id: Arc::clone(&record.id),
         };
         request.extensions_mut().insert(record.slot.clone());
-        let answer = self.dispatch(caller, request, record.grpc);
+        let result = self.dispatch(caller, request, record.grpc);
         if record.is_long_running() {
-            return answer.await;
+            return result.await;
         }
         // gRPC clients may send deadlines of their own, but need not: this one ends what holds seats.
-        let timed = tokio::time::timeout_at(deadline, answer).await;
+        let timed = tokio::time::timeout_at(deadline, result).await;
         timed.unwrap_or_else(|_| {
             Err(Status::timeout(
                 "request did not complete within the allotted timeout",
@@ -321,7 +321,7 @@ impl Edge {
         &self,
         user: &Arc<User>,
         request: &mut Request<Body>,
-        record: &mut Record,
+        record: &mut RequestRecord,
     ) -> Result<Option<Slot<'_>>, Status> {
         let info = &record.info;
         let seats = match &self.gate {
@@ -337,24 +337,24 @@ impl Edge {
                 };
             }
         };
-        let place = Place::new(seats, user);
-        record.place = Some(place.clone());
+        let permit = RequestPermit::new(seats, user);
+        record.permit = Some(permit.clone());
         if record.grpc {
             // Only the method knows what it is about, and so which level it belongs to: it enters by itself.
-            request.extensions_mut().insert(place);
+            request.extensions_mut().insert(permit);
         } else if !record.is_stream() {
-            let reach = Reach::of_query(info, request.uri().query().unwrap_or_default());
-            place.enter(info, reach).await?;
+            let work = WorkEstimate::of_query(info, request.uri().query().unwrap_or_default());
+            permit.enter(info, work).await?;
         }
         Ok(None)
     }
 
-    fn finish(&self, peer: &Peer, record: &Record, code: u16) {
-        let told = record.slot.get();
-        let info = told.as_ref().unwrap_or(&record.info);
+    fn finish(&self, peer: &Peer, record: &RequestRecord, code: u16) {
+        let grpc_info = record.slot.get();
+        let info = grpc_info.as_ref().unwrap_or(&record.info);
         let query = record.uri.split_once('?').map_or("", |(_, query)| query);
-        let seen = Seen::of(info, query, record.applies);
-        self.metrics.observe(seen, code, record.started.elapsed());
+        let labels = RequestLabels::of(info, query, record.applies);
+        self.metrics.observe(labels, code, record.started.elapsed());
         self.audit.record(&audit::Event {
             id: &record.id,
             info,

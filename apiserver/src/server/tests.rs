@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt;
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::Caller;
 use crate::http::request::{BoxError, empty};
 use crate::http::respond;
@@ -31,21 +31,20 @@ fn whoami() -> Handler {
     })
 }
 
-fn edge() -> Arc<Edge> {
-    Edge::new(fixture::parts(Live::new(), whoami()))
+fn chain() -> Arc<FilterChain> {
+    FilterChain::new(fixture::parts(ClusterAuthorizer::new(), whoami()))
 }
 
 fn pki(dir: &Path) -> (TlsFiles, TlsFiles) {
-    let authority = Authority::create("ca").expect("an authority");
-    authority.write(dir, "ca").expect("written");
+    let ca = Authority::create("ca").expect("a CA");
+    ca.write(dir, "ca").expect("written");
     let issue = |name: &str, request: CertRequest| {
         let files = TlsFiles {
             ca: dir.join("ca.crt"),
             cert: dir.join(format!("{name}.crt")),
             key: dir.join(format!("{name}.key")),
         };
-        authority
-            .issue_to_files(&request, &files.cert, &files.key)
+        ca.issue_to_files(&request, &files.cert, &files.key)
             .expect("issued");
         files
     };
@@ -65,7 +64,7 @@ fn pki(dir: &Path) -> (TlsFiles, TlsFiles) {
 
 #[tokio::test]
 async fn certificates_name_users_over_both_protocols_and_shutdown_ends_it() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (server_files, admin_files) = pki(dir.path());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
         .await
@@ -76,7 +75,7 @@ async fn certificates_name_users_over_both_protocols_and_shutdown_ends_it() {
     let served = spawn(
         "test-server",
         TaskKind::Background,
-        serve(edge(), listener, tls, shutdown.clone()),
+        serve(chain(), listener, tls, shutdown.clone()),
     );
 
     let config = client_config(&admin_files).expect("client TLS");
@@ -144,21 +143,21 @@ async fn ask(
 
 #[tokio::test]
 async fn a_connection_took_400_kib_of_each_response_before_it_had_sent_any() {
-    const PIECE: &[u8] = &[0; 1 << 10];
+    const CHUNK: &[u8] = &[0; 1 << 10];
     let made = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&made);
     let endless: Handler = Arc::new(move |_, _| {
         let made = Arc::clone(&counted);
-        let pieces = futures::stream::repeat_with(move || {
-            made.fetch_add(PIECE.len(), Ordering::Relaxed);
-            Ok::<_, BoxError>(Frame::data(Bytes::from_static(PIECE)))
+        let chunks = futures::stream::repeat_with(move || {
+            made.fetch_add(CHUNK.len(), Ordering::Relaxed);
+            Ok::<_, BoxError>(Frame::data(Bytes::from_static(CHUNK)))
         });
-        Box::pin(async { Response::new(StreamBody::new(pieces).boxed_unsync()) })
+        Box::pin(async { Response::new(StreamBody::new(chunks).boxed_unsync()) })
     });
-    let edge = Edge::new(fixture::parts(Live::new(), endless));
+    let chain = FilterChain::new(fixture::parts(ClusterAuthorizer::new(), endless));
     let shutdown = Shutdown::new();
     // Connections end with what opened them.
-    let local = Local::new(&edge, User::apiserver(), &shutdown);
+    let local = Local::new(&chain, User::apiserver(), &shutdown);
     let server = local.connect();
     let (client, wire) = tokio::io::duplex(DUPLEX_BYTES);
     let (mut from_server, mut to_server) = tokio::io::split(server);
@@ -190,14 +189,17 @@ async fn a_connection_took_400_kib_of_each_response_before_it_had_sent_any() {
         }
         before = now;
     }
-    assert!(before < DUPLEX_BYTES + 4 * READY_BYTES, "{before} bytes");
+    assert!(
+        before < DUPLEX_BYTES + 4 * SEND_BUFFER_BYTES,
+        "{before} bytes"
+    );
     shutdown.trigger();
 }
 
 #[tokio::test]
 async fn an_answer_to_head_had_a_body_and_broke_the_stream() {
     let shutdown = Shutdown::new();
-    let local = Local::new(&edge(), User::apiserver(), &shutdown);
+    let local = Local::new(&chain(), User::apiserver(), &shutdown);
     let stream = TokioIo::new(local.connect());
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);
     let (mut sender, connection) = handshake.await.expect("h2");
@@ -214,7 +216,7 @@ async fn an_answer_to_head_had_a_body_and_broke_the_stream() {
 #[tokio::test(start_paused = true)]
 async fn idle_clients_were_cut_long_before_their_pools_let_go() {
     let shutdown = Shutdown::new();
-    let local = Local::new(&edge(), User::apiserver(), &shutdown);
+    let local = Local::new(&chain(), User::apiserver(), &shutdown);
     let stream = TokioIo::new(local.connect());
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
         .await

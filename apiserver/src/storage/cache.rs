@@ -42,7 +42,7 @@ use corten_base::shutdown::Shutdown;
 use tokio::sync::watch as latest;
 
 pub use budget::Limits;
-pub use encodings::Spare;
+pub use encodings::CachedEncoding;
 pub use event::{Event, EventType};
 pub use feeder::object_key;
 pub use hub::{ResourceCache, Snapshot};
@@ -55,9 +55,9 @@ use budget::Budget;
 use crate::storage::{self, ProgressRequests, ROOT, Revision, Store};
 
 /// A read that has waited this long for its revision is answered with 504 rather than with old data.
-const FRESH_WITHIN: Duration = Duration::from_secs(3);
+const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this long the store is asked to report progress: the revision may belong to a key nobody caches.
-const ASK_AFTER: Duration = Duration::from_millis(30);
+const PROGRESS_REQUEST_DELAY: Duration = Duration::from_millis(30);
 
 /// Why a read could not be answered from the cache.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ pub enum Error {
         observed: Revision,
         wanted: Revision,
     },
-    #[error("revision {wanted} is older than the oldest remembered event {floor}")]
+    #[error("revision {wanted} is older than the oldest retained event {floor}")]
     TooOld { wanted: Revision, floor: Revision },
 }
 
@@ -160,8 +160,8 @@ impl Caches {
             match largest {
                 Some(cache) if excess > 0 => cache.forget(excess),
                 _ => {
-                    self.budget.shelf.tidy(Instant::now());
-                    self.budget.press(held);
+                    self.budget.encodings.expire(Instant::now());
+                    self.budget.enforce(held);
                     return;
                 }
             }
@@ -192,11 +192,14 @@ impl Caches {
     /// Waits until the caches have reached a revision.
     pub async fn wait_for(&self, wanted: Revision) -> Result<(), Error> {
         let mut observed = self.observed.subscribe();
-        let deadline = tokio::time::Instant::now() + FRESH_WITHIN;
+        let deadline = tokio::time::Instant::now() + FRESHNESS_TIMEOUT;
         loop {
             // Zero means that nothing is loaded: even "any revision" has to wait for that.
             let reached = observed.wait_for(|at| *at >= wanted && *at > Revision::default());
-            if tokio::time::timeout(ASK_AFTER, reached).await.is_ok() {
+            if tokio::time::timeout(PROGRESS_REQUEST_DELAY, reached)
+                .await
+                .is_ok()
+            {
                 return Ok(());
             }
             if tokio::time::Instant::now() >= deadline {

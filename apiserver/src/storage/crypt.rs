@@ -17,9 +17,9 @@ pub const ENCRYPTED_PREFIXES: [&str; 1] = ["/registry/secrets/"];
 pub enum CryptError {
     #[error("the encryption key must be 32 bytes, written in base64")]
     Key,
-    #[error("the value was sealed with another key, or has been tampered with")]
+    #[error("the value was encrypted with another key, or has been tampered with")]
     Authentication,
-    #[error("the value is sealed, but no encryption key is configured")]
+    #[error("the value is encrypted, but no encryption key is configured")]
     NoKey,
 }
 

@@ -26,9 +26,9 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
 /// How long a request may look for a member that answers: several elections, and below the usual client's minute.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// One attempt; a cut member must not eat the whole patience.
-const ATTEMPT: Duration = Duration::from_secs(4);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Above the store's own limit for values, with room for a page of large objects.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
@@ -69,7 +69,7 @@ struct Rotation(AtomicUsize);
 
 impl Rotation {
     /// The members to ask, by position, in turn and without end.
-    fn turns(&self, members: usize) -> impl Iterator<Item = usize> + use<> {
+    fn order(&self, members: usize) -> impl Iterator<Item = usize> + use<> {
         let first = self.0.fetch_add(1, Ordering::Relaxed) % members.max(1);
         (0..members).cycle().skip(first)
     }
@@ -134,7 +134,7 @@ impl Endpoints {
 
     /// The next member in turn.
     pub(super) fn pick(&self) -> Member {
-        let turn = self.requests.turns(self.members.len()).next();
+        let turn = self.requests.order(self.members.len()).next();
         self.members[turn.unwrap_or(0)].clone()
     }
 
@@ -145,7 +145,7 @@ impl Endpoints {
         Fut: Future<Output = Result<T, Status>>,
     {
         let ask = |member: &Member| {
-            let attempt = tokio::time::timeout(ATTEMPT, request(member.clone()));
+            let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, request(member.clone()));
             async move {
                 let late = |_| Status::deadline_exceeded("the store member did not answer");
                 attempt.await.map_err(late)?
@@ -160,7 +160,7 @@ impl Endpoints {
         F: FnMut(Member) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        self.in_turn(&self.requests, request).await
+        self.round_robin(&self.requests, request).await
     }
 
     /// The same for the opening of a watch. The next watch begins with the next member, since one that opens watches may
@@ -170,20 +170,20 @@ impl Endpoints {
         F: FnMut(Member) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        self.in_turn(&self.watches, request).await
+        self.round_robin(&self.watches, request).await
     }
 
-    async fn in_turn<T, F, Fut>(&self, rotation: &Rotation, mut request: F) -> Result<T, Status>
+    async fn round_robin<T, F, Fut>(&self, rotation: &Rotation, mut request: F) -> Result<T, Status>
     where
         F: FnMut(Member) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        let mut turns = rotation.turns(self.members.len());
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let mut order = rotation.order(self.members.len());
+        let deadline = tokio::time::Instant::now() + RETRY_TIMEOUT;
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
-            let member = self.members[turns.next().unwrap_or(0)].clone();
-            let attempt = tokio::time::timeout(ATTEMPT, request(member)).await;
+            let member = self.members[order.next().unwrap_or(0)].clone();
+            let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, request(member)).await;
             let status = match attempt {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(status)) => status,
@@ -193,7 +193,7 @@ impl Endpoints {
             if !is_transient(&status) || tokio::time::Instant::now() + wait >= deadline {
                 return Err(status);
             }
-            tracing::debug!(code = ?status.code(), message = status.message(), "asking the next store member");
+            tracing::debug!(code = ?status.code(), message = status.message(), "retrying on the next store member");
             tokio::time::sleep(wait).await;
         }
     }
@@ -303,14 +303,14 @@ mod tests {
         let (requests, watches) = (Rotation::default(), Rotation::default());
         for works in 0..3 {
             for _ in 0..10 {
-                assert!(requests.turns(3).take(3).any(|member| member == works));
-                assert!(watches.turns(3).take(3).any(|member| member == works));
+                assert!(requests.order(3).take(3).any(|member| member == works));
+                assert!(watches.order(3).take(3).any(|member| member == works));
             }
         }
         // And one that takes watches but tells nothing is not asked first again.
-        let first = || watches.turns(3).next();
+        let first = || watches.order(3).next();
         let (one, two, three) = (first(), first(), first());
         assert!(one != two && two != three && one != three);
-        assert_eq!(Rotation::default().turns(0).next(), None);
+        assert_eq!(Rotation::default().order(0).next(), None);
     }
 }

@@ -11,13 +11,13 @@ use corten_proto::etcd::etcdserverpb as pb;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use super::endpoints::PATIENCE;
+use super::endpoints::RETRY_TIMEOUT;
 use super::{Endpoints, Error, Revision};
 
 /// A key that never exists: only the answer's header is of interest.
 const PROBE: &str = "/corten/read-index";
 
-type Flight = Arc<OnceCell<Result<Revision, Failure>>>;
+type SharedRequest = Arc<OnceCell<Result<Revision, Failure>>>;
 
 /// Why a shared request failed: as [`Error`], which cannot be shared.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ impl From<Failure> for Error {
 #[derive(Default)]
 pub(super) struct ReadIndex {
     /// Readers wait here until the request before theirs has been answered; then all of them share one.
-    waiting: Mutex<Option<Flight>>,
+    waiting: Mutex<Option<SharedRequest>>,
     /// Held by the request that is under way.
     turn: tokio::sync::Mutex<()>,
 }
@@ -47,14 +47,14 @@ pub(super) struct ReadIndex {
 impl ReadIndex {
     /// The current revision of the store.
     pub(super) async fn read(&self, endpoints: &Endpoints) -> Result<Revision, Error> {
-        let flight = Arc::clone(self.waiting.lock().get_or_insert_default());
-        let answered = flight.get_or_init(|| async {
+        let shared = Arc::clone(self.waiting.lock().get_or_insert_default());
+        let answered = shared.get_or_init(|| async {
             let _turn = self.turn.lock().await;
-            self.depart(&flight);
+            self.close_batch(&shared);
             request(endpoints).await
         });
         // The turn before may take all of its patience: nobody waits for two.
-        match tokio::time::timeout(PATIENCE, answered).await {
+        match tokio::time::timeout(RETRY_TIMEOUT, answered).await {
             Ok(answer) => Ok(answer.clone()?),
             Err(_) => Err(Error::Unavailable {
                 source: tonic::Status::deadline_exceeded("no store member answered in time"),
@@ -63,11 +63,11 @@ impl ReadIndex {
     }
 
     /// From here on newcomers need a request of their own: this one is about to be sent.
-    fn depart(&self, flight: &Flight) {
+    fn close_batch(&self, shared: &SharedRequest) {
         let mut waiting = self.waiting.lock();
         if waiting
             .as_ref()
-            .is_some_and(|mine| Arc::ptr_eq(mine, flight))
+            .is_some_and(|mine| Arc::ptr_eq(mine, shared))
         {
             *waiting = None;
         }

@@ -30,7 +30,7 @@ fn program() -> PathBuf {
     let in_path = || {
         let path = std::env::var_os("PATH")?;
         std::env::split_paths(&path)
-            .map(|folder| folder.join("etcd-3.6"))
+            .map(|directory| directory.join("etcd-3.6"))
             .find(|file| file.exists())
     };
     let found = named.filter(|path| path.exists()).or_else(in_path);
@@ -44,7 +44,7 @@ fn free_port() -> u16 {
 
 impl Etcd {
     fn start(program: &Path) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (client, peer) = (free_port(), free_port());
         let url = format!("http://127.0.0.1:{client}");
         let peer = format!("http://127.0.0.1:{peer}");

@@ -61,13 +61,13 @@ impl Drop for Api {
 
 /// What came back.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Reply {
     pub(crate) code: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
-impl Answer {
+impl Reply {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
             .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&self.body)))
@@ -85,7 +85,7 @@ impl Api {
 
     /// A server on the store that the settings name, not necessarily ready.
     pub(crate) async fn build(settings: impl FnOnce(&mut Config), store: Option<Channel>) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let mut config = write_pki(dir.path());
         settings(&mut config);
         let server = match store {
@@ -160,7 +160,7 @@ impl Api {
     }
 
     /// The same without a client certificate.
-    pub(crate) async fn unproved_tls(&self) -> TlsStream<TcpStream> {
+    pub(crate) async fn tls_without_certificate(&self) -> TlsStream<TcpStream> {
         let mut roots = rustls::RootCertStore::empty();
         let pem = CertificateDer::from_pem_file(self.dir.path().join("ca.crt"));
         roots.add(pem.expect("a certificate")).expect("a root");
@@ -199,20 +199,20 @@ impl Api {
         method: &str,
         path: &str,
         body: Option<&Value>,
-    ) -> Answer {
+    ) -> Reply {
         let body = body.map_or_else(empty, |body| full(body.to_string()));
         self.send(user, request(method, path, "application/json", body))
             .await
     }
 
     /// Any request on a connection of its own.
-    pub(crate) async fn send(&self, user: &str, request: Request<Body>) -> Answer {
+    pub(crate) async fn send(&self, user: &str, request: Request<Body>) -> Reply {
         let mut sender = self.h1(user).await;
         let answered = async {
             let response = sender.send_request(request).await.expect("an answer");
             let (head, body) = response.into_parts();
             let body = body.collect().await.expect("a body").to_bytes();
-            Answer {
+            Reply {
                 code: head.status.as_u16(),
                 headers: head.headers,
                 body,
@@ -284,16 +284,14 @@ pub(crate) fn config_map(name: &str, bytes: usize) -> Value {
 }
 
 fn write_pki(dir: &Path) -> Config {
-    let authority = Authority::create("test-ca").expect("an authority");
-    authority.write(dir, "ca").expect("written");
+    let ca = Authority::create("test-ca").expect("a CA");
+    ca.write(dir, "ca").expect("written");
     let issue = |name: &str, request: CertRequest| {
         let (cert, key) = (
             dir.join(format!("{name}.crt")),
             dir.join(format!("{name}.key")),
         );
-        authority
-            .issue_to_files(&request, &cert, &key)
-            .expect("issued");
+        ca.issue_to_files(&request, &cert, &key).expect("issued");
     };
     for (file, name, groups) in USERS {
         issue(

@@ -15,7 +15,7 @@ fn kubectl_binary() -> Option<PathBuf> {
     let in_path = || {
         let path = std::env::var_os("PATH")?;
         std::env::split_paths(&path)
-            .map(|folder| folder.join("kubectl"))
+            .map(|directory| directory.join("kubectl"))
             .find(|file| file.exists())
     };
     found.or_else(in_path)
@@ -120,19 +120,19 @@ async fn what_the_server_is_and_offers() {
     );
     let components = cluster.run("admin", "get cs").await;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (told, warned) = (text(&components.stdout), text(&components.stderr));
+    let (printed, warned) = (text(&components.stdout), text(&components.stderr));
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-    let lines: Vec<_> = told.lines().map(words).collect();
+    let lines: Vec<_> = printed.lines().map(words).collect();
     assert_eq!(lines[0], "NAME STATUS MESSAGE ERROR");
     assert!(
         lines.contains(&"etcd-0 Healthy ok".to_owned()),
-        "the store answers: {told}"
+        "the store answers: {printed}"
     );
     assert!(
         lines.contains(
             &"scheduler Unhealthy nobody has taken the lease kube-scheduler yet".to_owned()
         ),
-        "there is none here: {told}"
+        "there is none here: {printed}"
     );
     assert!(
         warned.contains("v1 ComponentStatus is deprecated in v1.19+"),
@@ -152,7 +152,7 @@ async fn what_the_server_is_and_offers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::too_many_lines, reason = "one story, told in order")]
+#[expect(clippy::too_many_lines, reason = "one story, in order")]
 async fn who_may_do_what() {
     let cluster = Cluster::start().await;
     let forbidden = cluster.fails("dev", "get pods").await;

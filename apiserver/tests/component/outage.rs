@@ -15,22 +15,22 @@ use crate::harness::{Api, config_map, until};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The patience of one request with the store, and some seconds for a loaded machine.
-const BOUND: Duration = Duration::from_secs(16);
+const DEADLINE: Duration = Duration::from_secs(16);
 
 /// A store on a socket behind a line that can be cut: bytes then go nowhere, as when packets are dropped.
-struct Line {
+struct Link {
     address: std::net::SocketAddr,
     cut: Arc<AtomicBool>,
     shutdown: Shutdown,
 }
 
-impl Drop for Line {
+impl Drop for Link {
     fn drop(&mut self) {
         self.shutdown.trigger();
     }
 }
 
-impl Line {
+impl Link {
     async fn start() -> Self {
         let shutdown = Shutdown::new();
         let behind = TcpListener::bind("127.0.0.1:0").await.expect("bound");
@@ -114,7 +114,7 @@ async fn pump(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_store_every_request_is_answered_in_time() {
-    let line = Line::start().await;
+    let line = Link::start().await;
     let url = format!("http://{}", line.address);
     let api = Api::build(|config| config.store_endpoints = vec![url], None).await;
     api.ready().await;
@@ -145,7 +145,7 @@ async fn without_the_store_every_request_is_answered_in_time() {
         (answers, begin.elapsed())
     };
     let ((answers, took), waited) = futures::future::join(answered, late).await;
-    assert!(took < BOUND && waited < BOUND, "{took:?} {waited:?}");
+    assert!(took < DEADLINE && waited < DEADLINE, "{took:?} {waited:?}");
     for answer in answers {
         let status = answer.json();
         assert_eq!(answer.code, 503, "{status}");

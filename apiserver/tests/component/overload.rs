@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::harness::{Answer, Api, config_map, request, target, until};
+use crate::harness::{Api, Reply, config_map, request, target, until};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const INFLIGHT: &str = "apiserver_current_inflight_requests{request_kind=\"mutating\"}";
@@ -27,7 +27,7 @@ fn slow_body() -> (mpsc::Sender<Bytes>, Body) {
     (sender, StreamBody::new(frames).boxed_unsync())
 }
 
-fn assert_refused(answer: &Answer) {
+fn assert_refused(answer: &Reply) {
     assert_eq!(answer.code, 429);
     assert_eq!(answer.headers["retry-after"], "1");
     let status = answer.json();

@@ -24,26 +24,30 @@ fn parse(object: &[u8]) -> Value {
 }
 
 /// The metav1.Status behind an error.
-fn told(status: &Status) -> Value {
+fn api_status(status: &Status) -> Value {
     let trailer = status.metadata().get_bin("corten-status-bin");
     let bytes = trailer.expect("a Status in the trailer").to_bytes();
     parse(&bytes.expect("base64"))
 }
 
 #[track_caller]
-fn assert_told(status: &Status, code: Code, http: u16, reason: &str) {
-    let told = told(status);
-    assert_eq!(status.code(), code, "{told}");
+fn assert_status(status: &Status, code: Code, http: u16, reason: &str) {
+    let api_status = api_status(status);
+    assert_eq!(status.code(), code, "{api_status}");
     assert_eq!(
-        (&told["code"], &told["reason"]),
+        (&api_status["code"], &api_status["reason"]),
         (&json!(http), &json!(reason)),
-        "{told}"
+        "{api_status}"
     );
-    assert_eq!(told["message"], status.message());
+    assert_eq!(api_status["message"], status.message());
 }
 
 /// The head of the answer to a Get on a connection without a client certificate.
-async fn unproved(api: &Api, message: &pb::GetRequest, token: Option<&str>) -> http::HeaderMap {
+async fn get_without_certificate(
+    api: &Api,
+    message: &pb::GetRequest,
+    token: Option<&str>,
+) -> http::HeaderMap {
     let encoded = message.encode_to_vec();
     let length = u32::try_from(encoded.len()).expect("short").to_be_bytes();
     let framed = [&[0], length.as_slice(), encoded.as_slice()].concat();
@@ -53,7 +57,7 @@ async fn unproved(api: &Api, message: &pb::GetRequest, token: Option<&str>) -> h
         let token = token.parse().expect("a header");
         request.headers_mut().insert("authorization", token);
     }
-    let mut sender = api.h2_of(api.unproved_tls().await).await;
+    let mut sender = api.h2_of(api.tls_without_certificate().await).await;
     let response = sender.send_request(request).await.expect("an answer");
     let (head, body) = response.into_parts();
     let body = body.collect().await.expect("a body");
@@ -89,7 +93,7 @@ async fn nobody_gets_in_without_a_rule() {
     let refused = create(&mut nobody, &config_map("a", 1))
         .await
         .expect_err("refused");
-    assert_told(&refused, Code::PermissionDenied, 403, "Forbidden");
+    assert_status(&refused, Code::PermissionDenied, 403, "Forbidden");
     assert!(
         refused.message().contains(
             "User \"nobody\" cannot create resource \"configmaps\" in API group \"\" in the namespace \"default\""
@@ -97,13 +101,13 @@ async fn nobody_gets_in_without_a_rule() {
         "{refused}"
     );
     let refused = get(&mut nobody, "a").await.expect_err("refused");
-    assert_told(&refused, Code::PermissionDenied, 403, "Forbidden");
+    assert_status(&refused, Code::PermissionDenied, 403, "Forbidden");
     let watch = pb::WatchRequest {
         target: maps(""),
         ..pb::WatchRequest::default()
     };
     let refused = nobody.watch(watch).await.expect_err("refused");
-    assert_told(&refused, Code::PermissionDenied, 403, "Forbidden");
+    assert_status(&refused, Code::PermissionDenied, 403, "Forbidden");
 
     // A connection that proves nobody gets nothing but health and version, whatever token it makes up.
     for token in [None, Some("Bearer forged")] {
@@ -111,7 +115,7 @@ async fn nobody_gets_in_without_a_rule() {
             target: maps("a"),
             ..pb::GetRequest::default()
         };
-        let answer = unproved(&api, &message, token).await;
+        let answer = get_without_certificate(&api, &message, token).await;
         assert_eq!(answer["grpc-status"], "16", "{answer:?}");
         let status = answer["corten-status-bin"].as_bytes();
         let status = base64::engine::general_purpose::STANDARD_NO_PAD.decode(status);
@@ -121,7 +125,7 @@ async fn nobody_gets_in_without_a_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::too_many_lines, reason = "one object's life, told in order")]
+#[expect(clippy::too_many_lines, reason = "one object's life, in order")]
 async fn every_verb() {
     let api = Api::start(|_| {}).await;
     let mut client = api.grpc("jane");
@@ -155,7 +159,7 @@ async fn every_verb() {
         .update(update)
         .await
         .expect_err("the revision is old");
-    assert_told(&stale, Code::AlreadyExists, 409, "Conflict");
+    assert_status(&stale, Code::AlreadyExists, 409, "Conflict");
 
     use pb::patch_request::Kind;
     let patches = [
@@ -186,7 +190,7 @@ async fn every_verb() {
         ..pb::PatchRequest::default()
     };
     let refused = client.patch(without).await.expect_err("no kind");
-    assert_told(&refused, Code::InvalidArgument, 400, "BadRequest");
+    assert_status(&refused, Code::InvalidArgument, 400, "BadRequest");
 
     for name in ["b", "c", "d"] {
         create(&mut client, &config_map(name, 1))
@@ -221,10 +225,10 @@ async fn every_verb() {
         .delete(delete(options))
         .await
         .expect_err("another uid");
-    assert_told(&refused, Code::AlreadyExists, 409, "Conflict");
+    assert_status(&refused, Code::AlreadyExists, 409, "Conflict");
     client.delete(delete(String::new())).await.expect("deleted");
     let gone = get(&mut client, "a").await.expect_err("gone");
-    assert_told(&gone, Code::NotFound, 404, "NotFound");
+    assert_status(&gone, Code::NotFound, 404, "NotFound");
     let collection = pb::DeleteCollectionRequest {
         target: maps(""),
         field_selector: "metadata.name!=d".to_owned(),
@@ -245,12 +249,12 @@ async fn every_refusal_carries_its_status() {
     let taken = create(&mut client, &config_map("a", 1))
         .await
         .expect_err("taken");
-    assert_told(&taken, Code::AlreadyExists, 409, "AlreadyExists");
+    assert_status(&taken, Code::AlreadyExists, 409, "AlreadyExists");
     let invalid = create(&mut client, &config_map("Not A Name", 1)).await;
     let invalid = invalid.expect_err("invalid");
-    assert_told(&invalid, Code::InvalidArgument, 422, "Invalid");
+    assert_status(&invalid, Code::InvalidArgument, 422, "Invalid");
     assert_eq!(
-        told(&invalid)["details"]["causes"][0]["field"],
+        api_status(&invalid)["details"]["causes"][0]["field"],
         "metadata.name"
     );
     let broken = pb::CreateRequest {
@@ -259,22 +263,22 @@ async fn every_refusal_carries_its_status() {
         ..pb::CreateRequest::default()
     };
     let broken = client.create(broken).await.expect_err("no JSON");
-    assert_told(&broken, Code::InvalidArgument, 400, "BadRequest");
+    assert_status(&broken, Code::InvalidArgument, 400, "BadRequest");
     let unknown = pb::GetRequest {
         target: target("", "unicorns", "default", "a"),
         ..pb::GetRequest::default()
     };
     let unknown = client.get(unknown).await.expect_err("no such kind");
-    assert_told(&unknown, Code::NotFound, 404, "NotFound");
+    assert_status(&unknown, Code::NotFound, 404, "NotFound");
     let nameless = client
         .get(pb::GetRequest::default())
         .await
         .expect_err("no target");
-    assert_told(&nameless, Code::InvalidArgument, 400, "BadRequest");
+    assert_status(&nameless, Code::InvalidArgument, 400, "BadRequest");
     let large = create(&mut client, &config_map("large", 2 << 20)).await;
     let large = large.expect_err("over 1 MiB of data");
     assert!(
-        matches!(told(&large)["code"].as_u64(), Some(413 | 422)),
+        matches!(api_status(&large)["code"].as_u64(), Some(413 | 422)),
         "{large}"
     );
     // Beyond the message limit the transport itself refuses, without a Status.
@@ -398,5 +402,5 @@ async fn a_revision_that_is_forgotten_is_410() {
     get(&mut client, "a").await.expect("read");
     let refused = Follow::from(&mut client, revision, "").await;
     let refused = refused.err().expect("the revision is forgotten");
-    assert_told(&refused, Code::OutOfRange, 410, "Expired");
+    assert_status(&refused, Code::OutOfRange, 410, "Expired");
 }

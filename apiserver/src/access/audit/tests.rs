@@ -86,7 +86,7 @@ fn noise() {
 
 #[tokio::test]
 async fn files_are_rotated_by_size() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("logs/audit.log");
     let shutdown = Shutdown::new();
     let (sender, receiver) = mpsc::channel(8);

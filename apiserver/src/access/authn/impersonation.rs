@@ -29,11 +29,11 @@ pub fn resolve(
         return Ok(None);
     };
     let require = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| {
-        let question = Attributes::resource(user, "impersonate", group, resource)
+        let attributes = Attributes::resource(user, "impersonate", group, resource)
             .in_namespace(namespace)
             .named(name)
             .with_subresource(subresource);
-        authz::require(authorizer, &question)
+        authz::require(authorizer, &attributes)
     };
     let account = wanted
         .name

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::bearer::{Found, StaticTokens, find};
 use super::*;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::objects::Change;
 
 fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
@@ -131,8 +131,8 @@ fn a_certificate_without_a_name_proves_nothing() {
     assert_eq!(user.extra[CREDENTIAL_ID], [id]);
 }
 
-fn impersonators() -> Arc<Live> {
-    let live = Live::new();
+fn impersonators() -> Arc<ClusterAuthorizer> {
+    let live = ClusterAuthorizer::new();
     live.apply(
         "clusterroles",
         Change::Set(json!({"metadata": {"name": "imp"}, "rules": [

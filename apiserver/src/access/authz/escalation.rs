@@ -61,11 +61,11 @@ fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option
     // Labels count: by them a role is taken up into aggregated ones.
     let unchanged = write
         .old
-        .is_some_and(|old| changes_for_the_collector_only(old, write.new));
-    let question = Attributes::resource(write.user, "escalate", GROUP, write.resource)
+        .is_some_and(|old| changes_only_gc_fields(old, write.new));
+    let attributes = Attributes::resource(write.user, "escalate", GROUP, write.resource)
         .in_namespace(write.namespace)
         .named(write.name);
-    if unchanged || authorizer.authorize(&question).is_allowed() {
+    if unchanged || authorizer.authorize(&attributes).is_allowed() {
         return None;
     }
     let mut wanted = rules;
@@ -89,7 +89,7 @@ fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option
 }
 
 /// Whether only that changes by which the garbage collector does its work; it holds none of the rights in question.
-fn changes_for_the_collector_only(old: &Value, new: &Value) -> bool {
+fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
         if let Some(metadata) = object["metadata"].as_object_mut() {
@@ -115,16 +115,16 @@ fn binding_rules_to_prove(
     let role = &write.new["roleRef"];
     let unchanged = write
         .old
-        .is_some_and(|old| changes_for_the_collector_only(old, write.new));
+        .is_some_and(|old| changes_only_gc_fields(old, write.new));
     let name = role["name"].as_str().unwrap_or_default();
     let (resource, role_namespace) = match role["kind"].as_str() {
         Some("Role") => ("roles", write.namespace),
         _ => ("clusterroles", ""),
     };
-    let question = Attributes::resource(write.user, "bind", GROUP, resource)
+    let attributes = Attributes::resource(write.user, "bind", GROUP, resource)
         .in_namespace(write.namespace)
         .named(name);
-    if unchanged || authorizer.authorize(&question).is_allowed() {
+    if unchanged || authorizer.authorize(&attributes).is_allowed() {
         return None;
     }
     // A role that does not exist yet cannot be judged: only the verb `bind` allows to bind it.

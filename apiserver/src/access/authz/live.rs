@@ -31,19 +31,19 @@ pub const FOLLOWED: [Resource; 5] = [
 ];
 
 /// See the module's words.
-pub struct Live {
+pub struct ClusterAuthorizer {
     policy: ArcSwap<Policy>,
     /// Serialises writers of `policy`; remembers what each resource holds, so that a reset can remove the rest.
-    writer: Mutex<Known>,
+    writer: Mutex<KeysByResource>,
     graph: RwLock<Graph>,
     synced: watch::Sender<usize>,
     /// Rules may be missing that will come without anybody's doing.
     loading: AtomicBool,
 }
 
-type Known = std::collections::HashMap<&'static str, HashSet<(String, String)>>;
+type KeysByResource = std::collections::HashMap<&'static str, HashSet<(String, String)>>;
 
-impl Default for Live {
+impl Default for ClusterAuthorizer {
     fn default() -> Self {
         Self {
             policy: ArcSwap::default(),
@@ -55,7 +55,7 @@ impl Default for Live {
     }
 }
 
-impl Live {
+impl ClusterAuthorizer {
     /// An authorizer without rules.
     pub fn new() -> Arc<Self> {
         Arc::new(Self::default())
@@ -167,7 +167,7 @@ impl Live {
     }
 }
 
-impl Authorizer for Live {
+impl Authorizer for ClusterAuthorizer {
     fn authorize(&self, attributes: &Attributes<'_>) -> Decision {
         if attributes.user.in_group(GROUP_MASTERS) {
             return Decision::Allow(String::new());
@@ -189,7 +189,7 @@ impl Authorizer for Live {
         }
     }
 
-    fn knows_all(&self) -> bool {
+    fn is_loaded(&self) -> bool {
         !self.loading.load(Ordering::Acquire)
     }
 }

@@ -107,20 +107,20 @@ pub fn authorize(graph: &Graph, attributes: &Attributes<'_>) -> Decision {
         return Decision::NoOpinion(String::new());
     };
     if attributes.is_resource_request {
-        let question = Question {
+        let request = NodeRequest {
             graph,
             node,
             attributes,
         };
         let decision = match (attributes.group, attributes.resource) {
-            ("", "secrets") => Some(question.read_referent(Referent::Secret)),
-            ("", "configmaps") => Some(question.read_referent(Referent::ConfigMap)),
-            ("", "persistentvolumeclaims") => Some(question.get_referent(Referent::Claim)),
-            ("", "serviceaccounts") => Some(question.service_account()),
-            ("", "nodes") => Some(question.node_object()),
-            ("", "pods") => Some(question.pod()),
-            ("coordination.k8s.io", "leases") => Some(question.lease()),
-            ("storage.k8s.io", "csinodes") => Some(question.named_like_the_node()),
+            ("", "secrets") => Some(request.read_referent(Referent::Secret)),
+            ("", "configmaps") => Some(request.read_referent(Referent::ConfigMap)),
+            ("", "persistentvolumeclaims") => Some(request.get_referent(Referent::Claim)),
+            ("", "serviceaccounts") => Some(request.service_account()),
+            ("", "nodes") => Some(request.node_object()),
+            ("", "pods") => Some(request.pod()),
+            ("coordination.k8s.io", "leases") => Some(request.lease()),
+            ("storage.k8s.io", "csinodes") => Some(request.named_like_the_node()),
             _ => None,
         };
         if let Some(decision) = decision {
@@ -136,34 +136,34 @@ pub fn authorize(graph: &Graph, attributes: &Attributes<'_>) -> Decision {
     Decision::NoOpinion(String::new())
 }
 
-struct Question<'a> {
+struct NodeRequest<'a> {
     graph: &'a Graph,
     node: &'a str,
     attributes: &'a Attributes<'a>,
 }
 
-impl Question<'_> {
+impl NodeRequest<'_> {
     /// Secrets and config maps: single objects may be read and watched.
     fn read_referent(&self, referent: Referent) -> Decision {
         let asked = self.attributes;
         if !matches!(asked.verb, "get" | "list" | "watch") {
-            return no("can only read resources of this type");
+            return no_opinion("can only read resources of this type");
         }
         if !asked.subresource.is_empty() {
-            return no("cannot read subresource");
+            return no_opinion("cannot read subresource");
         }
         if asked.namespace.is_empty() {
-            return no("can only read namespaced object of this type");
+            return no_opinion("can only read namespaced object of this type");
         }
         self.related(referent)
     }
 
     fn get_referent(&self, referent: Referent) -> Decision {
         if self.attributes.verb != "get" {
-            return no("can only get individual resources of this type");
+            return no_opinion("can only get individual resources of this type");
         }
         if !self.attributes.subresource.is_empty() {
-            return no("cannot get subresource");
+            return no_opinion("cannot get subresource");
         }
         self.related(referent)
     }
@@ -173,15 +173,15 @@ impl Question<'_> {
         match (self.attributes.verb, self.attributes.subresource) {
             ("create", "token") => self.related(Referent::ServiceAccount),
             ("get", "") => self.related(Referent::ServiceAccount),
-            (_, "token") => no("can only create tokens for individual service accounts"),
-            _ => no("can only get a service account or create a token for it"),
+            (_, "token") => no_opinion("can only create tokens for individual service accounts"),
+            _ => no_opinion("can only get a service account or create a token for it"),
         }
     }
 
     fn related(&self, referent: Referent) -> Decision {
         let asked = self.attributes;
         if asked.name.is_empty() {
-            return no("No Object name found");
+            return no_opinion("No Object name found");
         }
         if self
             .graph
@@ -189,7 +189,7 @@ impl Question<'_> {
         {
             return allow();
         }
-        no(&format!(
+        no_opinion(&format!(
             "no relationship found between node '{}' and this object",
             self.node
         ))
@@ -202,7 +202,7 @@ impl Question<'_> {
             ("create" | "update" | "patch", "") | ("update" | "patch", "status") => allow(),
             // All of them: the agent routes to the pods of every other node. Node objects hold nothing secret.
             ("get" | "list" | "watch", "") => allow(),
-            _ => no(""),
+            _ => no_opinion(""),
         }
     }
 
@@ -213,15 +213,15 @@ impl Question<'_> {
                 allow()
             }
             ("get", "") if self.graph.runs(self.node, asked.namespace, asked.name) => allow(),
-            ("get", "") => no(&format!(
+            ("get", "") => no_opinion(&format!(
                 "no relationship found between node '{}' and this object",
                 self.node
             )),
             ("list" | "watch", "") if self.selects_own_pods() => allow(),
             ("list" | "watch", "") => {
-                no("can only list/watch pods with spec.nodeName field selector")
+                no_opinion("can only list/watch pods with spec.nodeName field selector")
             }
-            _ => no(""),
+            _ => no_opinion(""),
         }
     }
 
@@ -236,16 +236,18 @@ impl Question<'_> {
         const NAMESPACE: &str = "kube-node-lease";
         let asked = self.attributes;
         if !matches!(asked.verb, "get" | "create" | "update" | "patch" | "delete") {
-            return no("can only get, create, update, patch, or delete a node lease");
+            return no_opinion("can only get, create, update, patch, or delete a node lease");
         }
         if asked.namespace != NAMESPACE {
-            return no(&format!(
+            return no_opinion(&format!(
                 "can only access leases in the {NAMESPACE:?} system namespace"
             ));
         }
         // The name of a lease to be created is not in the path: admission checks it.
         if asked.verb != "create" && asked.name != self.node {
-            return no("can only access node lease with the same name as the requesting node");
+            return no_opinion(
+                "can only access node lease with the same name as the requesting node",
+            );
         }
         allow()
     }
@@ -253,10 +255,10 @@ impl Question<'_> {
     fn named_like_the_node(&self) -> Decision {
         let asked = self.attributes;
         if !matches!(asked.verb, "get" | "create" | "update" | "patch" | "delete") {
-            return no("can only get, create, update, patch, or delete a CSINode");
+            return no_opinion("can only get, create, update, patch, or delete a CSINode");
         }
         if asked.verb != "create" && asked.name != self.node {
-            return no("can only access CSINode with the same name as the requesting node");
+            return no_opinion("can only access CSINode with the same name as the requesting node");
         }
         allow()
     }
@@ -266,7 +268,7 @@ fn allow() -> Decision {
     Decision::Allow("node authorizer".to_owned())
 }
 
-fn no(reason: &str) -> Decision {
+fn no_opinion(reason: &str) -> Decision {
     Decision::NoOpinion(reason.to_owned())
 }
 

@@ -4,7 +4,7 @@ mod faults;
 
 use serde_json::{Value, json};
 
-use super::live::Live;
+use super::live::ClusterAuthorizer;
 use super::*;
 use crate::access::user::User;
 use crate::objects::Change;
@@ -13,15 +13,15 @@ fn policy_object(kind: &'static str, value: Value) -> (&'static str, Value) {
     (kind, value)
 }
 
-fn live(objects: Vec<(&'static str, Value)>) -> std::sync::Arc<Live> {
-    let live = Live::new();
+fn live(objects: Vec<(&'static str, Value)>) -> std::sync::Arc<ClusterAuthorizer> {
+    let live = ClusterAuthorizer::new();
     for (resource, object) in objects {
         live.apply(resource, Change::Set(object));
     }
     live
 }
 
-fn sample() -> std::sync::Arc<Live> {
+fn sample() -> std::sync::Arc<ClusterAuthorizer> {
     live(vec![
         policy_object(
             "clusterroles",
@@ -57,7 +57,7 @@ fn sample() -> std::sync::Arc<Live> {
     ])
 }
 
-fn allowed(live: &Live, user: &User, line: &str) -> bool {
+fn allowed(live: &ClusterAuthorizer, user: &User, line: &str) -> bool {
     let words: Vec<&str> = line.split(' ').collect();
     let decision = match words.as_slice() {
         [verb, path] if path.starts_with('/') => {
@@ -223,7 +223,7 @@ fn nobody_grants_what_he_does_not_hold() {
     assert!(check("clusterrolebindings", None, &binding("other")).is_err());
 }
 
-fn node_live() -> std::sync::Arc<Live> {
+fn node_live() -> std::sync::Arc<ClusterAuthorizer> {
     live(vec![policy_object(
         "pods",
         json!({
@@ -418,7 +418,7 @@ fn while_rules_are_loading_nobody_is_refused_for_good() {
         fn authorize(&self, _: &Attributes<'_>) -> Decision {
             Decision::NoOpinion(String::new())
         }
-        fn knows_all(&self) -> bool {
+        fn is_loaded(&self) -> bool {
             !self.0
         }
     }

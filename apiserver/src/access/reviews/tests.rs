@@ -8,16 +8,16 @@ use super::*;
 use crate::access::authn::bearer::StaticTokens;
 use crate::objects::Change;
 
-struct Bench {
+struct Fixture {
     authenticator: Authenticator,
-    authorizer: Arc<Live>,
+    authorizer: Arc<ClusterAuthorizer>,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let mut static_tokens = StaticTokens::default();
         static_tokens.add("secret", User::authenticated("boot", ["g"]));
-        let authorizer = Live::new();
+        let authorizer = ClusterAuthorizer::new();
         authorizer.apply(
             "clusterroles",
             Change::Set(json!({"metadata": {"name": "r"}, "rules": [
@@ -42,7 +42,7 @@ impl Bench {
         };
         let jane = User::authenticated("jane", Vec::<String>::new());
         reviewer
-            .answer(kind, &jane, "ns", json!({"spec": spec}))
+            .evaluate(kind, &jane, "ns", json!({"spec": spec}))
             .await
             .map(|review| review["status"].clone())
     }
@@ -50,9 +50,9 @@ impl Bench {
 
 #[tokio::test]
 async fn access_reviews_give_the_authorizers_answer() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let pods = |verb: &str| json!({"resourceAttributes": {"verb": verb, "resource": "pods", "namespace": "ns"}});
-    let mine = bench
+    let mine = fixture
         .ask("SelfSubjectAccessReview", pods("get"))
         .await
         .expect("answered");
@@ -60,14 +60,14 @@ async fn access_reviews_give_the_authorizers_answer() {
         mine,
         json!({"allowed": true, "reason": "RBAC: allowed by ClusterRoleBinding \"r\" of ClusterRole \"r\" to User \"jane\""})
     );
-    let mine = bench
+    let mine = fixture
         .ask("SelfSubjectAccessReview", pods("list"))
         .await
         .expect("answered");
     assert_eq!(mine, json!({"allowed": false}));
     let url = json!({"nonResourceAttributes": {"verb": "get", "path": "/metrics"}});
     assert_eq!(
-        bench
+        fixture
             .ask("SelfSubjectAccessReview", url)
             .await
             .expect("answered")["allowed"],
@@ -76,7 +76,7 @@ async fn access_reviews_give_the_authorizers_answer() {
 
     let mut other = pods("get");
     assert_eq!(
-        bench
+        fixture
             .ask("SubjectAccessReview", other.clone())
             .await
             .expect_err("no subject")
@@ -85,14 +85,14 @@ async fn access_reviews_give_the_authorizers_answer() {
     );
     other["user"] = "joe".into();
     assert_eq!(
-        bench
+        fixture
             .ask("SubjectAccessReview", other.clone())
             .await
             .expect("answered")["allowed"],
         false
     );
     assert_eq!(
-        bench
+        fixture
             .ask("LocalSubjectAccessReview", other.clone())
             .await
             .expect("answered")["allowed"],
@@ -100,7 +100,7 @@ async fn access_reviews_give_the_authorizers_answer() {
     );
     other["resourceAttributes"]["namespace"] = "else".into();
     assert_eq!(
-        bench
+        fixture
             .ask("LocalSubjectAccessReview", other)
             .await
             .expect_err("elsewhere")
@@ -108,7 +108,7 @@ async fn access_reviews_give_the_authorizers_answer() {
         422
     );
     assert_eq!(
-        bench
+        fixture
             .ask("SelfSubjectAccessReview", json!({}))
             .await
             .expect_err("nothing asked")
@@ -119,8 +119,8 @@ async fn access_reviews_give_the_authorizers_answer() {
 
 #[tokio::test]
 async fn rules_tokens_and_oneself() {
-    let bench = Bench::new();
-    let rules = bench
+    let fixture = Fixture::new();
+    let rules = fixture
         .ask("SelfSubjectRulesReview", json!({"namespace": "ns"}))
         .await
         .expect("answered");
@@ -133,7 +133,7 @@ async fn rules_tokens_and_oneself() {
         json!([{"verbs": ["get"], "nonResourceURLs": ["/metrics"]}])
     );
     assert_eq!(
-        bench
+        fixture
             .ask("SelfSubjectRulesReview", json!({}))
             .await
             .expect_err("no namespace")
@@ -141,7 +141,7 @@ async fn rules_tokens_and_oneself() {
         400
     );
 
-    let good = bench
+    let good = fixture
         .ask("TokenReview", json!({"token": "secret"}))
         .await
         .expect("answered");
@@ -149,12 +149,12 @@ async fn rules_tokens_and_oneself() {
         (&good["authenticated"], &good["user"]["username"]),
         (&json!(true), &json!("boot"))
     );
-    let bad = bench
+    let bad = fixture
         .ask("TokenReview", json!({"token": "wrong"}))
         .await
         .expect("answered");
     assert_eq!(bad["authenticated"], Value::Null);
-    let me = bench
+    let me = fixture
         .ask("SelfSubjectReview", Value::Null)
         .await
         .expect("answered");

@@ -26,7 +26,7 @@ pub(super) type Labelling = Arc<Mutex<HashSet<String>>>;
 
 impl Tokens {
     /// Verifies a token whose signature is good and whose issuer is [`account_token::ISSUER`].
-    pub(super) async fn verify_held(
+    pub(super) async fn verify_legacy(
         &self,
         token: &str,
         claims: &Value,
@@ -40,13 +40,13 @@ impl Tokens {
                 !meta::is_deleting(secret) && holds(secret, token)
             })
             .await?
-            .ok_or(TokenError::Withdrawn)?;
+            .ok_or(TokenError::Revoked)?;
         let same = |account: &Value| {
             !meta::is_deleting(account) && meta::uid(account) == claims.account_uid
         };
         self.find("serviceaccounts", claims.namespace, claims.account, same)
             .await?
-            .ok_or(TokenError::Withdrawn)?;
+            .ok_or(TokenError::Revoked)?;
         let refused = meta::label(&secret, INVALID_SINCE).is_some_and(|since| !since.is_empty());
         // That somebody still wants a refused token is worth knowing, too.
         self.label(secret);
@@ -83,7 +83,7 @@ impl Tokens {
             let written = objects.update(Resource::core("secrets"), &namespace, secret);
             if let Err(error) = written.await {
                 // A conflict, mostly: the next request tries again.
-                tracing::debug!(%error, "a token's last use is not noted on its Secret");
+                tracing::debug!(%error, "failed to record a legacy token's last use on its Secret");
             }
             labelling.lock().remove(&uid);
         });

@@ -26,13 +26,13 @@ impl Clock for FixedClock {
     }
 }
 
-struct Bench {
+struct Fixture {
     tokens: Tokens,
     objects: Arc<Fake>,
     clock: Arc<FixedClock>,
 }
 
-fn bench() -> Bench {
+fn fixture() -> Fixture {
     let (private, public) = corten_base::pki::signing_key_pair().expect("a key");
     let objects = Fake::with(&[
         (
@@ -56,7 +56,7 @@ fn bench() -> Bench {
     )));
     let keys = Keys::new(&private, &[public]).expect("keys");
     let tokens = Tokens::new(keys, ISSUER, &[], objects.clone(), clock.clone());
-    Bench {
+    Fixture {
         tokens,
         objects,
         clock,
@@ -71,8 +71,8 @@ fn bound_to_pod(uid: &str) -> Value {
     json!({"spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid}}})
 }
 
-async fn issue(bench: &Bench, request: Value) -> String {
-    let answer = bench
+async fn issue(fixture: &Fixture, request: Value) -> String {
+    let answer = fixture
         .tokens
         .request(&node("n1"), "a", "sa", request)
         .await
@@ -83,14 +83,17 @@ async fn issue(bench: &Bench, request: Value) -> String {
         .to_owned()
 }
 
-async fn verify(bench: &Bench, token: &str) -> Result<Verified, TokenError> {
-    bench.tokens.verify(token, bench.tokens.audiences()).await
+async fn verify(fixture: &Fixture, token: &str) -> Result<Verified, TokenError> {
+    fixture
+        .tokens
+        .verify(token, fixture.tokens.audiences())
+        .await
 }
 
 #[tokio::test]
 async fn a_pods_token_names_everything_it_is_bound_to() {
-    let bench = bench();
-    let answer = bench
+    let fixture = fixture();
+    let answer = fixture
         .tokens
         .request(&node("n1"), "a", "sa", bound_to_pod("pod-uid"))
         .await
@@ -102,7 +105,7 @@ async fn a_pods_token_names_everything_it_is_bound_to() {
         "2023-11-14T23:13:20Z"
     );
     let token = answer["status"]["token"].as_str().expect("a token");
-    let user = verify(&bench, token).await.expect("good").user;
+    let user = verify(&fixture, token).await.expect("good").user;
     assert_eq!(user.name, "system:serviceaccount:a:sa");
     assert_eq!(user.uid, "sa-uid");
     assert_eq!(
@@ -122,39 +125,39 @@ async fn a_pods_token_names_everything_it_is_bound_to() {
 
 #[tokio::test]
 async fn a_token_dies_with_what_it_is_bound_to() {
-    let bench = bench();
-    let token = issue(&bench, bound_to_pod("pod-uid")).await;
-    bench.objects.put(
+    let fixture = fixture();
+    let token = issue(&fixture, bound_to_pod("pod-uid")).await;
+    fixture.objects.put(
         Resource::core("pods"),
         json!({"metadata": {"namespace": "a", "name": "p", "uid": "other"}}),
     );
     assert!(matches!(
-        verify(&bench, &token).await,
+        verify(&fixture, &token).await,
         Err(TokenError::Unbound("the pod"))
     ));
-    bench.objects.remove(Resource::core("pods"), "a", "p");
+    fixture.objects.remove(Resource::core("pods"), "a", "p");
     assert!(matches!(
-        verify(&bench, &token).await,
+        verify(&fixture, &token).await,
         Err(TokenError::Unbound("the pod"))
     ));
-    bench
+    fixture
         .objects
         .remove(Resource::core("serviceaccounts"), "a", "sa");
     assert!(matches!(
-        verify(&bench, &token).await,
+        verify(&fixture, &token).await,
         Err(TokenError::Unbound("the service account"))
     ));
 }
 
 #[tokio::test]
 async fn time_audience_issuer_and_signature_are_checked() {
-    let bench = bench();
-    let token = issue(&bench, bound_to_pod("pod-uid")).await;
-    let other = bench.tokens.verify(&token, &["other".to_owned()]).await;
+    let fixture = fixture();
+    let token = issue(&fixture, bound_to_pod("pod-uid")).await;
+    let other = fixture.tokens.verify(&token, &["other".to_owned()]).await;
     assert!(matches!(other, Err(TokenError::Audience(_))));
     assert!(
         matches!(
-            verify(&super::tests::bench(), &token).await,
+            verify(&super::tests::fixture(), &token).await,
             Err(TokenError::Signature)
         ),
         "another cluster's key"
@@ -167,28 +170,28 @@ async fn time_audience_issuer_and_signature_are_checked() {
     );
     parts[0] = &none;
     assert!(matches!(
-        verify(&bench, &parts.join(".")).await,
+        verify(&fixture, &parts.join(".")).await,
         Err(TokenError::Signature)
     ));
     for garbage in ["", "..", "a.b.c", &token[..token.len() - 2]] {
-        assert!(verify(&bench, garbage).await.is_err(), "{garbage}");
+        assert!(verify(&fixture, garbage).await.is_err(), "{garbage}");
     }
     let later = jiff::Timestamp::from_second(1_700_003_600).expect("a time");
-    *bench.clock.0.lock() = later;
+    *fixture.clock.0.lock() = later;
     assert!(matches!(
-        verify(&bench, &token).await,
+        verify(&fixture, &token).await,
         Err(TokenError::Time)
     ));
 }
 
 #[tokio::test]
 async fn requests_that_must_not_be_served() {
-    let bench = bench();
+    let fixture = fixture();
     let admin = User::authenticated("admin", ["system:masters"]);
     let n1 = node("n1");
     let n2 = node("n2");
     let request = |user: User, name: &'static str, body: Value| {
-        let tokens = &bench.tokens;
+        let tokens = &fixture.tokens;
         async move {
             tokens
                 .request(&user, "a", name, body)
@@ -234,7 +237,7 @@ async fn requests_that_must_not_be_served() {
         403,
         "the pod runs elsewhere"
     );
-    let mine = bench
+    let mine = fixture
         .tokens
         .request(&n1, "a", "sa", bound_to_pod("pod-uid"))
         .await;
@@ -243,15 +246,15 @@ async fn requests_that_must_not_be_served() {
 
 #[tokio::test]
 async fn the_published_key_is_the_signing_key() {
-    let bench = bench();
-    let keys = bench.tokens.jwks();
+    let fixture = fixture();
+    let keys = fixture.tokens.jwks();
     assert_eq!(
         keys["keys"].as_array().map(Vec::len),
         Some(1),
         "the same public key is listed once"
     );
     assert_eq!(keys["keys"][0]["crv"], "P-256");
-    let configuration = bench.tokens.openid_configuration("host");
+    let configuration = fixture.tokens.openid_configuration("host");
     assert_eq!(
         configuration["jwks_uri"],
         format!("{ISSUER}/openid/v1/jwks")
@@ -260,37 +263,39 @@ async fn the_published_key_is_the_signing_key() {
 
 #[tokio::test]
 async fn a_token_for_what_was_just_created_was_refused() {
-    let bench = bench();
+    let fixture = fixture();
     let (accounts, pods) = (Resource::core("serviceaccounts"), Resource::core("pods"));
     // The cache has not seen the account yet, and of the pod only its forerunner.
     let forerunner = json!({
         "metadata": {"namespace": "a", "name": "p", "uid": "old-uid"},
         "spec": {"serviceAccountName": "sa", "nodeName": "n2"},
     });
-    bench.objects.lag(accounts, "a", "sa", None);
-    bench.objects.lag(pods, "a", "p", Some(forerunner.clone()));
-    let token = issue(&bench, bound_to_pod("pod-uid")).await;
-    bench.objects.lag(accounts, "a", "sa", None);
+    fixture.objects.lag(accounts, "a", "sa", None);
+    fixture
+        .objects
+        .lag(pods, "a", "p", Some(forerunner.clone()));
+    let token = issue(&fixture, bound_to_pod("pod-uid")).await;
+    fixture.objects.lag(accounts, "a", "sa", None);
     assert!(
-        bench
+        fixture
             .tokens
-            .verify(&token, bench.tokens.audiences())
+            .verify(&token, fixture.tokens.audiences())
             .await
             .is_ok()
     );
-    bench.objects.lag(pods, "a", "p", Some(forerunner));
+    fixture.objects.lag(pods, "a", "p", Some(forerunner));
     assert!(
-        bench
+        fixture
             .tokens
-            .verify(&token, bench.tokens.audiences())
+            .verify(&token, fixture.tokens.audiences())
             .await
             .is_ok()
     );
-    bench.objects.remove(pods, "a", "p");
+    fixture.objects.remove(pods, "a", "p");
     assert!(
-        bench
+        fixture
             .tokens
-            .verify(&token, bench.tokens.audiences())
+            .verify(&token, fixture.tokens.audiences())
             .await
             .is_err()
     );

@@ -28,8 +28,8 @@ impl Presence for Living {
     }
 }
 
-fn keeper(objects: &Arc<Fake>, living: &Arc<Living>, ip: [u8; 4]) -> Keeper {
-    Keeper {
+fn reconciler(objects: &Arc<Fake>, living: &Arc<Living>, ip: [u8; 4]) -> EndpointReconciler {
+    EndpointReconciler {
         objects: Arc::clone(objects) as Arc<_>,
         presence: Arc::clone(living) as Arc<_>,
         advertised: Advertised {
@@ -52,8 +52,8 @@ async fn behind(objects: &Fake) -> Vec<String> {
 async fn servers_come_vanish_and_leave() {
     let (objects, living) = (Fake::with(&[]), Arc::<Living>::default());
     let (one, two) = (
-        keeper(&objects, &living, [10, 0, 0, 1]),
-        keeper(&objects, &living, [10, 0, 0, 2]),
+        reconciler(&objects, &living, [10, 0, 0, 1]),
+        reconciler(&objects, &living, [10, 0, 0, 2]),
     );
     one.renew().await.expect("renewed");
     two.renew().await.expect("renewed");
@@ -75,7 +75,7 @@ async fn servers_come_vanish_and_leave() {
 #[tokio::test]
 async fn a_loopback_address_stands_behind_no_service() {
     let (objects, living) = (Fake::with(&[]), Arc::<Living>::default());
-    let local = keeper(&objects, &living, [127, 0, 0, 1]);
+    let local = reconciler(&objects, &living, [127, 0, 0, 1]);
     local.renew().await.expect("renewed");
     let service = objects.get(SERVICES, NAMESPACE, NAME).await.expect("read");
     assert!(service.is_some());

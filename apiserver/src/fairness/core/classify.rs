@@ -148,22 +148,22 @@ enum Subject {
 
 #[derive(Debug)]
 struct Resources {
-    verbs: Words,
-    groups: Words,
-    resources: Words,
-    namespaces: Words,
+    verbs: NameSet,
+    groups: NameSet,
+    resources: NameSet,
+    namespaces: NameSet,
     cluster: bool,
 }
 
 #[derive(Debug)]
 struct Paths {
-    verbs: Words,
+    verbs: NameSet,
     paths: Vec<String>,
 }
 
 /// Any word, or one of a list.
 #[derive(Debug)]
-enum Words {
+enum NameSet {
     Any,
     Of(Vec<String>),
 }
@@ -262,10 +262,10 @@ impl Subject {
 impl Resources {
     fn parse(rule: &Value) -> Self {
         Self {
-            verbs: Words::parse(&rule["verbs"]),
-            groups: Words::parse(&rule["apiGroups"]),
-            resources: Words::parse(&rule["resources"]),
-            namespaces: Words::parse(&rule["namespaces"]),
+            verbs: NameSet::parse(&rule["verbs"]),
+            groups: NameSet::parse(&rule["apiGroups"]),
+            resources: NameSet::parse(&rule["resources"]),
+            namespaces: NameSet::parse(&rule["namespaces"]),
             cluster: rule["clusterScope"].as_bool().unwrap_or_default(),
         }
     }
@@ -285,7 +285,7 @@ impl Resources {
 impl Paths {
     fn parse(rule: &Value) -> Self {
         Self {
-            verbs: Words::parse(&rule["verbs"]),
+            verbs: NameSet::parse(&rule["verbs"]),
             paths: texts(&rule["nonResourceURLs"]),
         }
     }
@@ -300,25 +300,25 @@ fn covers(rule: &str, path: &str) -> bool {
     if rule == "*" || rule == path {
         return true;
     }
-    let folder = rule.strip_suffix('*').unwrap_or(rule);
-    let folder = folder.strip_suffix('/').unwrap_or(folder);
-    path.strip_prefix(folder)
+    let prefix = rule.strip_suffix('*').unwrap_or(rule);
+    let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
+    path.strip_prefix(prefix)
         .is_some_and(|rest| rest.starts_with('/'))
 }
 
-impl Words {
+impl NameSet {
     fn parse(value: &Value) -> Self {
-        let words = texts(value);
-        match words.as_slice() {
+        let names = texts(value);
+        match names.as_slice() {
             [only] if only == "*" => Self::Any,
-            _ => Self::Of(words),
+            _ => Self::Of(names),
         }
     }
 
     fn has(&self, word: &str) -> bool {
         match self {
             Self::Any => true,
-            Self::Of(words) => words.iter().any(|known| known == word),
+            Self::Of(names) => names.iter().any(|known| known == word),
         }
     }
 
@@ -326,7 +326,7 @@ impl Words {
     fn has_resource(&self, info: &RequestInfo) -> bool {
         match self {
             Self::Any => true,
-            Self::Of(words) => words.iter().any(|known| {
+            Self::Of(names) => names.iter().any(|known| {
                 let rest = known.strip_prefix(info.resource.as_str());
                 match (rest, info.subresource.as_str()) {
                     (Some(rest), "") => rest.is_empty(),

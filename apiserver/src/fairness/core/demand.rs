@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// How slowly a wish is forgotten that has passed: half of it in five minutes, at one look in ten seconds.
-const MEMORY: f64 = 0.977;
+const SMOOTHING: f64 = 0.977;
 
 /// The seats that a level wants at a time, summed up since the last look.
 #[derive(Debug)]
@@ -19,11 +19,11 @@ pub(super) struct Demand {
 
 /// What a level has wanted.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Wish {
+pub(super) struct DemandStats {
     /// The most at any time since the last look.
     pub(super) highest: u32,
     /// What it usually wants: up at once, down slowly.
-    pub(super) usual: f64,
+    pub(super) smoothed: f64,
 }
 
 impl Demand {
@@ -47,19 +47,19 @@ impl Demand {
     }
 
     /// Looks, and begins anew.
-    pub(super) fn take(&mut self, now: Duration) -> Wish {
+    pub(super) fn take(&mut self, now: Duration) -> DemandStats {
         self.advance(now);
         if self.seconds > 0.0 {
             let average = self.sum / self.seconds;
             // Rounding may push what is nearly constant below zero.
             let variance = (self.sum_of_squares / self.seconds - average * average).max(0.0);
             let envelope = average + variance.sqrt();
-            let remembered = MEMORY * self.smoothed + (1.0 - MEMORY) * envelope;
+            let remembered = SMOOTHING * self.smoothed + (1.0 - SMOOTHING) * envelope;
             self.smoothed = envelope.max(remembered);
         }
-        let wish = Wish {
+        let stats = DemandStats {
             highest: self.highest,
-            usual: self.smoothed,
+            smoothed: self.smoothed,
         };
         *self = Self {
             wanted: self.wanted,
@@ -67,7 +67,7 @@ impl Demand {
             highest: self.wanted,
             ..Self::new(self.since)
         };
-        wish
+        stats
     }
 
     fn advance(&mut self, now: Duration) {
@@ -90,14 +90,20 @@ mod tests {
         let mut demand = Demand::new(at(0));
         demand.set(10, at(0));
         demand.set(30, at(5));
-        let wish = demand.take(at(10));
-        assert_eq!(wish.highest, 30);
-        assert!((wish.usual - 30.0).abs() < 1e-9, "20 and a deviation of 10");
+        let stats = demand.take(at(10));
+        assert_eq!(stats.highest, 30);
+        assert!(
+            (stats.smoothed - 30.0).abs() < 1e-9,
+            "20 and a deviation of 10"
+        );
         demand.set(0, at(10));
-        let wish = demand.take(at(20));
-        assert_eq!(wish.highest, 30, "it still wanted them when the time began");
-        assert!((wish.usual - 30.0 * MEMORY).abs() < 1e-9);
-        let wish = demand.take(at(30));
-        assert_eq!(wish.highest, 0);
+        let stats = demand.take(at(20));
+        assert_eq!(
+            stats.highest, 30,
+            "it still wanted them when the time began"
+        );
+        assert!((stats.smoothed - 30.0 * SMOOTHING).abs() < 1e-9);
+        let stats = demand.take(at(30));
+        assert_eq!(stats.highest, 0);
     }
 }

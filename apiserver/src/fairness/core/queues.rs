@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::dealer::deal;
 use super::level::Discipline;
-use super::{Refusal, Ticket};
+use super::{Rejection, Ticket};
 
 /// How long a request is thought to take before it is known, in seconds.
 const ESTIMATE: f64 = 0.003;
@@ -32,7 +32,7 @@ pub(super) struct QueueSet {
     progress: f64,
     synced: Duration,
     /// The queue that was last served.
-    robin: usize,
+    last_served: usize,
     /// Requests that have come so far, so that hands are not always looked through from the same end.
     arrivals: usize,
 }
@@ -95,7 +95,7 @@ impl QueueSet {
             busy: 0,
             progress: 0.0,
             synced: now,
-            robin: 0,
+            last_served: 0,
             arrivals: 0,
         };
         set.set_discipline(discipline);
@@ -141,7 +141,7 @@ impl QueueSet {
         hash: u64,
         seats: u32,
         now: Duration,
-    ) -> Result<Vec<Ticket>, Refusal> {
+    ) -> Result<Vec<Ticket>, Rejection> {
         self.sync(now);
         let Discipline::Queue {
             queues,
@@ -150,7 +150,7 @@ impl QueueSet {
         } = self.discipline
         else {
             if !self.fits(seats) {
-                return Err(Refusal::ConcurrencyLimit);
+                return Err(Rejection::ConcurrencyLimit);
             }
             self.start(ticket, None, seats, now);
             return Ok(vec![ticket]);
@@ -159,10 +159,10 @@ impl QueueSet {
         let progress = self.progress;
         let full = self.seats_running >= self.limit;
         let Some(queue) = self.queues.get_mut(index) else {
-            return Err(Refusal::ConcurrencyLimit);
+            return Err(Rejection::ConcurrencyLimit);
         };
         if full && queue.waiting.len() >= length_max {
-            return Err(Refusal::QueueFull);
+            return Err(Rejection::QueueFull);
         }
         if queue.is_idle() {
             queue.start = progress;
@@ -199,7 +199,7 @@ impl QueueSet {
     }
 
     /// A request does not want to wait any longer; `None` when it does not wait.
-    pub(super) fn give_up(&mut self, ticket: Ticket, now: Duration) -> Option<Vec<Ticket>> {
+    pub(super) fn cancel(&mut self, ticket: Ticket, now: Duration) -> Option<Vec<Ticket>> {
         self.sync(now);
         let queue = self.queues.get_mut(self.waiting.remove(&ticket)?)?;
         let place = queue.waiting.iter().position(|w| w.ticket == ticket)?;
@@ -296,7 +296,7 @@ impl QueueSet {
         queue.running += 1;
         queue.start += work(seats);
         queue.bound();
-        self.robin = index;
+        self.last_served = index;
         self.seats_waiting -= seats;
         self.waiting.remove(&first.ticket);
         self.start(first.ticket, Some(index), seats, now);
@@ -312,7 +312,7 @@ impl QueueSet {
         let count = self.queues.len();
         let mut best: Option<(usize, f64)> = None;
         for step in 1..=count {
-            let index = (self.robin + step) % count;
+            let index = (self.last_served + step) % count;
             if let Some(finish) = self.queues[index].finish()
                 && best.is_none_or(|(_, earliest)| finish < earliest)
             {

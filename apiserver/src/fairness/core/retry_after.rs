@@ -9,14 +9,14 @@ const TOO_MANY: u64 = 3;
 
 /// The refused requests of a level.
 #[derive(Debug)]
-pub(super) struct Refusals {
+pub(super) struct RetryAfter {
     /// Seconds, and how many were refused in each; never more entries than `SECONDS_MAX` and one.
     history: VecDeque<(u64, u64)>,
     retry_after: u32,
     raised: Option<u64>,
 }
 
-impl Default for Refusals {
+impl Default for RetryAfter {
     fn default() -> Self {
         Self {
             history: VecDeque::new(),
@@ -26,9 +26,9 @@ impl Default for Refusals {
     }
 }
 
-impl Refusals {
+impl RetryAfter {
     /// Counts a refusal; tells after how many seconds to come again.
-    pub(super) fn note(&mut self, now: Duration) -> u32 {
+    pub(super) fn record(&mut self, now: Duration) -> u32 {
         let second = now.as_secs();
         match self.history.back_mut() {
             Some((last, count)) if *last >= second => *count += 1,
@@ -64,9 +64,9 @@ mod tests {
 
     #[test]
     fn doubles_under_load_and_comes_down_one_by_one() {
-        let mut refusals = Refusals::default();
+        let mut rejections = RetryAfter::default();
         let mut at = |second: u64, times: u32| {
-            let notes = (0..times).map(|_| refusals.note(Duration::from_secs(second)));
+            let notes = (0..times).map(|_| rejections.record(Duration::from_secs(second)));
             notes.last().expect("at least one")
         };
         assert_eq!(at(100, 2), 1);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a limited level never has less than it may not lend, nor more than it may borrow.
 
-use super::demand::Wish;
+use super::demand::DemandStats;
 use super::level::{Config, Discipline};
 
 /// A request may ask for this part of its level's seats.
@@ -53,15 +53,15 @@ impl Sharing {
         }
     }
 
-    pub(super) fn bounds(&self, wish: &Wish, exempt: bool) -> Bounds {
+    pub(super) fn bounds(&self, stats: &DemandStats, exempt: bool) -> Bounds {
         // An exempt level takes what it wants, so what it wants is missing to the others.
         let own = if exempt { u32::MAX } else { self.nominal };
-        let low = f64::from(self.min.max(own.min(wish.highest)));
+        let low = f64::from(self.min.max(own.min(stats.highest)));
         Bounds {
             exempt,
             min: f64::from(self.min),
             low,
-            target: low.max(wish.usual).max(TARGET_MIN),
+            target: low.max(stats.smoothed).max(TARGET_MIN),
             high: f64::from(self.max),
         }
     }
@@ -185,11 +185,11 @@ mod tests {
         };
         let busy = bounds(50, 100, 100.0, 300);
         assert_eq!(lend(200, &[exempt, busy, busy]), [60, 70, 70]);
-        let crowd = Bounds {
+        let demanding = Bounds {
             low: 150.0,
             ..exempt
         };
-        assert_eq!(lend(200, &[crowd, busy, busy]), [150, 50, 50]);
+        assert_eq!(lend(200, &[demanding, busy, busy]), [150, 50, 50]);
         assert!(lend(0, &[]).is_empty());
     }
 }

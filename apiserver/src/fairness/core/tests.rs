@@ -65,7 +65,7 @@ fn a_server_without_objects_has_the_mandatory_ones() {
     for _ in 0..10 {
         assert_eq!(fairness.arrive(&ann, 1, ZERO).outcome, Outcome::Run);
     }
-    let refused = Outcome::Refuse(Refusal::ConcurrencyLimit);
+    let refused = Outcome::Refuse(Rejection::ConcurrencyLimit);
     assert_eq!(fairness.arrive(&ann, 1, ZERO).outcome, refused);
     assert_eq!(fairness.refuse(&ann, ZERO), 1);
     let admin = Flow {
@@ -94,7 +94,7 @@ fn idle_levels_lend_what_they_may() {
         running += u32::from(arrived.outcome == Outcome::Run);
     }
     assert_eq!((limit, running), (33, 33));
-    let refused = Outcome::Refuse(Refusal::QueueFull);
+    let refused = Outcome::Refuse(Rejection::QueueFull);
     assert_eq!(fairness.arrive(&ann, 1, ZERO).outcome, refused);
     // Ten seconds later it is clear that the other level leaves its seats empty.
     let started = fairness.rebalance(REBALANCE_PERIOD);
@@ -148,10 +148,13 @@ fn whoever_waits_is_started_or_gives_up() {
         (first.outcome, second.outcome),
         (Outcome::Wait, Outcome::Wait)
     );
-    assert_eq!(fairness.give_up(second.ticket, ZERO), GivenUp::Left(vec![]));
-    assert_eq!(fairness.give_up(wide.ticket, ZERO), GivenUp::Running);
+    assert_eq!(
+        fairness.cancel(second.ticket, ZERO),
+        Cancelled::Left(vec![])
+    );
+    assert_eq!(fairness.cancel(wide.ticket, ZERO), Cancelled::Running);
     assert_eq!(fairness.leave(wide.ticket, ZERO), [first.ticket]);
-    assert_eq!(fairness.give_up(first.ticket, ZERO), GivenUp::Running);
+    assert_eq!(fairness.cancel(first.ticket, ZERO), Cancelled::Running);
     assert_eq!(fairness.leave(first.ticket, ZERO), []);
     assert_eq!(fairness.leave(first.ticket, ZERO), []);
 }
@@ -160,7 +163,7 @@ fn whoever_waits_is_started_or_gives_up() {
 fn waiting_takes_a_part_of_the_time() {
     assert_eq!(wait_max(Duration::from_secs(60)), Duration::from_secs(15));
     assert_eq!(wait_max(Duration::from_secs(600)), WAIT_MAX);
-    assert_eq!(Refusal::QueueFull.reason(), "queue-full");
+    assert_eq!(Rejection::QueueFull.reason(), "queue-full");
 }
 
 #[derive(Debug, Clone)]
@@ -225,8 +228,8 @@ impl History {
             }
             Step::GiveUp(n) => {
                 if let Some(ticket) = pick(&self.waiting, n) {
-                    let answer = self.fairness.give_up(ticket, now);
-                    let GivenUp::Left(started) = answer else {
+                    let answer = self.fairness.cancel(ticket, now);
+                    let Cancelled::Left(started) = answer else {
                         panic!("it was not started");
                     };
                     self.waiting.remove(&ticket);

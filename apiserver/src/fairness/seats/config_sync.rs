@@ -29,7 +29,7 @@ const LEVELS: Resource = Resource {
     name: "prioritylevelconfigurations",
 };
 /// Changes come in bursts, at the first start for example.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// How often a failed write is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -47,28 +47,28 @@ pub(super) fn start(seats: &Arc<Seats>, objects: &Arc<dyn Objects>, shutdown: &S
         });
         receiver
     };
-    let follower = Follower {
+    let config_sync = ConfigSync {
         seats: Arc::clone(seats),
         objects: Arc::clone(objects),
-        schemas: Known::new(follow(SCHEMAS)),
-        levels: Known::new(follow(LEVELS)),
+        schemas: WatchedObjects::new(follow(SCHEMAS)),
+        levels: WatchedObjects::new(follow(LEVELS)),
     };
-    spawn("fairness-config", TaskKind::Critical, follower.run());
+    spawn("fairness-config", TaskKind::Critical, config_sync.run());
 }
 
 /// What exists of one kind.
-struct Known {
+struct WatchedObjects {
     changes: mpsc::Receiver<Change>,
     objects: BTreeMap<String, Value>,
-    whole: bool,
+    synced: bool,
 }
 
-impl Known {
+impl WatchedObjects {
     fn new(changes: mpsc::Receiver<Change>) -> Self {
         Self {
             changes,
             objects: BTreeMap::new(),
-            whole: false,
+            synced: false,
         }
     }
 
@@ -77,7 +77,7 @@ impl Known {
         match change {
             Change::Reset(all) => {
                 self.objects = all.into_iter().map(|one| (name(&one), one)).collect();
-                self.whole = true;
+                self.synced = true;
             }
             Change::Set(object) => drop(self.objects.insert(name(&object), object)),
             Change::Removed { name, .. } => drop(self.objects.remove(&name)),
@@ -89,14 +89,14 @@ impl Known {
     }
 }
 
-struct Follower {
+struct ConfigSync {
     seats: Arc<Seats>,
     objects: Arc<dyn Objects>,
-    schemas: Known,
-    levels: Known,
+    schemas: WatchedObjects,
+    levels: WatchedObjects,
 }
 
-impl Follower {
+impl ConfigSync {
     async fn run(mut self) {
         let mut due: Option<Instant> = None;
         loop {
@@ -106,7 +106,7 @@ impl Follower {
                 Some(at) => match tokio::time::timeout_at(at, self.next()).await {
                     Ok(changed) => changed,
                     Err(_) => {
-                        due = self.digest().await.map(|again| Instant::now() + again);
+                        due = self.sync().await.map(|again| Instant::now() + again);
                         continue;
                     }
                 },
@@ -114,8 +114,8 @@ impl Follower {
             if changed.is_none() {
                 return;
             }
-            if self.schemas.whole && self.levels.whole {
-                let soon = Instant::now() + SETTLE;
+            if self.schemas.synced && self.levels.synced {
+                let soon = Instant::now() + DEBOUNCE;
                 due = Some(due.map_or(soon, |at| at.min(soon)));
             }
         }
@@ -132,7 +132,7 @@ impl Follower {
     }
 
     /// Returns when to try again, if something failed.
-    async fn digest(&self) -> Option<Duration> {
+    async fn sync(&self) -> Option<Duration> {
         let (schemas, levels) = (self.schemas.all(), self.levels.all());
         let classifier = self.seats.configure(&schemas, &levels);
         let mut again = None;
@@ -160,12 +160,12 @@ fn stale(schemas: &[Value], classifier: &Classifier, now: Timestamp) -> Vec<Valu
         let mut conditions = conditions.cloned().unwrap_or_default();
         let is_it = |condition: &&mut Value| condition["type"] == wanted["type"];
         let present = conditions.iter_mut().find(is_it);
-        let told = |condition: &Value| {
+        let is_current = |condition: &Value| {
             ["status", "reason", "message"]
                 .iter()
                 .all(|field| condition[*field] == wanted[*field])
         };
-        if present.as_deref().is_some_and(told) {
+        if present.as_deref().is_some_and(is_current) {
             return None;
         }
         wanted["lastTransitionTime"] = format_time(now).into();

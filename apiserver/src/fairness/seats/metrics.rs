@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
 use crate::fairness::core::classify::Id;
-use crate::fairness::core::{Fairness, Refusal};
+use crate::fairness::core::{Fairness, Rejection};
 
 const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
@@ -69,7 +69,7 @@ pub(super) struct Route {
     executing: Gauge,
     dispatched: Counter,
     waits: Histogram,
-    waits_in_vain: Histogram,
+    rejected_waits: Histogram,
 }
 
 impl Default for Route {
@@ -83,7 +83,7 @@ impl Default for Route {
             executing: Gauge::default(),
             dispatched: Counter::default(),
             waits: Histogram::new(BUCKETS),
-            waits_in_vain: Histogram::new(BUCKETS),
+            rejected_waits: Histogram::new(BUCKETS),
         }
     }
 }
@@ -108,17 +108,17 @@ impl FlowMetrics {
             );
             registry.register(
                 "current_executing_requests",
-                "Requests that have seats; of watches, those that begin.",
+                "Executing requests; a watch counts until its initial events are sent.",
                 metrics.executing.clone(),
             );
             registry.register(
                 "dispatched_requests",
-                "Requests that got their seats.",
+                "Dispatched requests.",
                 metrics.dispatched.clone(),
             );
             registry.register(
                 "rejected_requests",
-                "Requests that got no seats.",
+                "Requests rejected by flow control.",
                 metrics.refused.clone(),
             );
             registry.register(
@@ -128,12 +128,12 @@ impl FlowMetrics {
             );
             registry.register(
                 "nominal_limit_seats",
-                "Seats that a level's shares give it.",
+                "Nominal seat limit of a priority level.",
                 metrics.nominal.clone(),
             );
             registry.register(
                 "current_limit_seats",
-                "Seats that a level has now, with what is lent.",
+                "Current seat limit of a priority level, after lending and borrowing.",
                 metrics.limit.clone(),
             );
         });
@@ -156,8 +156,8 @@ impl FlowMetrics {
         }
     }
 
-    pub(super) fn refused(&self, route: &Route, refusal: Refusal) {
-        let reason = refusal.reason();
+    pub(super) fn refused(&self, route: &Route, rejection: Rejection) {
+        let reason = rejection.reason();
         self.refused
             .get_or_create(&route.labels.refused(reason))
             .inc();
@@ -172,12 +172,12 @@ impl FlowMetrics {
             self.waiting.remove(labels);
             self.executing.remove(labels);
             self.dispatched.remove(labels);
-            for refusal in [
-                Refusal::QueueFull,
-                Refusal::ConcurrencyLimit,
-                Refusal::TimedOut,
+            for rejection in [
+                Rejection::QueueFull,
+                Rejection::ConcurrencyLimit,
+                Rejection::TimedOut,
             ] {
-                self.refused.remove(&labels.refused(refusal.reason()));
+                self.refused.remove(&labels.refused(rejection.reason()));
             }
             for execute in ["true", "false"] {
                 self.waits.remove(&labels.waited(execute));
@@ -217,7 +217,7 @@ impl Route {
         let executing = metrics.executing.get_or_create(&labels).clone();
         let dispatched = metrics.dispatched.get_or_create(&labels).clone();
         let waits = metrics.waits.get_or_create(&labels.waited("true")).clone();
-        let waits_in_vain = metrics.waits.get_or_create(&labels.waited("false")).clone();
+        let rejected_waits = metrics.waits.get_or_create(&labels.waited("false")).clone();
         Self {
             schema_uid: uid(&schema.uid),
             level_uid: uid(level_uid),
@@ -226,7 +226,7 @@ impl Route {
             executing,
             dispatched,
             waits,
-            waits_in_vain,
+            rejected_waits,
         }
     }
 
@@ -240,7 +240,7 @@ impl Route {
         self.waiting.inc();
     }
 
-    pub(super) fn waits_no_more(&self) {
+    pub(super) fn dequeued(&self) {
         self.waiting.dec();
     }
 
@@ -248,7 +248,7 @@ impl Route {
         let waits = if for_seats {
             &self.waits
         } else {
-            &self.waits_in_vain
+            &self.rejected_waits
         };
         waits.observe(time.as_secs_f64());
     }

@@ -21,58 +21,58 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::metrics::Route;
-use super::work::{self, Reach};
+use super::work::{self, WorkEstimate};
 use super::{Seat, Seats};
 use crate::access::user::User;
 use crate::http::request::{Body, BoxError, RequestInfo};
 
 /// How often answers are looked at. One that has not moved since the last look is its reader's affair.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(250);
+pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// An answer that takes longer is bound by its reader, not by the server.
 const HOLD_MAX: Duration = Duration::from_secs(10);
 
 /// See the module's words. Clones are the same place; gRPC methods find it in the request's extensions.
 #[derive(Clone)]
-pub(crate) struct Place(Arc<Inner>);
+pub(crate) struct RequestPermit(Arc<Inner>);
 
 struct Inner {
     seats: Arc<Seats>,
     user: Arc<User>,
     route: OnceLock<Arc<Route>>,
-    held: Mutex<Option<Seat>>,
+    seat: Mutex<Option<Seat>>,
     /// Whether the answer has moved since the last look.
-    moved: AtomicBool,
+    progressed: AtomicBool,
 }
 
-impl Place {
+impl RequestPermit {
     /// A place without seats.
     pub(crate) fn new(seats: &Arc<Seats>, user: &Arc<User>) -> Self {
         Self(Arc::new(Inner {
             seats: Arc::clone(seats),
             user: Arc::clone(user),
             route: OnceLock::new(),
-            held: Mutex::new(None),
-            moved: AtomicBool::new(false),
+            seat: Mutex::new(None),
+            progressed: AtomicBool::new(false),
         }))
     }
 
     /// Waits for seats, or refuses.
-    pub(crate) async fn enter(&self, info: &RequestInfo, reach: Reach) -> Result<(), Status> {
+    pub(crate) async fn enter(&self, info: &RequestInfo, work: WorkEstimate) -> Result<(), Status> {
         let Inner { seats, user, .. } = &*self.0;
         let (flow, route) = seats.classify(user, info);
         // A request enters once.
         drop(self.0.route.set(Arc::clone(&route)));
-        let wanted = work::seats(info, reach, &seats.objects);
+        let wanted = work::seats(info, work, &seats.objects);
         let seat = seats
             .enter(&flow, &route, wanted, info.is_read_only())
             .await?;
-        let before = self.0.held.lock().replace(seat);
+        let before = self.0.seat.lock().replace(seat);
         drop(before);
         Ok(())
     }
 
     /// Gives the seats back, at once or while the answer is sent, and tells which way the request went.
-    pub(crate) fn hand_on(&self, mut response: Response<Body>) -> Response<Body> {
+    pub(crate) fn attach_to(&self, mut response: Response<Body>) -> Response<Body> {
         if let Some(route) = self.0.route.get() {
             route.label(response.headers_mut());
         }
@@ -81,31 +81,31 @@ impl Place {
             self.0.release();
             return response;
         }
-        self.0.seats.handed_on.add(&self.0);
-        let place = self.clone();
-        response.map(|body| Followed { body, place }.boxed_unsync())
+        self.0.seats.open_responses.add(&self.0);
+        let permit = self.clone();
+        response.map(|body| PermitBody { body, permit }.boxed_unsync())
     }
 }
 
 impl Inner {
     fn holds(&self) -> bool {
-        self.held.lock().is_some()
+        self.seat.lock().is_some()
     }
 
     fn release(&self) {
         // Not under the lock: giving back takes another one.
-        let seat = self.held.lock().take();
+        let seat = self.seat.lock().take();
         drop(seat);
     }
 }
 
 /// The body of an answer that is made while it is sent.
-struct Followed {
+struct PermitBody {
     body: Body,
-    place: Place,
+    permit: RequestPermit,
 }
 
-impl HttpBody for Followed {
+impl HttpBody for PermitBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -115,8 +115,8 @@ impl HttpBody for Followed {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
         match &polled {
-            Poll::Ready(Some(Ok(_))) => self.place.0.moved.store(true, Ordering::Relaxed),
-            Poll::Pending | Poll::Ready(None | Some(Err(_))) => self.place.0.release(),
+            Poll::Ready(Some(Ok(_))) => self.permit.0.progressed.store(true, Ordering::Relaxed),
+            Poll::Pending | Poll::Ready(None | Some(Err(_))) => self.permit.0.release(),
         }
         polled
     }
@@ -132,45 +132,45 @@ impl HttpBody for Followed {
 
 /// Answers that hold seats while they are sent. Bounded by the seats, but for those that ended since the last look.
 #[derive(Default)]
-pub(super) struct HandedOn(Mutex<VecDeque<Answer>>);
+pub(super) struct OpenResponses(Mutex<VecDeque<OpenResponse>>);
 
-struct Answer {
-    place: Weak<Inner>,
+struct OpenResponse {
+    permit: Weak<Inner>,
     since: Instant,
-    look_at: Instant,
+    check_at: Instant,
 }
 
-impl HandedOn {
-    fn add(&self, place: &Arc<Inner>) {
+impl OpenResponses {
+    fn add(&self, permit: &Arc<Inner>) {
         let since = Instant::now();
-        self.0.lock().push_back(Answer {
-            place: Arc::downgrade(place),
+        self.0.lock().push_back(OpenResponse {
+            permit: Arc::downgrade(permit),
             since,
-            look_at: since + LOOK_EVERY,
+            check_at: since + STALL_CHECK_INTERVAL,
         });
     }
 
     /// Takes the seats of those that do not move.
-    pub(super) fn look(&self) {
+    pub(super) fn release_stalled(&self) {
         let now = Instant::now();
         let due = {
-            let mut answers = self.0.lock();
+            let mut responses = self.0.lock();
             // In the order of their times, as each is put at the end.
-            let due = answers.partition_point(|answer| answer.look_at <= now);
-            answers.drain(..due).collect::<Vec<_>>()
+            let due = responses.partition_point(|response| response.check_at <= now);
+            responses.drain(..due).collect::<Vec<_>>()
         };
-        for answer in due {
-            let Some(place) = answer.place.upgrade().filter(|place| place.holds()) else {
+        for response in due {
+            let Some(permit) = response.permit.upgrade().filter(|permit| permit.holds()) else {
                 continue;
             };
-            let moves = place.moved.swap(false, Ordering::Relaxed);
-            if !moves || now.duration_since(answer.since) >= HOLD_MAX {
-                place.release();
+            let progressed = permit.progressed.swap(false, Ordering::Relaxed);
+            if !progressed || now.duration_since(response.since) >= HOLD_MAX {
+                permit.release();
                 continue;
             }
-            self.0.lock().push_back(Answer {
-                look_at: now + LOOK_EVERY,
-                ..answer
+            self.0.lock().push_back(OpenResponse {
+                check_at: now + STALL_CHECK_INTERVAL,
+                ..response
             });
         }
     }

@@ -12,14 +12,14 @@ use serde_json::json;
 
 use super::*;
 use crate::access::authn::Peer;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::Caller;
 use crate::bootstrap;
 use crate::http::request::{Body, BoxError, empty};
 use crate::http::respond;
 use crate::objects::fake::Fake;
 use crate::objects::{Change, Resource};
-use crate::server::chain::{Edge, Handler, Load, Parts, fixture};
+use crate::server::chain::{FilterChain, FlowControl, Handler, Parts, fixture};
 
 /// How long the stand-in behind the chain works on a request.
 const WORK: Duration = Duration::from_millis(100);
@@ -34,12 +34,12 @@ const LEVELS: Resource = Resource {
 };
 
 /// A body whose pieces are ready at once, and which then ends or goes on for ever.
-fn pieces(count: usize, ends: bool) -> Response<Body> {
-    let pieces = futures::stream::iter(0..count)
+fn chunks(count: usize, ends: bool) -> Response<Body> {
+    let chunks = futures::stream::iter(0..count)
         .map(|_| Ok::<_, BoxError>(http_body::Frame::data(bytes::Bytes::from_static(b"piece"))));
     Response::new(match ends {
-        true => StreamBody::new(pieces).boxed_unsync(),
-        false => StreamBody::new(pieces.chain(futures::stream::pending())).boxed_unsync(),
+        true => StreamBody::new(chunks).boxed_unsync(),
+        false => StreamBody::new(chunks.chain(futures::stream::pending())).boxed_unsync(),
     })
 }
 
@@ -50,8 +50,8 @@ fn worker() -> Handler {
             let info = caller.info;
             match (info.verb.as_str(), info.name.as_str()) {
                 (_, "stuck") => std::future::pending().await,
-                ("watch", _) => return pieces(2, false),
-                ("list", _) => return pieces(3, true),
+                ("watch", _) => return chunks(2, false),
+                ("list", _) => return chunks(3, true),
                 _ => tokio::time::sleep(WORK).await,
             }
             respond::json(&json!({}))
@@ -86,8 +86,8 @@ fn schema(name: &str, level: &str) -> Value {
     })
 }
 
-fn edge(seats: u32) -> Arc<Edge> {
-    let authorizer = Live::new();
+fn chain(seats: u32) -> Arc<FilterChain> {
+    let authorizer = ClusterAuthorizer::new();
     authorizer.apply(
         "clusterroles",
         Change::Set(json!({"metadata": {"name": "r"}, "rules": [
@@ -99,8 +99,8 @@ fn edge(seats: u32) -> Arc<Edge> {
         "roleRef": {"kind": "ClusterRole", "name": "r"},
         "subjects": [{"kind": "Group", "name": "system:authenticated"}]})),
     );
-    Edge::new(Parts {
-        load: Load::Fair {
+    FilterChain::new(Parts {
+        load: FlowControl::Fair {
             seats,
             objects: Arc::new(|_, _| 0),
         },
@@ -109,36 +109,36 @@ fn edge(seats: u32) -> Arc<Edge> {
 }
 
 /// The same with one level for everybody, whose queues are so long.
-fn narrow(seats: u32, length: usize) -> Arc<Edge> {
-    let edge = edge(seats);
-    seats_of(&edge).configure(&[schema("all", "narrow")], &[level(length)]);
-    edge
+fn narrow(seats: u32, length: usize) -> Arc<FilterChain> {
+    let chain = chain(seats);
+    seats_of(&chain).configure(&[schema("all", "narrow")], &[level(length)]);
+    chain
 }
 
-fn seats_of(edge: &Edge) -> &Arc<Seats> {
-    edge.seats().expect("fair")
+fn seats_of(chain: &FilterChain) -> &Arc<Seats> {
+    chain.seats().expect("fair")
 }
 
 /// Seats of the level that are in use, and that are waited for.
-fn usage(edge: &Edge) -> (u32, u32) {
-    let state = seats_of(edge).state.lock();
+fn usage(chain: &FilterChain) -> (u32, u32) {
+    let state = seats_of(chain).state.lock();
     assert!(state.waiting.len() < 1000);
     let usage = state.core.usage("narrow").expect("a level");
     (usage.running, usage.waiting)
 }
 
-type Answering = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+type PendingResponse = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// A request on its way; dropping it is what happens when its client goes away.
-fn send(edge: &Arc<Edge>, user: User, path: &str) -> Answering {
-    let edge = Arc::clone(edge);
+fn send(chain: &Arc<FilterChain>, user: User, path: &str) -> PendingResponse {
+    let chain = Arc::clone(chain);
     let request = Request::get(path).body(empty()).expect("a request");
     Box::pin(async move {
         let peer = Peer {
             user: Some(Arc::new(user)),
             address: None,
         };
-        edge.handle(&peer, request).await
+        chain.handle(&peer, request).await
     })
 }
 
@@ -146,8 +146,8 @@ fn user(name: &str) -> User {
     User::authenticated(name, Vec::<String>::new())
 }
 
-fn stuck(edge: &Arc<Edge>) -> Answering {
-    send(edge, user("slow"), "/api/v1/namespaces/a/pods/stuck")
+fn stuck(chain: &Arc<FilterChain>) -> PendingResponse {
+    send(chain, user("slow"), "/api/v1/namespaces/a/pods/stuck")
 }
 
 async fn status_of(response: Response<Body>) -> (u16, HeaderMap, Value) {
@@ -157,122 +157,122 @@ async fn status_of(response: Response<Body>) -> (u16, HeaderMap, Value) {
     (head.status.as_u16(), head.headers, body)
 }
 
-fn metrics(edge: &Edge) -> String {
-    let answer = edge.admin.handle("/metrics", None).expect("metrics");
+fn metrics(chain: &FilterChain) -> String {
+    let answer = chain.admin.handle("/metrics", None).expect("metrics");
     let body = answer.into_body().collect().now_or_never().expect("whole");
     String::from_utf8(body.expect("a body").to_bytes().into()).expect("text")
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_one_user_leaves_another_fast() {
-    let edge = narrow(10, 50);
+    let chain = narrow(10, 50);
     let path = format!("{PODS}/p");
-    let flood = (0..100).map(|_| send(&edge, user("flood"), &path));
+    let flood = (0..100).map(|_| send(&chain, user("flood"), &path));
     let flood = spawn("flood", TaskKind::Background, join_all(flood));
     tokio::time::sleep(WORK / 10).await;
-    assert_eq!(usage(&edge), (10, 90));
+    assert_eq!(usage(&chain), (10, 90));
     for _ in 0..4 {
         let since = Instant::now();
-        assert_eq!(send(&edge, user("jane"), &path).await.status(), 200);
+        assert_eq!(send(&chain, user("jane"), &path).await.status(), 200);
         // One turn of waiting and one of work, while the flood needs ten of each.
         assert!(since.elapsed() <= WORK * 2, "{:?}", since.elapsed());
     }
-    assert!(usage(&edge).1 > 0, "the flood still waits");
+    assert!(usage(&chain).1 > 0, "the flood still waits");
     let answers = flood.await.expect("no panic");
     assert!(answers.iter().all(|answer| answer.status() == 200));
-    assert_eq!(usage(&edge), (0, 0));
+    assert_eq!(usage(&chain), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn administrators_and_streams_need_no_room() {
-    let edge = narrow(1, 5);
-    let mut holder = stuck(&edge);
+    let chain = narrow(1, 5);
+    let mut holder = stuck(&chain);
     assert!(futures::poll!(&mut holder).is_pending());
     let path = format!("{PODS}/p");
-    let answer = send(&edge, User::apiserver(), &path).await;
+    let answer = send(&chain, User::apiserver(), &path).await;
     assert_eq!(answer.status(), 200);
     let headers = answer.headers();
     assert!(headers.contains_key("x-kubernetes-pf-prioritylevel-uid"));
     // No agent is there to stream from; what counts is that nobody waits.
-    let log = send(&edge, user("jane"), &format!("{path}/log")).await;
+    let log = send(&chain, user("jane"), &format!("{path}/log")).await;
     assert_ne!(log.status(), 429);
-    assert_eq!(usage(&edge), (1, 0));
+    assert_eq!(usage(&chain), (1, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_gives_its_seat_back_once_its_state_is_out() {
-    let edge = narrow(1, 5);
+    let chain = narrow(1, 5);
     let path = format!("{PODS}?watch=true");
-    let mut watch = send(&edge, user("jane"), &path).await.into_body();
-    assert_eq!(usage(&edge), (1, 0));
+    let mut watch = send(&chain, user("jane"), &path).await.into_body();
+    assert_eq!(usage(&chain), (1, 0));
     for _ in 0..2 {
         assert!(watch.frame().await.expect("a piece").is_ok());
-        assert_eq!(usage(&edge), (1, 0));
+        assert_eq!(usage(&chain), (1, 0));
     }
     assert!(watch.frame().now_or_never().is_none(), "no more for now");
-    assert_eq!(usage(&edge), (0, 0));
-    let other = send(&edge, user("bob"), &format!("{PODS}/p")).await;
+    assert_eq!(usage(&chain), (0, 0));
+    let other = send(&chain, user("bob"), &format!("{PODS}/p")).await;
     assert_eq!(other.status(), 200);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_list_gives_its_seat_back_at_its_end_or_with_its_client() {
-    let edge = narrow(1, 5);
-    let list = send(&edge, user("jane"), PODS).await;
-    assert_eq!(usage(&edge), (1, 0));
+    let chain = narrow(1, 5);
+    let list = send(&chain, user("jane"), PODS).await;
+    assert_eq!(usage(&chain), (1, 0));
     list.into_body().collect().await.expect("a list");
-    assert_eq!(usage(&edge), (0, 0));
-    let list = send(&edge, user("jane"), PODS).await;
-    assert_eq!(usage(&edge), (1, 0));
+    assert_eq!(usage(&chain), (0, 0));
+    let list = send(&chain, user("jane"), PODS).await;
+    assert_eq!(usage(&chain), (1, 0));
     drop(list);
-    assert_eq!(usage(&edge), (0, 0));
+    assert_eq!(usage(&chain), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_reader_keeps_nobody_waiting() {
-    let edge = edge(1);
+    let chain = chain(1);
     let fake = Fake::with(&[(SCHEMAS, schema("all", "narrow")), (LEVELS, level(5))]);
     let (objects, shutdown): (Arc<dyn Objects>, _) = (fake, Shutdown::new());
-    let seats = seats_of(&edge);
+    let seats = seats_of(&chain);
     seats.start(&objects, &shutdown);
     while !seats.is_configured() {
         tokio::time::sleep(WORK).await;
     }
     // Nobody reads it.
-    let list = send(&edge, user("slow"), PODS).await;
-    assert_eq!(usage(&edge), (1, 0));
+    let list = send(&chain, user("slow"), PODS).await;
+    assert_eq!(usage(&chain), (1, 0));
     let since = Instant::now();
-    let other = send(&edge, user("jane"), &format!("{PODS}/p")).await;
+    let other = send(&chain, user("jane"), &format!("{PODS}/p")).await;
     assert_eq!(other.status(), 200);
-    assert!(since.elapsed() <= LOOK_EVERY * 2 + WORK);
+    assert!(since.elapsed() <= STALL_CHECK_INTERVAL * 2 + WORK);
     // And the slow one gets the rest all the same.
     let list = list.into_body().collect().await.expect("a list");
     assert_eq!(list.to_bytes().len(), 15);
-    assert_eq!(usage(&edge), (0, 0));
+    assert_eq!(usage(&chain), (0, 0));
     shutdown.trigger();
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_server_was_ready_before_all_default_levels_had_arrived() {
-    let edge = edge(1);
+    let chain = chain(1);
     let fake = Fake::with(&[(SCHEMAS, schema("all", "narrow")), (LEVELS, level(5))]);
     let objects: Arc<dyn Objects> = Arc::clone(&fake) as Arc<dyn Objects>;
     let shutdown = Shutdown::new();
-    let seats = seats_of(&edge);
+    let seats = seats_of(&chain);
     seats.start(&objects, &shutdown);
     while !seats.is_configured() {
         tokio::time::sleep(WORK).await;
     }
     assert!(seats.has_schema("all") && seats.has_level("narrow"));
-    assert!(!bootstrap::has_arrived_at(seats));
+    assert!(!bootstrap::flow_control_loaded(seats));
     let services = "10.96.0.0/12".parse().expect("a range");
     let made = bootstrap::reconcile(&*objects, services).await;
     made.expect("the rest is made");
     // The stand-in tells of changes to nobody who follows already.
-    let next = self::edge(1);
+    let next = self::chain(1);
     let seats = seats_of(&next);
     seats.start(&objects, &shutdown);
-    while !bootstrap::has_arrived_at(seats) {
+    while !bootstrap::flow_control_loaded(seats) {
         tokio::time::sleep(WORK).await;
     }
     shutdown.trigger();
@@ -280,37 +280,37 @@ async fn a_server_was_ready_before_all_default_levels_had_arrived() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_goes_away_frees_its_place() {
-    let edge = narrow(1, 5);
-    let mut holder = stuck(&edge);
+    let chain = narrow(1, 5);
+    let mut holder = stuck(&chain);
     assert!(futures::poll!(&mut holder).is_pending());
     let path = format!("{PODS}/p");
-    let [mut first, mut second] = ["ann", "bob"].map(|name| send(&edge, user(name), &path));
+    let [mut first, mut second] = ["ann", "bob"].map(|name| send(&chain, user(name), &path));
     assert!(futures::poll!(&mut first).is_pending());
     assert!(futures::poll!(&mut second).is_pending());
-    assert_eq!(usage(&edge), (1, 2));
+    assert_eq!(usage(&chain), (1, 2));
     drop(first);
-    assert_eq!(usage(&edge), (1, 1));
+    assert_eq!(usage(&chain), (1, 1));
     // It is told that it may start, and its client goes away before it has heard of it.
     drop(holder);
-    assert_eq!(usage(&edge), (1, 0));
+    assert_eq!(usage(&chain), (1, 0));
     drop(second);
-    assert_eq!(usage(&edge), (0, 0));
-    assert!(seats_of(&edge).state.lock().waiting.is_empty());
-    assert_eq!(send(&edge, user("eve"), &path).await.status(), 200);
+    assert_eq!(usage(&chain), (0, 0));
+    assert!(seats_of(&chain).state.lock().waiting.is_empty());
+    assert_eq!(send(&chain, user("eve"), &path).await.status(), 200);
 }
 
 #[tokio::test(start_paused = true)]
 async fn whoever_does_not_fit_is_told_so() {
-    let edge = narrow(1, 1);
-    let mut holder = stuck(&edge);
+    let chain = narrow(1, 1);
+    let mut holder = stuck(&chain);
     assert!(futures::poll!(&mut holder).is_pending());
     let path = format!("{PODS}/p");
     // Two queues for the flow, with room for one each.
-    let mut waiting = [(); 2].map(|()| send(&edge, user("jane"), &path));
+    let mut waiting = [(); 2].map(|()| send(&chain, user("jane"), &path));
     for one in &mut waiting {
         assert!(futures::poll!(one).is_pending());
     }
-    let refused = send(&edge, user("jane"), &path).await;
+    let refused = send(&chain, user("jane"), &path).await;
     let check = |(code, headers, body): (u16, HeaderMap, Value)| {
         assert_eq!(
             (code, &headers["retry-after"]),
@@ -332,8 +332,8 @@ async fn whoever_does_not_fit_is_told_so() {
         check(status_of(one).await);
     }
     assert_eq!(since.elapsed().as_secs(), 15);
-    assert_eq!(usage(&edge), (1, 0));
-    let text = metrics(&edge);
+    assert_eq!(usage(&chain), (1, 0));
+    let text = metrics(&chain);
     let labels = "priority_level=\"narrow\",flow_schema=\"all\"";
     for line in [
         format!("rejected_requests_total{{{labels},reason=\"queue-full\"}} 1"),
@@ -353,30 +353,30 @@ async fn whoever_does_not_fit_is_told_so() {
 
 #[tokio::test(start_paused = true)]
 async fn grpc_calls_enter_by_themselves() {
-    let authorizer = Live::new();
+    let authorizer = ClusterAuthorizer::new();
     let call: Handler = Arc::new(|_, request: Request<Body>| {
         Box::pin(async move {
-            let place = request
+            let permit = request
                 .extensions()
-                .get::<Place>()
-                .expect("a place")
+                .get::<RequestPermit>()
+                .expect("present")
                 .clone();
             let uri = PODS.parse().expect("a path");
             let info = RequestInfo::resolve(&http::Method::GET, &uri);
-            match place.enter(&info, Reach::default()).await {
+            match permit.enter(&info, WorkEstimate::default()).await {
                 Ok(()) => std::future::pending().await,
                 Err(status) => respond::grpc_status(&status),
             }
         })
     });
-    let edge = Edge::new(Parts {
-        load: Load::Fair {
+    let chain = FilterChain::new(Parts {
+        load: FlowControl::Fair {
             seats: 1,
             objects: Arc::new(|_, _| 0),
         },
         ..fixture::parts(authorizer, call)
     });
-    seats_of(&edge).configure(&[schema("all", "narrow")], &[level(0)]);
+    seats_of(&chain).configure(&[schema("all", "narrow")], &[level(0)]);
     let peer = Peer {
         user: Some(Arc::new(user("jane"))),
         address: None,
@@ -386,10 +386,10 @@ async fn grpc_calls_enter_by_themselves() {
         let request = request.header(http::header::CONTENT_TYPE, "application/grpc");
         request.body(empty()).expect("a request")
     };
-    let mut holder = Box::pin(edge.handle(&peer, request()));
+    let mut holder = Box::pin(chain.handle(&peer, request()));
     assert!(futures::poll!(&mut holder).is_pending());
-    assert_eq!(usage(&edge), (1, 0));
-    let refused = edge.handle(&peer, request()).await;
+    assert_eq!(usage(&chain), (1, 0));
+    let refused = chain.handle(&peer, request()).await;
     // RESOURCE_EXHAUSTED
     assert_eq!(refused.headers()["grpc-status"], "8");
     assert_eq!(
@@ -398,19 +398,19 @@ async fn grpc_calls_enter_by_themselves() {
     );
     // A call that hangs is ended, and its seat is free.
     assert_eq!(holder.await.headers()["grpc-status"], "4");
-    assert_eq!(usage(&edge), (0, 0));
+    assert_eq!(usage(&chain), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn schemas_are_told_whether_their_levels_exist() {
-    let edge = edge(10);
-    let mut told = schema("told", "narrow");
-    told["status"]["conditions"] = json!([
+    let chain = chain(10);
+    let mut marked = schema("marked", "narrow");
+    marked["status"]["conditions"] = json!([
         {"type": "Other", "status": "True"},
         {"type": "Dangling", "status": "True", "reason": "NotFound", "message": "as it was"},
     ]);
     let fake = Fake::with(&[
-        (SCHEMAS, told),
+        (SCHEMAS, marked),
         (SCHEMAS, schema("lost", "nowhere")),
         (LEVELS, level(5)),
     ]);
@@ -426,7 +426,7 @@ async fn schemas_are_told_whether_their_levels_exist() {
     };
     for writes in [2, 2] {
         let shutdown = Shutdown::new();
-        seats_of(&edge).start(&objects, &shutdown);
+        seats_of(&chain).start(&objects, &shutdown);
         tokio::time::sleep(WORK * 10).await;
         shutdown.trigger();
         assert_eq!(
@@ -436,7 +436,10 @@ async fn schemas_are_told_whether_their_levels_exist() {
         );
     }
     assert_eq!(
-        (&condition("told")["status"], &condition("told")["reason"]),
+        (
+            &condition("marked")["status"],
+            &condition("marked")["reason"]
+        ),
         (&json!("False"), &json!("Found"))
     );
     assert_eq!(
@@ -452,16 +455,16 @@ async fn schemas_are_told_whether_their_levels_exist() {
         1
     );
     // Requests of the schema without a level go where nothing else matches.
-    let (flow, _) = seats_of(&edge).classify(&user("jane"), &RequestInfo::default());
+    let (flow, _) = seats_of(&chain).classify(&user("jane"), &RequestInfo::default());
     assert_eq!(&*flow.level, "catch-all");
 }
 
 #[tokio::test]
 async fn series_of_what_is_gone_are_removed() {
-    let edge = narrow(10, 5);
-    assert!(metrics(&edge).contains("flow_schema=\"all\""));
-    seats_of(&edge).configure(&[], &[]);
-    let text = metrics(&edge);
+    let chain = narrow(10, 5);
+    assert!(metrics(&chain).contains("flow_schema=\"all\""));
+    seats_of(&chain).configure(&[], &[]);
+    let text = metrics(&chain);
     assert!(
         !text.contains("\"all\"") && !text.contains("\"narrow\""),
         "{text}"

@@ -2,7 +2,7 @@
 //!
 //! Upstream's numbers by count of objects. Invariant: at least one, and never more than [`SEATS_MAX`].
 
-use super::Count;
+use super::ObjectCounter;
 use crate::http::request::{RequestInfo, query_value};
 
 /// Objects that are gone through for one seat.
@@ -12,14 +12,14 @@ const SEATS_MAX: u32 = 10;
 
 /// How much of a resource a list or a watch goes through.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Reach {
+pub(crate) struct WorkEstimate {
     /// Objects of one page; 0 for all.
     pub(crate) limit: usize,
     /// Whether a watch begins with all that exists.
-    pub(crate) from_state: bool,
+    pub(crate) initial_events: bool,
 }
 
-impl Reach {
+impl WorkEstimate {
     /// What a request's query says. What is wrong with it is told elsewhere.
     pub(crate) fn of_query(info: &RequestInfo, query: &str) -> Self {
         match info.verb.as_str() {
@@ -38,7 +38,7 @@ impl Reach {
                 let revision = query_value(query, "resourceVersion");
                 let asks = initial.is_some_and(|value| !matches!(&*value, "false" | "0"));
                 Self {
-                    from_state: asks || matches!(revision.as_deref(), None | Some("" | "0")),
+                    initial_events: asks || matches!(revision.as_deref(), None | Some("" | "0")),
                     ..Self::default()
                 }
             }
@@ -48,19 +48,19 @@ impl Reach {
 }
 
 /// Seats for a request.
-pub(super) fn seats(info: &RequestInfo, reach: Reach, objects: &Count) -> u32 {
-    let goes_through = match info.verb.as_str() {
+pub(super) fn seats(info: &RequestInfo, work: WorkEstimate, objects: &ObjectCounter) -> u32 {
+    let scans = match info.verb.as_str() {
         "list" => true,
-        "watch" => reach.from_state,
+        "watch" => work.initial_events,
         _ => false,
     };
     // Whoever names one object gets that one.
-    if !goes_through || !info.is_resource_request || !info.name.is_empty() {
+    if !scans || !info.is_resource_request || !info.name.is_empty() {
         return 1;
     }
     let all = objects(&info.api_group, &info.resource);
     let selects = info.label_selector.is_some() || info.field_selector.is_some();
-    let count = match reach.limit {
+    let count = match work.limit {
         0 => all,
         // A page of what is selected may be looked for among all.
         _ if selects => all,
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn what_goes_through_many_objects_takes_many_seats() {
-        let objects: Count = Arc::new(|_, resource| match resource {
+        let objects: ObjectCounter = Arc::new(|_, resource| match resource {
             "pods" => 450,
             "events" => 100_000,
             _ => 0,
@@ -112,8 +112,8 @@ mod tests {
             let method: Method = method.parse().expect("a method");
             let uri: Uri = uri.parse().expect("a path");
             let info = RequestInfo::resolve(&method, &uri);
-            let reach = Reach::of_query(&info, uri.query().unwrap_or_default());
-            assert_eq!(seats(&info, reach, &objects), expected, "{uri}");
+            let work = WorkEstimate::of_query(&info, uri.query().unwrap_or_default());
+            assert_eq!(seats(&info, work, &objects), expected, "{uri}");
         }
     }
 }

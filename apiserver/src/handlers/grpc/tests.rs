@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use super::*;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::User;
 use crate::objects::Change;
 use crate::testing::{TestApi, config_map};
 
 /// Jane may do all to one config map and read logs in the default namespace, and all to the namespace itself.
-fn grant_permissions(live: &Live) {
+fn grant_permissions(live: &ClusterAuthorizer) {
     live.apply(
         "roles",
         Change::Set(json!({"metadata": {"name": "r", "namespace": "default"}, "rules": [
@@ -64,9 +64,9 @@ impl Jane {
     /// The code of the refusal, or 200.
     async fn enter(&self, verb: &str, target: &pb::Target) -> u16 {
         let request = Self::request(());
-        let entered = self
-            .resources
-            .enter(&request, Some(target), verb, NO_SELECTORS, ONE);
+        let entered =
+            self.resources
+                .enter(&request, Some(target), verb, NO_SELECTORS, SINGLE_OBJECT);
         entered.await.map_or_else(|status| status.code(), |_| 200)
     }
 

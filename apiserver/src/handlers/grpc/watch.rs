@@ -21,13 +21,13 @@ pub(super) async fn open(
     target: Target,
     message: &pb::WatchRequest,
 ) -> Result<Replies, Status> {
-    let from_state = message.resource_version.is_empty();
+    let initial_events = message.resource_version.is_empty();
     let options = WatchOptions {
         label_selector: message.label_selector.clone(),
         field_selector: message.field_selector.clone(),
         resource_version: Some(message.resource_version.clone()),
-        resource_version_match: from_state.then_some(RevisionMatch::NotOlderThan),
-        send_initial_events: from_state.then_some(true),
+        resource_version_match: initial_events.then_some(RevisionMatch::NotOlderThan),
+        send_initial_events: initial_events.then_some(true),
         allow_bookmarks: true,
     };
     let watch = registry.watch(&target, &options).await?;

@@ -11,15 +11,15 @@ use serde_json::{Value, json};
 use super::negotiate::{Format, View};
 use super::{Call, binary, pretty, table};
 use crate::http::request::{Body, full};
-use crate::registry::{Answer, Content, Target};
+use crate::registry::{Content, Reply, Target};
 use crate::storage::cache::Item;
 
 /// A single object or Status.
-pub(super) fn answer(call: &Call<'_>, answer: Answer) -> Result<Response<Body>, Status> {
+pub(super) fn reply(call: &Call<'_>, reply: Reply) -> Result<Response<Body>, Status> {
     let as_is = call.accepted.view == View::Object
         && call.accepted.format == Format::Json
         && !call.query.pretty;
-    let bytes = match &answer.content {
+    let bytes = match &reply.content {
         Content::Item(item) if as_is && !converts(&call.target, call) => item.json.clone(),
         Content::Item(item) if is_plain_protobuf(call) => {
             binary::item(item, call.target.descriptor)
@@ -31,9 +31,9 @@ pub(super) fn answer(call: &Call<'_>, answer: Answer) -> Result<Response<Body>, 
         }
     };
     let mut response = Response::new(full(bytes));
-    *response.status_mut() = StatusCode::from_u16(answer.code).unwrap_or(StatusCode::OK);
+    *response.status_mut() = StatusCode::from_u16(reply.code).unwrap_or(StatusCode::OK);
     set_headers(call, &mut response);
-    for warning in &answer.warnings {
+    for warning in &reply.warnings {
         add_warning(&mut response, warning);
     }
     Ok(response)

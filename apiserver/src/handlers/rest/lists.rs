@@ -16,24 +16,24 @@ use crate::http::request::{Body, full};
 use crate::registry::List;
 use crate::storage::Revision;
 use crate::storage::cache::Item;
-use chunks::{Items, Message, Pieces};
+use chunks::{Chunks, Items, Message};
 
 /// A page of objects.
-pub(super) async fn answer(call: &Call<'_>, list: List) -> Result<Response<Body>, Status> {
+pub(super) async fn reply(call: &Call<'_>, list: List) -> Result<Response<Body>, Status> {
     let (kind, api_version) = list_type(call);
     let head = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata(&list)});
-    let share = call.api.registry.lists.share();
-    let items = Items::new(list.items, Form::new(call), share);
+    let participant = call.api.registry.lists.participant();
+    let items = Items::new(list.items, ItemEncoder::new(call), participant);
     let mut response = match (call.accepted.format, call.query.pretty) {
         (Format::Protobuf, _) => {
-            Pieces::of_protobuf(&head, items)
+            Chunks::of_protobuf(&head, items)
                 .await
                 .body(call.gzip)
                 .await
         }
         (Format::Json, false) => {
             let start = open(call, head);
-            Pieces::of_json(&start, items).body(call.gzip).await
+            Chunks::of_json(&start, items).body(call.gzip).await
         }
         (format, pretty) => {
             let mut whole = empty(call, head);
@@ -96,7 +96,7 @@ fn open(call: &Call<'_>, head: Value) -> String {
 }
 
 /// What a client gets of an item.
-struct Form {
+struct ItemEncoder {
     view: View,
     descriptor: &'static ResourceDescriptor,
     /// Whether the requested version is not the stored one.
@@ -106,7 +106,7 @@ struct Form {
     now: Timestamp,
 }
 
-impl Form {
+impl ItemEncoder {
     fn new(call: &Call<'_>) -> Self {
         let descriptor = call.target.descriptor;
         let (kind, version) = (descriptor.kind, descriptor.api_version());

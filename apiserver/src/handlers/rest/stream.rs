@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::encode::set_headers;
 use super::negotiate::{Format, Include, View};
 use super::{Call, binary, table};
-use crate::fairness::throttle::Pace;
+use crate::fairness::throttle::Throttle;
 use crate::http::request::{Body, BoxError};
 use crate::registry::Target;
 use crate::storage::Revision;
@@ -26,14 +26,14 @@ use crate::storage::cache::{Delivery, Event, EventType, Item, Watch, metadata_of
 
 /// What is ready is sent together up to this size: objects of the initial state, and events. Those wait where all watchers share them; each
 /// watcher that lags holds a piece of its own besides.
-const OBJECTS: usize = 64 << 10;
-const EVENTS: usize = 8 << 10;
+const INITIAL_CHUNK_BYTES: usize = 64 << 10;
+const EVENT_CHUNK_BYTES: usize = 8 << 10;
 
 /// A response that streams a watch.
 pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
     let cache = call.api.registry.caches().of(call.target.descriptor);
     let stored = cache.is_none_or(|cache| std::ptr::eq(cache.descriptor, call.target.descriptor));
-    let state = Lines {
+    let state = WatchEncoder {
         watch,
         binary: call.accepted.format == Format::Protobuf,
         view: call.accepted.view,
@@ -43,20 +43,20 @@ pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
         marks_initial_end: call.query.marks_initial_end(),
         columns_sent: false,
         deadline: Instant::now() + call.query.watch_timeout(),
-        pace: Arc::clone(&call.api.watchers),
+        throttle: Arc::clone(&call.api.watchers),
     };
-    let pieces = futures::stream::unfold(state, |mut lines| async move {
-        let piece = lines.next_piece().await?;
-        Some((Ok::<_, BoxError>(Frame::data(piece)), lines))
+    let chunks = futures::stream::unfold(state, |mut lines| async move {
+        let chunk = lines.next_chunk().await?;
+        Some((Ok::<_, BoxError>(Frame::data(chunk)), lines))
     });
-    let mut response = Response::new(StreamBody::new(pieces).boxed_unsync());
+    let mut response = Response::new(StreamBody::new(chunks).boxed_unsync());
     set_headers(call, &mut response);
     let content_type = HeaderValue::from_static(call.accepted.stream_content_type());
     response.headers_mut().insert(CONTENT_TYPE, content_type);
     response
 }
 
-struct Lines {
+struct WatchEncoder {
     watch: Watch,
     binary: bool,
     view: View,
@@ -67,14 +67,14 @@ struct Lines {
     marks_initial_end: bool,
     columns_sent: bool,
     deadline: Instant,
-    pace: Arc<Pace>,
+    throttle: Arc<Throttle>,
 }
 
-impl Lines {
+impl WatchEncoder {
     /// Waits for something to send; none ends the response.
-    async fn next_piece(&mut self) -> Option<Bytes> {
+    async fn next_chunk(&mut self) -> Option<Bytes> {
         let mut lines = Vec::new();
-        let (mut size, mut has_turn) = (0, false);
+        let (mut size, mut has_permit) = (0, false);
         loop {
             let delivery = if size == 0 {
                 let next = tokio::time::timeout_at(self.deadline, self.watch.next());
@@ -85,19 +85,19 @@ impl Lines {
                 // What this client is not told of must not hold back what it is told.
                 return Some(joined(lines, size));
             };
-            if !has_turn {
-                self.pace.turn().await;
-                has_turn = true;
+            if !has_permit {
+                self.throttle.acquire().await;
+                has_permit = true;
             }
-            let room = match delivery {
-                Delivery::Initial(_) => OBJECTS,
-                _ => EVENTS,
+            let limit = match delivery {
+                Delivery::Initial(_) => INITIAL_CHUNK_BYTES,
+                _ => EVENT_CHUNK_BYTES,
             };
             if let Some(line) = self.line(&delivery) {
                 size += line.len();
                 lines.push(line);
             }
-            if size >= room {
+            if size >= limit {
                 return Some(joined(lines, size));
             }
         }
@@ -238,11 +238,11 @@ pub(super) fn joined(mut lines: Vec<Bytes>, size: usize) -> Bytes {
     if lines.len() == 1 {
         return lines.swap_remove(0);
     }
-    let mut piece = Vec::with_capacity(size);
+    let mut chunk = Vec::with_capacity(size);
     for line in lines {
-        piece.extend_from_slice(&line);
+        chunk.extend_from_slice(&line);
     }
-    piece.into()
+    chunk.into()
 }
 
 fn tree(json: &[u8]) -> Value {

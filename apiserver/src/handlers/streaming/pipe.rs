@@ -38,7 +38,7 @@ where
         biased;
         () = &mut outward => {
             if tokio::time::timeout(LINGER, inward).await.is_err() {
-                tracing::debug!("a client that went on after the end of its stream was cut off");
+                tracing::debug!("disconnected a client that stayed after the end of its stream");
             }
         }
         () = &mut inward => outward.await,
@@ -53,7 +53,7 @@ async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + U
             Ok(0) => break,
             Ok(count) => count,
             Err(error) => {
-                tracing::debug!(%error, "one side of a stream ended");
+                tracing::debug!(%error, "stream read failed");
                 break;
             }
         };
@@ -63,7 +63,7 @@ async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + U
             to.flush().await
         };
         if let Err(error) = written.await {
-            tracing::debug!(%error, "one side of a stream takes no more");
+            tracing::debug!(%error, "stream write failed");
             break;
         }
     }

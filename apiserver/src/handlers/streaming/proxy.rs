@@ -45,15 +45,15 @@ impl Streaming {
     ) -> Result<Response<Body>, Status> {
         let info = &caller.info;
         let raw = request.uri().path();
-        let behind = behind(raw, info);
-        if behind.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
-            return to_the_root(request.uri());
+        let path_suffix = path_suffix(raw, info);
+        if path_suffix.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
+            return redirect_to_root(request.uri());
         }
         let name = Name::parse(&info.name).ok_or_else(|| {
             Status::bad_request(format!("invalid {} request {:?}", info.resource, info.name))
         })?;
-        let prefix = raw[..raw.len() - behind.len()].to_owned();
-        let behind = behind.to_owned();
+        let prefix = raw[..raw.len() - path_suffix.len()].to_owned();
+        let path_suffix = path_suffix.to_owned();
         let connection = match info.resource.as_str() {
             "pods" => {
                 dial(&destination::of_pod(
@@ -76,7 +76,7 @@ impl Streaming {
             "nodes" => self.node(info, &name).await?,
             _ => return Err(Status::method_not_supported()),
         };
-        pass_on(connection, request, &prefix, &behind).await
+        pass_on(connection, request, &prefix, &path_suffix).await
     }
 
     async fn found(
@@ -115,7 +115,7 @@ impl Streaming {
 }
 
 /// What follows `.../proxy`, as the client wrote it: empty, or from a slash on.
-fn behind<'a>(raw: &'a str, info: &RequestInfo) -> &'a str {
+fn path_suffix<'a>(raw: &'a str, info: &RequestInfo) -> &'a str {
     let all = raw.trim_matches('/').split('/').count();
     let before = all - info.parts.len().saturating_sub(3);
     let mut rest = raw;
@@ -127,7 +127,7 @@ fn behind<'a>(raw: &'a str, info: &RequestInfo) -> &'a str {
 }
 
 /// Pages refer to their neighbours: the root needs its slash.
-fn to_the_root(uri: &Uri) -> Result<Response<Body>, Status> {
+fn redirect_to_root(uri: &Uri) -> Result<Response<Body>, Status> {
     let query = uri
         .query()
         .map(|query| format!("?{query}"))
@@ -175,7 +175,7 @@ where
         .map_err(Status::internal)?;
     spawn("proxied-connection", TaskKind::Connection, async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "connection to what is proxied ended");
+            tracing::debug!(%error, "connection to the proxy backend closed");
         }
     });
     Ok(agent::Connection { sender, host })
@@ -197,11 +197,15 @@ async fn pass_on(
     mut connection: agent::Connection,
     mut request: Request<Body>,
     prefix: &str,
-    behind: &str,
+    path_suffix: &str,
 ) -> Result<Response<Body>, Status> {
     let upgrade = request.headers().contains_key(UPGRADE);
     let client_side = upgrade.then(|| hyper::upgrade::on(&mut request));
-    let path = if behind.is_empty() { "/" } else { behind };
+    let path = if path_suffix.is_empty() {
+        "/"
+    } else {
+        path_suffix
+    };
     let query = request
         .uri()
         .query()

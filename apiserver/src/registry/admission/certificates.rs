@@ -68,8 +68,8 @@ fn require(
         .map(|(domain, _)| format!("{domain}/*"));
     let names = [Some(signer.to_owned()), domain];
     for name in names.iter().flatten() {
-        let question = Attributes::resource(&review.context.user, verb, GROUP, "signers");
-        if let Decision::Allow(_) = authorizer.authorize(&question.named(name)) {
+        let attributes = Attributes::resource(&review.context.user, verb, GROUP, "signers");
+        if let Decision::Allow(_) = authorizer.authorize(&attributes.named(name)) {
             return Ok(());
         }
     }

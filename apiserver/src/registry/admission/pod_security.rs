@@ -84,7 +84,7 @@ pub(super) fn validate(
     if !is_pod(review) || !is_significant(review, object, old) {
         return Ok(());
     }
-    match judge(registry, review, "enforce", view_of_pod(object)) {
+    match check_policy(registry, review, "enforce", view_of_pod(object)) {
         None => Ok(()),
         Some(verdict) => Err(review
             .target
@@ -107,13 +107,18 @@ pub(super) fn warnings(
     } else {
         return Vec::new();
     };
-    let verdict = judge(registry, review, "warn", view);
+    let verdict = check_policy(registry, review, "warn", view);
     let warning = verdict.map(|verdict| format!("would violate PodSecurity {verdict}"));
     warning.into_iter().collect()
 }
 
 /// The violated policy and how, or none. `"restricted:latest": what (where), ...`
-fn judge(registry: &Registry, review: &Review<'_>, mode: &str, pod: PodView<'_>) -> Option<String> {
+fn check_policy(
+    registry: &Registry,
+    review: &Review<'_>,
+    mode: &str,
+    pod: PodView<'_>,
+) -> Option<String> {
     let namespaces = registry.caches().builtin("", "namespaces").snapshot();
     let labels =
         namespaces.get("", &review.target.namespace)?.value()["metadata"]["labels"].clone();

@@ -45,7 +45,7 @@ pub(super) async fn charge(
     for item in charged {
         let target = Target::of("", "resourcequotas", namespace, &item.name)?;
         let written = registry
-            .change_own(&target, &mut |current| {
+            .modify_internal(&target, &mut |current| {
                 let charged = charge_of(review, current, new, old)?;
                 Ok(charged.unwrap_or_else(|| current.clone()))
             })
@@ -146,8 +146,10 @@ fn charge_of(
             "status unknown for quota: {name}, resources: {unknown}"
         )));
     }
-    if let Some(too_much) = too_much(&requested, &sums, &used, &hard) {
-        return Err(forbidden(format!("exceeded quota: {name}, {too_much}")));
+    if let Some(exceeded_message) = exceeded_message(&requested, &sums, &used, &hard) {
+        return Err(forbidden(format!(
+            "exceeded quota: {name}, {exceeded_message}"
+        )));
     }
     if sums == used {
         return Ok(None);
@@ -158,7 +160,12 @@ fn charge_of(
 }
 
 /// Of what is requested, what would be more than the quota has, in upstream's words; none when nothing is.
-fn too_much(requested: &Amounts, sums: &Amounts, used: &Amounts, hard: &Amounts) -> Option<String> {
+fn exceeded_message(
+    requested: &Amounts,
+    sums: &Amounts,
+    used: &Amounts,
+    hard: &Amounts,
+) -> Option<String> {
     let exceeds = |what: &&String| sums.get(*what) > hard.get(*what);
     let over: Vec<&String> = requested.keys().filter(exceeds).collect();
     let of = |amounts: &Amounts| {
@@ -180,7 +187,7 @@ fn too_much(requested: &Amounts, sums: &Amounts, used: &Amounts, hard: &Amounts)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::{Answer, Context};
+    use crate::registry::{Context, Reply};
     use crate::testing::{TestApi, config_map, pod};
 
     async fn with_quota(hard: Value) -> TestApi {
@@ -213,7 +220,7 @@ mod tests {
         context: &Context,
         resource: &str,
         object: Value,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Reply, Status> {
         let target = Target::of("", resource, "default", "").unwrap();
         api.registry.create(context, &target, object).await
     }

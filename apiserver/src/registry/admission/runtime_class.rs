@@ -26,7 +26,7 @@ pub(super) async fn admit(
     let given = &pod["spec"]["overhead"];
     match (overhead.is_null(), is_empty(given)) {
         (true, false) => return Err(forbidden(WITHOUT)),
-        (false, false) if !same_amounts(given, overhead) => return Err(forbidden(MISMATCH)),
+        (false, false) if !same_quantities(given, overhead) => return Err(forbidden(MISMATCH)),
         (true, true) => {}
         (false, _) => pod["spec"]["overhead"] = overhead.clone(),
     }
@@ -69,15 +69,15 @@ fn is_empty(map: &Value) -> bool {
 }
 
 /// Whether both hold the same amounts, however they are written.
-fn same_amounts(one: &Value, other: &Value) -> bool {
+fn same_quantities(one: &Value, other: &Value) -> bool {
     let (Some(one), Some(other)) = (one.as_object(), other.as_object()) else {
         return false;
     };
-    let amount = |value: &Value| corten_api::quantity::Quantity::from_json(value).ok();
+    let quantity = |value: &Value| corten_api::quantity::Quantity::from_json(value).ok();
     one.len() == other.len()
         && one.iter().all(|(name, value)| {
             let other = other.get(name);
-            other.is_some_and(|other| amount(other) == amount(value))
+            other.is_some_and(|other| quantity(other) == quantity(value))
         })
 }
 
@@ -133,9 +133,12 @@ mod tests {
 
     #[test]
     fn amounts_are_compared_and_not_their_spelling() {
-        assert!(same_amounts(&json!({"cpu": "1"}), &json!({"cpu": "1000m"})));
-        assert!(!same_amounts(&json!({"cpu": "1"}), &json!({"cpu": "2"})));
-        assert!(!same_amounts(
+        assert!(same_quantities(
+            &json!({"cpu": "1"}),
+            &json!({"cpu": "1000m"})
+        ));
+        assert!(!same_quantities(&json!({"cpu": "1"}), &json!({"cpu": "2"})));
+        assert!(!same_quantities(
             &json!({"cpu": "1"}),
             &json!({"cpu": "1", "memory": "1"})
         ));

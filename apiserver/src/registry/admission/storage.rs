@@ -70,7 +70,7 @@ pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, claim: &mut
 }
 
 /// Refuses a larger request of a claim whose class does not say that volumes can be expanded.
-pub(super) fn let_grow(
+pub(super) fn validate_expansion(
     registry: &Registry,
     review: &Review<'_>,
     new: Option<&Value>,

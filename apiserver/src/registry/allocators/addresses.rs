@@ -45,13 +45,13 @@ pub(super) fn is_ours(stored: &[u8]) -> bool {
 }
 
 /// All that is known of addresses and ranges at one moment, from the cache.
-pub struct Known {
+pub struct AddressPool {
     /// Ranges that may be taken from, the server's own first.
     ranges: Vec<Ipv4Net>,
     taken: Arc<Snapshot>,
 }
 
-impl Known {
+impl AddressPool {
     /// The server's own range and those of the ServiceCIDRs that are ready.
     pub fn of(caches: &Caches, own: Ipv4Net) -> Option<Self> {
         let more = caches.named(GROUP, "servicecidrs")?.snapshot();

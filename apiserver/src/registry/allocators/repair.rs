@@ -60,7 +60,7 @@ async fn repair_once(store: &Store) -> Result<(), Error> {
                     key,
                     service = stored.key,
                     other,
-                    "two Services hold the same number"
+                    "two Services use the same cluster IP or node port"
                 );
             }
         }
@@ -69,7 +69,7 @@ async fn repair_once(store: &Store) -> Result<(), Error> {
     let unheld = present.iter().filter(|(key, _)| !names.contains(key));
     for (key, (revision, _)) in unheld.filter(|(_, (_, ours))| *ours) {
         if let Committed::Applied(_) = store.commit(&Txn::delete(key, *revision)).await? {
-            tracing::warn!(key, "gave back a number that no Service holds");
+            tracing::warn!(key, "released a leaked cluster IP or node port");
         }
     }
     for (key, service) in wanted.iter().filter(|(key, _)| !present.contains_key(*key)) {
@@ -79,7 +79,11 @@ async fn repair_once(store: &Store) -> Result<(), Error> {
             Timestamp::now(),
         );
         if let Committed::Applied(_) = store.commit(&Txn::create(key, value, None)).await? {
-            tracing::warn!(key, service, "recorded a number that a Service holds");
+            tracing::warn!(
+                key,
+                service,
+                "restored a missing cluster IP or node port allocation"
+            );
         }
     }
     Ok(())

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn decide(resource: (&str, &str), object: &Value, options: &Value) -> Fate {
+fn decide(resource: (&str, &str), object: &Value, options: &Value) -> Deletion {
     let descriptor = kinds::registry().preferred(resource.0, resource.1).unwrap();
     let options = DeleteOptions::from_json(options).unwrap();
-    fate(
+    plan_deletion(
         descriptor,
         object,
         &options,
@@ -31,9 +31,12 @@ fn pod(extra: &Value) -> Value {
 #[test]
 fn plain_objects_go_at_once_and_finalizers_hold_them() {
     let map = json!({"metadata": {"name": "a"}});
-    assert_eq!(decide(("", "configmaps"), &map, &json!({})), Fate::Remove);
+    assert_eq!(
+        decide(("", "configmaps"), &map, &json!({})),
+        Deletion::Remove
+    );
     let held = json!({"metadata": {"name": "a", "finalizers": ["x/y"]}});
-    let Fate::Mark(marked) = decide(("", "configmaps"), &held, &json!({})) else {
+    let Deletion::Mark(marked) = decide(("", "configmaps"), &held, &json!({})) else {
         panic!()
     };
     assert_eq!(
@@ -43,7 +46,7 @@ fn plain_objects_go_at_once_and_finalizers_hold_them() {
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 0);
     assert_eq!(
         decide(("", "configmaps"), &marked, &json!({})),
-        Fate::Pending
+        Deletion::Pending
     );
 }
 
@@ -51,12 +54,12 @@ fn plain_objects_go_at_once_and_finalizers_hold_them() {
 fn kinds_older_than_the_collector_leave_their_pods() {
     let controller = json!({"metadata": {"name": "a", "namespace": "b"}});
     let kind = ("", "replicationcontrollers");
-    let Fate::Mark(marked) = decide(kind, &controller, &json!({})) else {
+    let Deletion::Mark(marked) = decide(kind, &controller, &json!({})) else {
         panic!()
     };
     assert_eq!(marked["metadata"]["finalizers"], json!(["orphan"]));
     let background = json!({"propagationPolicy": "Background"});
-    assert_eq!(decide(kind, &controller, &background), Fate::Remove);
+    assert_eq!(decide(kind, &controller, &background), Deletion::Remove);
 }
 
 #[test]
@@ -64,7 +67,7 @@ fn propagation_becomes_finalizers() {
     let set = json!({"metadata": {"name": "a", "generation": 1}});
     for (policy, finalizer) in [("Foreground", "foregroundDeletion"), ("Orphan", "orphan")] {
         let options = json!({"propagationPolicy": policy});
-        let Fate::Mark(marked) = decide(("apps", "replicasets"), &set, &options) else {
+        let Deletion::Mark(marked) = decide(("apps", "replicasets"), &set, &options) else {
             panic!()
         };
         assert_eq!(marked["metadata"]["finalizers"], json!([finalizer]));
@@ -73,14 +76,14 @@ fn propagation_becomes_finalizers() {
     let background = json!({"propagationPolicy": "Background"});
     assert_eq!(
         decide(("apps", "replicasets"), &set, &background),
-        Fate::Remove
+        Deletion::Remove
     );
     assert!(DeleteOptions::from_json(&json!({"propagationPolicy": "Sideways"})).is_err());
 }
 
 #[test]
 fn pods_go_gracefully_and_can_be_hastened() {
-    let Fate::Mark(marked) = decide(("", "pods"), &pod(&json!({})), &json!({})) else {
+    let Deletion::Mark(marked) = decide(("", "pods"), &pod(&json!({})), &json!({})) else {
         panic!()
     };
     assert_eq!(
@@ -88,16 +91,16 @@ fn pods_go_gracefully_and_can_be_hastened() {
         "2026-01-01T00:00:30Z"
     );
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 30);
-    assert_eq!(decide(("", "pods"), &marked, &json!({})), Fate::Pending);
+    assert_eq!(decide(("", "pods"), &marked, &json!({})), Deletion::Pending);
     assert_eq!(
         decide(("", "pods"), &marked, &json!({"gracePeriodSeconds": 60})),
-        Fate::Pending
+        Deletion::Pending
     );
     assert_eq!(
         decide(("", "pods"), &marked, &json!({"gracePeriodSeconds": 0})),
-        Fate::Remove
+        Deletion::Remove
     );
-    let Fate::Mark(sooner) = decide(("", "pods"), &marked, &json!({"gracePeriodSeconds": 5}))
+    let Deletion::Mark(sooner) = decide(("", "pods"), &marked, &json!({"gracePeriodSeconds": 5}))
     else {
         panic!()
     };
@@ -114,7 +117,7 @@ fn namespaces_wait_for_their_content() {
         "spec": {"finalizers": ["kubernetes"]},
         "status": {"phase": "Active"},
     });
-    let Fate::Mark(marked) = decide(("", "namespaces"), &namespace, &json!({})) else {
+    let Deletion::Mark(marked) = decide(("", "namespaces"), &namespace, &json!({})) else {
         panic!()
     };
     assert_eq!(marked["status"]["phase"], "Terminating");
@@ -129,17 +132,17 @@ fn namespaces_wait_for_their_content() {
 fn a_second_delete_could_not_change_the_propagation() {
     let set = json!({"metadata": {"name": "a", "generation": 1}});
     let foreground = json!({"propagationPolicy": "Foreground"});
-    let Fate::Mark(marked) = decide(("apps", "replicasets"), &set, &foreground) else {
+    let Deletion::Mark(marked) = decide(("apps", "replicasets"), &set, &foreground) else {
         panic!()
     };
     let again = |options: Value| decide(("apps", "replicasets"), &marked, &options);
-    assert_eq!(again(json!({})), Fate::Pending);
-    assert_eq!(again(foreground), Fate::Pending);
+    assert_eq!(again(json!({})), Deletion::Pending);
+    assert_eq!(again(foreground), Deletion::Pending);
     assert_eq!(
         again(json!({"propagationPolicy": "Background"})),
-        Fate::Remove
+        Deletion::Remove
     );
-    let Fate::Mark(orphaned) = again(json!({"propagationPolicy": "Orphan"})) else {
+    let Deletion::Mark(orphaned) = again(json!({"propagationPolicy": "Orphan"})) else {
         panic!()
     };
     assert_eq!(orphaned["metadata"]["finalizers"], json!(["orphan"]));
@@ -154,6 +157,6 @@ fn a_second_delete_could_not_change_the_propagation() {
     let background = json!({"propagationPolicy": "Background"});
     assert_eq!(
         decide(("", "pods"), &pod(&running), &background),
-        Fate::Pending
+        Deletion::Pending
     );
 }

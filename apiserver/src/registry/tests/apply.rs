@@ -30,11 +30,11 @@ fn by(manager: &str, force: bool) -> Context {
 
 async fn apply(api: &TestApi, context: &Context, object: &Value) -> Result<Value, Status> {
     let body = object.to_string();
-    let answer = api
+    let reply = api
         .registry
         .patch(context, &web(), PatchKind::Apply, body.as_bytes())
         .await?;
-    Ok(answer.into_value())
+    Ok(reply.into_value())
 }
 
 fn managers(object: &Value) -> Vec<(&str, &str)> {
@@ -119,11 +119,11 @@ async fn a_scale_is_applied_to_the_object_itself() {
         subresource: "scale".to_owned(),
         ..web()
     };
-    let wish = json!({
+    let config = json!({
         "apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web", "labels": {"x": "y"}},
         "spec": {"replicas": 5},
     });
-    let body = wish.to_string();
+    let body = config.to_string();
     let refused = api
         .registry
         .patch(

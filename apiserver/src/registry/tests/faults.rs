@@ -1,14 +1,14 @@
 //! Faults that reviews found in the verbs.
 
 use super::*;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::User;
 use crate::objects::Change;
 use crate::storage::{Committed, Txn};
 use crate::testing::pod;
 
 /// Allows jane one verb on Leases.
-fn allow_on_leases(live: &Live, verb: &str) {
+fn allow_on_leases(live: &ClusterAuthorizer, verb: &str) {
     live.apply(
         "clusterroles",
         Change::Set(json!({"metadata": {"name": "r"}, "rules": [
@@ -30,7 +30,7 @@ async fn a_put_to_a_missing_object_created_it_without_the_right_to_create() {
         let target = Target::of("coordination.k8s.io", "leases", "default", "l").unwrap();
         let lease = json!({"metadata": {"name": "l"}, "spec": {"holderIdentity": "me"}});
         let put = api.registry.update(&jane, &target, lease).await;
-        let put = put.map_or_else(|status| status.code(), |answer| answer.code);
+        let put = put.map_or_else(|status| status.code(), |reply| reply.code);
         assert_eq!(put, code, "{verb}");
         let found = api.registry.get(&target, None).await;
         assert_eq!(found.is_ok(), code == 201);
@@ -179,7 +179,7 @@ async fn an_apply_that_creates_requires_the_create_permission() {
             .registry
             .patch(&jane, &target, PatchKind::Apply, lease)
             .await;
-        let applied = applied.map_or_else(|status| status.code(), |answer| answer.code);
+        let applied = applied.map_or_else(|status| status.code(), |reply| reply.code);
         assert_eq!(applied, code, "{verb}");
         assert_eq!(api.registry.get(&target, None).await.is_ok(), code == 201);
     }

@@ -36,9 +36,9 @@ async fn whoever_deletes_one_is_told_of_its_pods() {
             ..DeleteOptions::default()
         };
         let context = Context::internal();
-        let answer = api.registry.delete(&context, &target, &options);
-        let answer = answer.await.unwrap();
-        assert_eq!(answer.warnings.len(), warned);
+        let reply = api.registry.delete(&context, &target, &options);
+        let reply = reply.await.unwrap();
+        assert_eq!(reply.warnings.len(), warned);
         let left = api.registry.get(&target, None).await;
         assert_eq!(
             left.is_ok(),

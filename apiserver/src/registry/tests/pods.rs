@@ -151,12 +151,12 @@ async fn eviction_respects_the_budget() {
         .update(&context, &status, allowed)
         .await
         .unwrap();
-    let answer = api
+    let reply = api
         .registry
         .create(&context, &target("a", "eviction"), eviction)
         .await
         .unwrap();
-    assert_eq!(answer.code, 201);
+    assert_eq!(reply.code, 201);
     let budget = api
         .get("policy", "poddisruptionbudgets", "default", "b")
         .await;
@@ -168,7 +168,7 @@ async fn eviction_respects_the_budget() {
     let marked = conditions
         .iter()
         .find(|condition| condition["type"] == "DisruptionTarget")
-        .expect("eviction tells the pod's owner");
+        .expect("eviction notifies the pod's owner");
     assert_eq!(
         (&marked["status"], &marked["reason"]),
         (&json!("True"), &json!("EvictionByEvictionAPI"))

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::*;
-use crate::registry::allocators::Known;
+use crate::registry::allocators::AddressPool;
 
 fn service(name: &str, spec: Value) -> Value {
     let mut service = json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});
@@ -218,7 +218,7 @@ async fn ranges_that_are_ready_give_addresses_and_keep_those_that_are_held() {
     api.create("networking.k8s.io", "servicecidrs", "", made)
         .await;
     let ranges = Target::of("networking.k8s.io", "servicecidrs", "", "more").unwrap();
-    let known = || Known::of(api.registry.caches(), "10.96.0.0/24".parse().unwrap()).unwrap();
+    let known = || AddressPool::of(api.registry.caches(), "10.96.0.0/24".parse().unwrap()).unwrap();
     while !known().contains("203.0.113.10".parse().unwrap()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -150,7 +150,13 @@ async fn a_watch_resumes_where_it_was_or_is_told_that_it_cannot() {
         service_cidr: "10.96.0.0/24".parse().unwrap(),
         node_ports: Default::default(),
     };
-    let second_server = Registry::new(store, caches, Admission::default(), allocators);
+    let second_server = Registry::new(
+        store,
+        caches,
+        ClusterAuthorizer::new(),
+        Admission::default(),
+        allocators,
+    );
     let since = old["metadata"]["resourceVersion"]
         .as_str()
         .map(str::to_owned);

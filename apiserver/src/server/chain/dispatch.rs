@@ -8,13 +8,13 @@ use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use serde_json::json;
 
-use super::Edge;
+use super::FilterChain;
 use crate::access::user::Caller;
 use crate::handlers::{discovery, openapi, version};
 use crate::http::request::Body;
 use crate::http::{compress, respond, websocket};
 
-impl Edge {
+impl FilterChain {
     pub(super) async fn dispatch(
         &self,
         caller: Caller,
@@ -28,8 +28,8 @@ impl Edge {
         if !info.is_resource_request {
             return self.path(&request);
         }
-        match websocket::wanted(&info, &mut request)? {
-            Some(waiting) => Ok(waiting.answer(self.resource(caller, request).await?)),
+        match websocket::take_upgrade(&info, &mut request)? {
+            Some(upgrade) => Ok(upgrade.respond(self.resource(caller, request).await?)),
             None => self.resource(caller, request).await,
         }
     }
@@ -85,11 +85,11 @@ impl Edge {
         if path.starts_with("/openapi/") {
             return openapi::serve(request);
         }
-        let answer = self
+        let respond = self
             .admin
             .respond(request)
             .ok_or_else(Status::no_such_path)?;
-        Ok(answer.map(|body| body.map_err(|never| match never {}).boxed_unsync()))
+        Ok(respond.map(|body| body.map_err(|never| match never {}).boxed_unsync()))
     }
 
     fn openid(

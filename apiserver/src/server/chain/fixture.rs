@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use corten_base::admin::AdminServer;
 
-use super::{Handler, Load, Parts};
+use super::{FlowControl, Handler, Parts};
 use crate::access::audit;
 use crate::access::authn::Authenticator;
 use crate::access::authn::bearer::StaticTokens;
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::handlers::streaming::Streaming;
 use crate::objects::fake::Fake;
 
 /// Knows no token, no object and no agent, and has the same handler behind both faces.
-pub(crate) fn parts(authorizer: Arc<Live>, handler: Handler) -> Parts {
+pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Parts {
     Parts {
         authenticator: Arc::new(Authenticator {
             tokens: None,
@@ -29,7 +29,7 @@ pub(crate) fn parts(authorizer: Arc<Live>, handler: Handler) -> Parts {
             authorizer,
             agents: None,
         },
-        load: Load::Fair {
+        load: FlowControl::Fair {
             seats: 600,
             objects: Arc::new(|_, _| 0),
         },

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 use futures::StreamExt;
@@ -34,12 +35,12 @@ fn echo(label: &'static str) -> Handler {
     })
 }
 
-fn edge() -> Arc<Edge> {
-    edge_with(echo("grpc"))
+fn chain() -> Arc<FilterChain> {
+    chain_with(echo("grpc"))
 }
 
-fn edge_with(grpc: Handler) -> Arc<Edge> {
-    let authorizer = Live::new();
+fn chain_with(grpc: Handler) -> Arc<FilterChain> {
+    let authorizer = ClusterAuthorizer::new();
     authorizer.apply(
         "clusterroles",
         Change::Set(json!({"metadata": {"name": "r"}, "rules": [
@@ -47,7 +48,7 @@ fn edge_with(grpc: Handler) -> Arc<Edge> {
     );
     authorizer.apply("clusterrolebindings", Change::Set(json!({"metadata": {"name": "r"},
         "roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "User", "name": "jane"}]})));
-    Edge::new(Parts {
+    FilterChain::new(Parts {
         grpc,
         ..fixture::parts(authorizer, echo("rest"))
     })
@@ -61,7 +62,7 @@ struct Client {
 
 impl Client {
     async fn new(user: User) -> Self {
-        let local = Local::new(&edge(), user, &Shutdown::new());
+        let local = Local::new(&chain(), user, &Shutdown::new());
         let stream = TokioIo::new(local.connect());
         let (sender, connection) = http1::handshake(stream).await.expect("connected");
         let kind = corten_base::tasks::TaskKind::Connection;
@@ -187,7 +188,7 @@ fn counted(taken: &Arc<AtomicUsize>) -> Body {
 
 #[tokio::test]
 async fn an_answer_before_the_end_of_the_body_was_lost() {
-    let edge = edge();
+    let chain = chain();
     for (user, code) in [(jane(), 200), (User::anonymous(), 403)] {
         let taken = Arc::new(AtomicUsize::new(0));
         let peer = Peer {
@@ -198,7 +199,7 @@ async fn an_answer_before_the_end_of_the_body_was_lost() {
         let request = Request::put("/api/v1/namespaces/default/pods")
             .body(counted(&taken))
             .expect("a request");
-        assert_eq!(edge.handle(&peer, request).await.status(), code);
+        assert_eq!(chain.handle(&peer, request).await.status(), code);
         assert_eq!(
             taken.load(Ordering::Relaxed),
             3,
@@ -217,8 +218,8 @@ async fn a_body_that_never_ends_does_not_hold_the_answer_for_ever() {
         address: None,
     };
     let request = Request::put("/api/v1/namespaces/default/pods").body(endless.boxed_unsync());
-    let edge = edge();
-    let answer = edge.handle(&peer, request.expect("a request"));
+    let chain = chain();
+    let answer = chain.handle(&peer, request.expect("a request"));
     let answer = tokio::time::timeout(Duration::from_secs(10), answer).await;
     assert_eq!(answer.expect("in time").status(), 200);
 }
@@ -241,10 +242,10 @@ async fn large_answers_are_compressed_on_demand() {
 
 #[tokio::test]
 async fn grpc_refusals_are_grpc() {
-    let edge = edge();
+    let chain = chain();
     let request =
         Request::post("/corten.api.v1.Resources/Get").header(CONTENT_TYPE, "application/grpc");
-    let response = edge
+    let response = chain
         .handle(&Peer::default(), request.body(full("")).expect("a request"))
         .await;
     assert_eq!(response.status(), 200);
@@ -256,7 +257,7 @@ async fn grpc_refusals_are_grpc() {
     };
     let request =
         Request::post("/corten.api.v1.Resources/Get").header(CONTENT_TYPE, "application/grpc");
-    let response = edge
+    let response = chain
         .handle(&peer, request.body(full("")).expect("a request"))
         .await;
     assert!(
@@ -267,11 +268,11 @@ async fn grpc_refusals_are_grpc() {
 
 #[tokio::test]
 async fn nobody_gets_401_but_health_and_version() {
-    let edge = edge();
+    let chain = chain();
     for (path, expected) in [("/livez", 200), ("/api/v1/pods", 401), ("/metrics", 401)] {
         let request = Request::get(path).body(empty()).expect("a request");
         assert_eq!(
-            edge.handle(&Peer::default(), request).await.status(),
+            chain.handle(&Peer::default(), request).await.status(),
             expected,
             "{path}"
         );
@@ -281,7 +282,7 @@ async fn nobody_gets_401_but_health_and_version() {
 #[tokio::test(start_paused = true)]
 async fn a_grpc_call_without_a_deadline_held_its_slot_for_ever() {
     let stuck: Handler = Arc::new(|_, _| Box::pin(std::future::pending()));
-    let edge = edge_with(stuck);
+    let chain = chain_with(stuck);
     let peer = Peer {
         user: Some(Arc::new(jane())),
         address: None,
@@ -291,10 +292,10 @@ async fn a_grpc_call_without_a_deadline_held_its_slot_for_ever() {
         let request = Request::post(uri).header(CONTENT_TYPE, "application/grpc");
         request.body(full("")).expect("a request")
     };
-    let response = edge.handle(&peer, call("Update")).await;
+    let response = chain.handle(&peer, call("Update")).await;
     // DEADLINE_EXCEEDED
     assert_eq!(response.headers()["grpc-status"], "4");
-    let watch = edge.handle(&peer, call("Watch"));
+    let watch = chain.handle(&peer, call("Watch"));
     let unlimited = tokio::time::timeout(10 * REQUEST_TIMEOUT, watch).await;
     assert!(unlimited.is_err(), "watches last");
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::encodings::Shelf;
+use super::encodings::EncodingCache;
 use super::mailbox::Mailbox;
 
 /// Bounds in bytes.
@@ -19,11 +19,11 @@ pub struct Limits {
     /// Old states and encodings that all resources together remember.
     pub history: usize,
     /// The same for one resource, so that one busy kind does not take the memory of all others.
-    pub history_of_one: usize,
+    pub history_per_resource: usize,
     /// What only waiting watchers still hold, all together.
     pub waiting: usize,
     /// What may wait for one watcher.
-    pub waiting_of_one: usize,
+    pub waiting_per_watcher: usize,
     /// Objects that have changed since a page of a list was cut, and are kept for its further pages, per resource.
     pub pages: usize,
 }
@@ -42,9 +42,9 @@ impl Limits {
     pub fn of_budget(bytes: usize) -> Self {
         Self {
             history: bytes / 2,
-            history_of_one: bytes / 8,
+            history_per_resource: bytes / 8,
             waiting: bytes / 2,
-            waiting_of_one: bytes / 8,
+            waiting_per_watcher: bytes / 8,
             pages: bytes / 8,
         }
     }
@@ -59,15 +59,15 @@ pub(super) struct Budget {
     /// Bytes of objects that left the present state, ever.
     churn: AtomicUsize,
     /// The same when all watchers were looked at last.
-    looked_at: AtomicUsize,
+    churn_at_last_scan: AtomicUsize,
     /// Copies of the objects in other forms.
-    pub(super) shelf: Arc<Shelf>,
+    pub(super) encodings: Arc<EncodingCache>,
     watchers: Mutex<HashMap<u64, Weak<Mailbox>>>,
     next: AtomicU64,
     /// Watchers that were cut because their queue was full.
-    pub(super) cut_slow: AtomicU64,
+    pub(super) terminated_slow: AtomicU64,
     /// Watchers that were cut because all together held too much.
-    pub(super) cut_for_room: AtomicU64,
+    pub(super) terminated_over_budget: AtomicU64,
 }
 
 impl Budget {
@@ -76,12 +76,12 @@ impl Budget {
             limits,
             live: AtomicUsize::new(0),
             churn: AtomicUsize::new(0),
-            looked_at: AtomicUsize::new(0),
-            shelf: Arc::default(),
+            churn_at_last_scan: AtomicUsize::new(0),
+            encodings: Arc::default(),
             watchers: Mutex::default(),
             next: AtomicU64::new(0),
-            cut_slow: AtomicU64::new(0),
-            cut_for_room: AtomicU64::new(0),
+            terminated_slow: AtomicU64::new(0),
+            terminated_over_budget: AtomicU64::new(0),
         }
     }
 
@@ -123,15 +123,15 @@ impl Budget {
     }
 
     /// Cuts the watchers that are furthest behind until what only they hold fits. `history` is what the rings hold.
-    pub(super) fn press(&self, history: usize) {
+    pub(super) fn enforce(&self, history: usize) {
         let over = |budget: &Self| budget.live().saturating_sub(history) > budget.limits.waiting;
         let churn = self.churn.load(Ordering::Relaxed);
-        let since = churn.saturating_sub(self.looked_at.load(Ordering::Relaxed));
+        let since = churn.saturating_sub(self.churn_at_last_scan.load(Ordering::Relaxed));
         // Looking at all watchers costs; without pressure nobody is looked at.
         if !over(self) && since < self.limits.waiting / 4 {
             return;
         }
-        self.looked_at.store(churn, Ordering::Relaxed);
+        self.churn_at_last_scan.store(churn, Ordering::Relaxed);
         let mut behind: Vec<Arc<Mailbox>> = self
             .watchers
             .lock()
@@ -141,7 +141,7 @@ impl Budget {
         behind.retain(|mailbox| {
             let stale = mailbox.initial_holds_at_most() > self.limits.waiting;
             if stale {
-                self.cut(mailbox);
+                self.terminate(mailbox);
             }
             !stale
         });
@@ -153,16 +153,16 @@ impl Budget {
             if !over(self) {
                 return;
             }
-            self.cut(&mailbox);
+            self.terminate(&mailbox);
         }
     }
 
-    fn cut(&self, mailbox: &Mailbox) {
-        if mailbox.cut() {
-            self.cut_for_room.fetch_add(1, Ordering::Relaxed);
+    fn terminate(&self, mailbox: &Mailbox) {
+        if mailbox.terminate() {
+            self.terminated_over_budget.fetch_add(1, Ordering::Relaxed);
             tracing::info!(
                 watcher = mailbox.number,
-                "a watcher is too far behind and has to list again: the cache's budget is used up"
+                "terminated a slow watcher: the watch cache budget is exhausted"
             );
         }
     }

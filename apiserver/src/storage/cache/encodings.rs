@@ -15,27 +15,27 @@ use parking_lot::Mutex;
 use crate::http::gzip::Deflated;
 
 /// Room that there always is, in bytes.
-const ROOM_MIN: usize = 16 << 20;
+const CAPACITY_MIN: usize = 16 << 20;
 /// Nobody asked for it this long: it makes room when another copy needs it.
 const IDLE: Duration = Duration::from_secs(3);
 /// Nobody asked for it this long: it goes. Informers ask once, when they begin.
-const FORGOTTEN: Duration = Duration::from_mins(10);
+const EXPIRY: Duration = Duration::from_mins(10);
 /// Copies that are looked at in one go.
-const LOOKS: usize = 8;
+const EVICTION_BATCH: usize = 8;
 
 /// What can be kept as a copy.
-pub trait Form: Clone + std::fmt::Debug + Send + Sync + 'static {
+pub trait Encoding: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// Bytes that it takes.
     fn size(&self) -> usize;
 }
 
-impl Form for Bytes {
+impl Encoding for Bytes {
     fn size(&self) -> usize {
         self.len()
     }
 }
 
-impl Form for Arc<Deflated> {
+impl Encoding for Arc<Deflated> {
     fn size(&self) -> usize {
         self.bytes().len()
     }
@@ -43,24 +43,24 @@ impl Form for Arc<Deflated> {
 
 /// Where copies are counted.
 #[derive(Debug, Default)]
-pub(super) struct Shelf {
+pub(super) struct EncodingCache {
     /// Bytes of the objects themselves.
     objects: AtomicUsize,
     /// Bytes of the copies, and how many there are.
     held: AtomicUsize,
     count: AtomicUsize,
     /// Those that may have to make room, looked at from the front.
-    line: Mutex<VecDeque<Weak<dyn Kept>>>,
+    eviction_queue: Mutex<VecDeque<Weak<dyn Evictable>>>,
 }
 
-impl Shelf {
+impl EncodingCache {
     /// Objects of so many bytes are in the caches from now on.
-    pub(super) fn objects_came(&self, bytes: usize) {
+    pub(super) fn add_object_bytes(&self, bytes: usize) {
         self.objects.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// And so many are not any more.
-    pub(super) fn objects_left(&self, bytes: usize) {
+    pub(super) fn remove_object_bytes(&self, bytes: usize) {
         self.objects.fetch_sub(bytes, Ordering::Relaxed);
     }
 
@@ -70,161 +70,166 @@ impl Shelf {
     }
 
     /// Bytes that all copies may take.
-    fn room(&self) -> usize {
-        ROOM_MIN.max(self.objects.load(Ordering::Relaxed))
+    fn capacity(&self) -> usize {
+        CAPACITY_MIN.max(self.objects.load(Ordering::Relaxed))
     }
 
     /// Counts so many bytes more, if there is or can be made room for them.
     fn take(&self, bytes: usize, now: Instant) -> bool {
-        let fits = || self.held.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.room();
+        let fits = || self.held.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.capacity();
         if fits() {
             return true;
         }
-        self.give(bytes);
+        self.release(bytes);
         self.clear(now, IDLE);
         if fits() {
             return true;
         }
-        self.give(bytes);
+        self.release(bytes);
         false
     }
 
-    fn give(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.held.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Lets go of what is forgotten among the next few in line. Called now and then.
-    pub(super) fn tidy(&self, now: Instant) {
-        self.clear(now, FORGOTTEN);
+    pub(super) fn expire(&self, now: Instant) {
+        self.clear(now, EXPIRY);
     }
 
     /// Lets go of copies that nobody has asked for in this time, among the next few in line.
     fn clear(&self, now: Instant, idle: Duration) {
-        let mut line = self.line.lock();
-        for _ in 0..LOOKS.min(line.len()) {
-            let Some(next) = line.pop_front() else { return };
-            if next.upgrade().is_some_and(|copy| !copy.let_go(now, idle)) {
-                line.push_back(next);
+        let mut eviction_queue = self.eviction_queue.lock();
+        for _ in 0..EVICTION_BATCH.min(eviction_queue.len()) {
+            let Some(next) = eviction_queue.pop_front() else {
+                return;
+            };
+            if next
+                .upgrade()
+                .is_some_and(|copy| !copy.evict_if_idle(now, idle))
+            {
+                eviction_queue.push_back(next);
             }
         }
     }
 
-    fn line_up(&self, copy: Weak<dyn Kept>) {
-        let mut line = self.line.lock();
+    fn enqueue(&self, copy: Weak<dyn Evictable>) {
+        let mut eviction_queue = self.eviction_queue.lock();
         // Objects go without a word to the line.
-        if line.len() > 2 * self.count.load(Ordering::Relaxed) + LOOKS {
-            line.retain(|copy| copy.strong_count() > 0);
+        if eviction_queue.len() > 2 * self.count.load(Ordering::Relaxed) + EVICTION_BATCH {
+            eviction_queue.retain(|copy| copy.strong_count() > 0);
         }
-        line.push_back(copy);
+        eviction_queue.push_back(copy);
     }
 }
 
 /// A copy as the shelf sees it.
-trait Kept: std::fmt::Debug + Send + Sync {
+trait Evictable: std::fmt::Debug + Send + Sync {
     /// Drops it if nobody has asked for it in this time. Whether it is gone, and with it its place in line.
-    fn let_go(&self, now: Instant, idle: Duration) -> bool;
+    fn evict_if_idle(&self, now: Instant, idle: Duration) -> bool;
 }
 
 /// An object's copy in one form, if there is one.
 #[derive(Debug)]
-pub struct Spare<T: Form>(OnceLock<Arc<Place<T>>>);
+pub struct CachedEncoding<T: Encoding>(OnceLock<Arc<Entry<T>>>);
 
 #[derive(Debug)]
-struct Place<T: Form> {
+struct Entry<T: Encoding> {
     state: Mutex<State<T>>,
-    shelf: Arc<Shelf>,
+    encodings: Arc<EncodingCache>,
 }
 
 #[derive(Debug)]
 struct State<T> {
     copy: Option<T>,
     /// When somebody asked for it last.
-    wanted: Instant,
-    in_line: bool,
+    last_used: Instant,
+    queued: bool,
 }
 
-impl<T: Form> Default for Spare<T> {
+impl<T: Encoding> Default for CachedEncoding<T> {
     fn default() -> Self {
         Self(OnceLock::new())
     }
 }
 
-impl<T: Form> Spare<T> {
+impl<T: Encoding> CachedEncoding<T> {
     /// The copy, if it is there.
     pub fn get(&self) -> Option<T> {
         let mut state = self.0.get()?.state.lock();
         let copy = state.copy.clone()?;
-        state.wanted = Instant::now();
+        state.last_used = Instant::now();
         Some(copy)
     }
 
     /// Whether it is there.
-    pub fn is_made(&self) -> bool {
-        let place = self.0.get();
-        place.is_some_and(|place| place.state.lock().copy.is_some())
+    pub fn is_cached(&self) -> bool {
+        let entry = self.0.get();
+        entry.is_some_and(|entry| entry.state.lock().copy.is_some())
     }
 
     /// Keeps a copy on the shelf if there is room.
-    pub(super) fn keep(&self, shelf: &Arc<Shelf>, made: &T) {
-        let wanted = Instant::now();
-        if !shelf.take(made.size(), wanted) {
+    pub(super) fn keep(&self, encodings: &Arc<EncodingCache>, made: &T) {
+        let last_used = Instant::now();
+        if !encodings.take(made.size(), last_used) {
             return;
         }
-        let place = self.0.get_or_init(|| {
-            Arc::new(Place {
+        let entry = self.0.get_or_init(|| {
+            Arc::new(Entry {
                 state: Mutex::new(State {
                     copy: None,
-                    wanted,
-                    in_line: false,
+                    last_used,
+                    queued: false,
                 }),
-                shelf: Arc::clone(shelf),
+                encodings: Arc::clone(encodings),
             })
         });
-        let mut state = place.state.lock();
-        state.wanted = wanted;
+        let mut state = entry.state.lock();
+        state.last_used = last_used;
         if let Some(before) = state.copy.replace(made.clone()) {
             // Another one made it meanwhile.
-            shelf.give(before.size());
+            encodings.release(before.size());
         } else {
-            shelf.count.fetch_add(1, Ordering::Relaxed);
+            encodings.count.fetch_add(1, Ordering::Relaxed);
         }
-        let in_line = std::mem::replace(&mut state.in_line, true);
+        let queued = std::mem::replace(&mut state.queued, true);
         drop(state);
-        if !in_line {
-            let place: Arc<dyn Kept> = Arc::clone(place) as _;
-            shelf.line_up(Arc::downgrade(&place));
+        if !queued {
+            let entry: Arc<dyn Evictable> = Arc::clone(entry) as _;
+            encodings.enqueue(Arc::downgrade(&entry));
         }
     }
 
     /// Drops the copy.
     pub(super) fn clear(&self) {
-        if let Some(place) = self.0.get() {
-            place.clear(&mut place.state.lock());
+        if let Some(entry) = self.0.get() {
+            entry.clear(&mut entry.state.lock());
         }
     }
 }
 
-impl<T: Form> Place<T> {
+impl<T: Encoding> Entry<T> {
     fn clear(&self, state: &mut State<T>) {
         if let Some(copy) = state.copy.take() {
-            self.shelf.give(copy.size());
-            self.shelf.count.fetch_sub(1, Ordering::Relaxed);
+            self.encodings.release(copy.size());
+            self.encodings.count.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
-impl<T: Form> Kept for Place<T> {
-    fn let_go(&self, now: Instant, idle: Duration) -> bool {
+impl<T: Encoding> Evictable for Entry<T> {
+    fn evict_if_idle(&self, now: Instant, idle: Duration) -> bool {
         let mut state = self.state.lock();
-        if now.saturating_duration_since(state.wanted) >= idle {
+        if now.saturating_duration_since(state.last_used) >= idle {
             self.clear(&mut state);
         }
-        state.in_line = state.copy.is_some();
-        !state.in_line
+        state.queued = state.copy.is_some();
+        !state.queued
     }
 }
 
-impl<T: Form> Drop for Place<T> {
+impl<T: Encoding> Drop for Entry<T> {
     fn drop(&mut self) {
         self.clear(&mut self.state.lock());
     }
@@ -236,58 +241,62 @@ mod tests {
 
     const COPY: usize = 1 << 20;
 
-    fn kept(shelf: &Arc<Shelf>, count: usize) -> Vec<Spare<Bytes>> {
-        let spares: Vec<Spare<Bytes>> = (0..count).map(|_| Spare::default()).collect();
-        for spare in &spares {
-            spare.keep(shelf, &vec![0; COPY].into());
+    fn kept(encodings: &Arc<EncodingCache>, count: usize) -> Vec<CachedEncoding<Bytes>> {
+        let slots: Vec<CachedEncoding<Bytes>> =
+            (0..count).map(|_| CachedEncoding::default()).collect();
+        for slot in &slots {
+            slot.keep(encodings, &vec![0; COPY].into());
         }
-        spares
+        slots
     }
 
-    fn made(spares: &[Spare<Bytes>]) -> usize {
-        spares.iter().filter(|spare| spare.is_made()).count()
+    fn made(slots: &[CachedEncoding<Bytes>]) -> usize {
+        slots.iter().filter(|slot| slot.is_cached()).count()
     }
 
     #[test]
     fn copies_in_other_forms_had_no_bound() {
-        let shelf = Arc::default();
-        let few = kept(&shelf, 100);
-        assert_eq!((made(&few), shelf.held()), (16, ROOM_MIN));
-        shelf.objects_came(30 * COPY);
-        let more = kept(&shelf, 100);
-        assert_eq!((made(&more), shelf.held()), (14, 30 * COPY));
+        let encodings = Arc::default();
+        let few = kept(&encodings, 100);
+        assert_eq!((made(&few), encodings.held()), (16, CAPACITY_MIN));
+        encodings.add_object_bytes(30 * COPY);
+        let more = kept(&encodings, 100);
+        assert_eq!((made(&more), encodings.held()), (14, 30 * COPY));
         drop(few);
-        assert_eq!(shelf.held(), 14 * COPY);
+        assert_eq!(encodings.held(), 14 * COPY);
         // What left without a word does not fill the line, nor does what comes and goes.
         for _ in 0..100 {
-            kept(&shelf, 10)[0].clear();
+            kept(&encodings, 10)[0].clear();
             more[0].clear();
-            more[0].keep(&shelf, &vec![0; COPY].into());
+            more[0].keep(&encodings, &vec![0; COPY].into());
         }
-        assert!(shelf.line.lock().len() < 60);
+        assert!(encodings.eviction_queue.lock().len() < 60);
         drop(more);
-        assert_eq!((shelf.held(), shelf.count.load(Ordering::Relaxed)), (0, 0));
+        assert_eq!(
+            (encodings.held(), encodings.count.load(Ordering::Relaxed)),
+            (0, 0)
+        );
     }
 
     #[test]
     fn copies_that_nobody_wants_make_room() {
-        let shelf = Arc::default();
-        let spares = kept(&shelf, 16);
+        let encodings = Arc::default();
+        let slots = kept(&encodings, 16);
         let later = Instant::now() + IDLE;
-        spares[0].0.get().expect("a place").state.lock().wanted = later;
-        assert!(shelf.take(COPY, later));
-        assert_eq!(made(&spares), 16 - LOOKS + 1);
-        assert!(spares[0].is_made() && !spares[1].is_made());
+        slots[0].0.get().expect("present").state.lock().last_used = later;
+        assert!(encodings.take(COPY, later));
+        assert_eq!(made(&slots), 16 - EVICTION_BATCH + 1);
+        assert!(slots[0].is_cached() && !slots[1].is_cached());
         // What had to go can come back.
-        spares[1].keep(&shelf, &vec![0; COPY].into());
-        assert!(spares[1].is_made());
+        slots[1].keep(&encodings, &vec![0; COPY].into());
+        assert!(slots[1].is_cached());
         for _ in 0..4 {
-            shelf.tidy(later);
+            encodings.expire(later);
         }
-        assert!(spares[1].is_made());
+        assert!(slots[1].is_cached());
         for _ in 0..4 {
-            shelf.tidy(later + FORGOTTEN);
+            encodings.expire(later + EXPIRY);
         }
-        assert_eq!(made(&spares), 0);
+        assert_eq!(made(&slots), 0);
     }
 }

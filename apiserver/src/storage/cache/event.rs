@@ -47,7 +47,7 @@ pub struct Event {
     pub old: Option<Arc<Item>>,
     /// When it was observed; decides how long it is remembered.
     pub(super) seen: Instant,
-    made: Mutex<Made>,
+    made: Mutex<Encodings>,
     budget: Arc<Budget>,
 }
 
@@ -55,7 +55,7 @@ pub struct Event {
 const OVERHEAD: usize = 256;
 
 #[derive(Debug, Default)]
-struct Made {
+struct Encodings {
     encodings: SmallVec<[Encoded; 1]>,
     bytes: usize,
     /// The sum of the ring that remembers the event.

@@ -122,7 +122,7 @@ async fn stalled(caches: &Caches) -> Error {
         }
         if is_stalled(before, caches.observed(), current) {
             return Error::Unavailable {
-                source: tonic::Status::unavailable("the watch has fallen silent"),
+                source: tonic::Status::unavailable("the watch has stalled"),
             };
         }
     }

@@ -18,10 +18,10 @@ const SNAPSHOTS_MAX: usize = 64;
 /// Snapshots by the revision that their lists show.
 #[derive(Default)]
 pub(super) struct History {
-    kept: VecDeque<Kept>,
+    kept: VecDeque<PinnedSnapshot>,
 }
 
-struct Kept {
+struct PinnedSnapshot {
     revision: Revision,
     since: Instant,
     /// Bytes that had left the resource by then: the snapshot holds at most what has left it since.
@@ -44,7 +44,7 @@ impl History {
         if self.kept.len() == SNAPSHOTS_MAX {
             self.kept.pop_front();
         }
-        self.kept.push_back(Kept {
+        self.kept.push_back(PinnedSnapshot {
             revision,
             since: now,
             churn,

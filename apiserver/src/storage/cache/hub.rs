@@ -27,7 +27,7 @@ const EVENTS_MIN: usize = 1024;
 /// Events that are never exceeded, however young.
 const EVENTS_MAX: usize = 100_000;
 /// A client that reconnects within this time finds its place again, as upstream promises.
-const REMEMBER_FOR: Duration = Duration::from_secs(75);
+const RETENTION: Duration = Duration::from_secs(75);
 /// Watchers of one scope among which the gone ones are looked for when another one comes.
 const PRUNE_MIN: usize = 64;
 
@@ -311,7 +311,7 @@ impl ResourceCache {
         let mailbox = Arc::new(Mailbox::new(
             self.budget.number(),
             Arc::clone(&self.churn),
-            self.budget.limits.waiting_of_one,
+            self.budget.limits.waiting_per_watcher,
             replay,
         ));
         let scope = selection.scope(self.descriptor.namespaced);
@@ -327,12 +327,12 @@ impl ResourceCache {
     /// have to list again.
     pub(super) fn replace(&self, items: Vec<Item>, revision: Revision) {
         let bytes = items.iter().map(|item| item.json.len()).sum();
-        let shelf = &self.budget.shelf;
-        let snapshot = Snapshot::of(items.into_iter().map(|item| item.on(shelf)), revision);
+        let encodings = &self.budget.encodings;
+        let snapshot = Snapshot::of(items.into_iter().map(|item| item.on(encodings)), revision);
         let mut hub = self.hub.lock();
         self.snapshot.store(Arc::new(snapshot));
         let left = self.object_bytes.swap(0, Ordering::Relaxed);
-        self.come(bytes);
+        self.count_added(bytes);
         self.leave(left);
         let before = std::mem::replace(
             &mut *hub,
@@ -351,14 +351,14 @@ impl ResourceCache {
     }
 
     /// Objects of so many bytes came into the snapshot.
-    fn come(&self, bytes: usize) {
+    fn count_added(&self, bytes: usize) {
         self.object_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.budget.shelf.objects_came(bytes);
+        self.budget.encodings.add_object_bytes(bytes);
     }
 
     /// Objects of so many bytes left the snapshot.
     fn leave(&self, bytes: usize) {
-        self.budget.shelf.objects_left(bytes);
+        self.budget.encodings.remove_object_bytes(bytes);
         self.churn.fetch_add(bytes, Ordering::Relaxed);
         self.budget.churned(bytes);
     }
@@ -369,14 +369,14 @@ impl ResourceCache {
         let mut next = Snapshot::clone(&self.snapshot.load());
         let mut events = Vec::with_capacity(changes.len());
         for (key, new, revision) in changes {
-            let new = new.map(|item| item.on(&self.budget.shelf));
+            let new = new.map(|item| item.on(&self.budget.encodings));
             let old = match &new {
                 Some(item) => next.put(Arc::clone(item)),
                 None => next.take(&key),
             };
             next.revision = revision;
             if let Some(item) = &new {
-                self.come(item.json.len());
+                self.count_added(item.json.len());
             }
             if let Some(item) = &old {
                 self.object_bytes
@@ -394,8 +394,8 @@ impl ResourceCache {
             event.remember(&self.ring_bytes);
             hub.ring.push_back(event);
         }
-        let bytes_max = self.budget.limits.history_of_one;
-        while hub.has_too_much(now) || self.history_bytes() > bytes_max {
+        let bytes_max = self.budget.limits.history_per_resource;
+        while hub.exceeds_retention(now) || self.history_bytes() > bytes_max {
             if !hub.forget_oldest() {
                 break;
             }
@@ -447,7 +447,7 @@ impl Hub {
                 Put::Waits => true,
                 Put::Gone => false,
                 Put::Full => {
-                    budget.cut_slow.fetch_add(1, Ordering::Relaxed);
+                    budget.terminated_slow.fetch_add(1, Ordering::Relaxed);
                     false
                 }
             });
@@ -458,12 +458,12 @@ impl Hub {
     }
 
     /// Whether the ring holds more events, or older ones, than it has to.
-    fn has_too_much(&self, now: Instant) -> bool {
+    fn exceeds_retention(&self, now: Instant) -> bool {
         let count = self.ring.len();
         let stale = self
             .ring
             .front()
-            .is_some_and(|first| now.duration_since(first.seen) > REMEMBER_FOR);
+            .is_some_and(|first| now.duration_since(first.seen) > RETENTION);
         count > EVENTS_MAX || (count > EVENTS_MIN && stale)
     }
 

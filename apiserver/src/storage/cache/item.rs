@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::encodings::{Form, Shelf, Spare};
+use super::encodings::{CachedEncoding, Encoding, EncodingCache};
 use crate::http::gzip::Deflated;
 use crate::storage::Revision;
 
@@ -43,20 +43,20 @@ pub struct Item {
     /// Uids of the owners.
     pub owners: Box<[Box<str>]>,
     /// The object in protobuf without its envelope, and how long that is, once somebody wanted it.
-    protobuf: Spare<Bytes>,
+    protobuf: CachedEncoding<Bytes>,
     protobuf_length: OnceLock<u32>,
     /// What compressed lists have of it.
-    pub deflated: InLists,
+    pub deflated: DeflatedEntries,
     /// Where copies are kept; nowhere while it is in no cache.
-    shelf: Option<Arc<Shelf>>,
+    encodings: Option<Arc<EncodingCache>>,
 }
 
 /// An item as it stands in lists behind another one, compressed: only of large ones, as small ones take less room when they are
 /// compressed together.
 #[derive(Debug, Default)]
-pub struct InLists {
-    pub json: Spare<Arc<Deflated>>,
-    pub protobuf: Spare<Arc<Deflated>>,
+pub struct DeflatedEntries {
+    pub json: CachedEncoding<Arc<Deflated>>,
+    pub protobuf: CachedEncoding<Arc<Deflated>>,
 }
 
 impl Item {
@@ -139,16 +139,16 @@ impl Item {
             labels,
             fields,
             owners,
-            protobuf: Spare::default(),
+            protobuf: CachedEncoding::default(),
             protobuf_length: OnceLock::new(),
-            deflated: InLists::default(),
-            shelf: None,
+            deflated: DeflatedEntries::default(),
+            encodings: None,
         })
     }
 
     /// The item in a cache, which has room for copies.
-    pub(super) fn on(mut self, shelf: &Arc<Shelf>) -> Arc<Self> {
-        self.shelf = Some(Arc::clone(shelf));
+    pub(super) fn on(mut self, encodings: &Arc<EncodingCache>) -> Arc<Self> {
+        self.encodings = Some(Arc::clone(encodings));
         Arc::new(self)
     }
 
@@ -189,21 +189,21 @@ impl Item {
     }
 
     /// One of the copies of this item, which is made if it is not there, and kept if there is room.
-    pub fn copy<T: Form>(&self, spare: &Spare<T>, make: impl FnOnce() -> T) -> T {
-        if let Some(known) = spare.get() {
+    pub fn copy<T: Encoding>(&self, slot: &CachedEncoding<T>, make: impl FnOnce() -> T) -> T {
+        if let Some(known) = slot.get() {
             return known;
         }
         // Others may make it too meanwhile: to wait for them would take longer.
         let made = make();
-        if let Some(shelf) = &self.shelf {
-            spare.keep(shelf, &made);
+        if let Some(encodings) = &self.encodings {
+            slot.keep(encodings, &made);
         }
         made
     }
 
     /// Whether it is at hand in protobuf.
     pub fn has_protobuf(&self) -> bool {
-        self.protobuf.is_made()
+        self.protobuf.is_cached()
     }
 
     /// The value of a label.

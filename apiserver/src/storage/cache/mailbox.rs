@@ -191,7 +191,7 @@ impl Mailbox {
     }
 
     /// Ends it, and lets go of everything at once; whether there was anything.
-    pub(super) fn cut(&self) -> bool {
+    pub(super) fn terminate(&self) -> bool {
         let held = std::mem::replace(
             &mut *self.contents.lock(),
             Contents {

@@ -13,8 +13,8 @@ use prometheus_client::metrics::MetricType;
 use super::{Caches, ResourceCache};
 
 pub(super) fn register(caches: &Arc<Caches>, admin: &AdminServer) {
-    let shown = Shown(Arc::downgrade(caches));
-    admin.with_registry(|registry| registry.register_collector(Box::new(shown)));
+    let collector = CacheCollector(Arc::downgrade(caches));
+    admin.with_registry(|registry| registry.register_collector(Box::new(collector)));
     let followed = Arc::downgrade(caches);
     admin.loops().add("watch-cache", move || {
         let Some(caches) = followed.upgrade() else {
@@ -37,11 +37,11 @@ pub(super) fn register(caches: &Arc<Caches>, admin: &AdminServer) {
 }
 
 /// The caches, as long as they live.
-struct Shown(Weak<Caches>);
+struct CacheCollector(Weak<Caches>);
 
-impl std::fmt::Debug for Shown {
+impl std::fmt::Debug for CacheCollector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Shown")
+        f.write_str("CacheCollector")
     }
 }
 
@@ -61,17 +61,17 @@ const PER_RESOURCE: [PerResource; 4] = [
     ),
     (
         "apiserver_watch_cache_events",
-        "Events that are remembered for watches that resume.",
+        "Events retained for resuming watches.",
         ResourceCache::events,
     ),
     (
         "apiserver_watch_cache_history_bytes",
-        "Bytes of old states and encodings that are remembered.",
+        "Bytes of previous object states and encodings in the event history.",
         ResourceCache::history_bytes,
     ),
 ];
 
-impl Collector for Shown {
+impl Collector for CacheCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let Some(caches) = self.0.upgrade() else {
             return Ok(());
@@ -90,17 +90,17 @@ impl Collector for Shown {
         for (name, help, value) in [
             (
                 "apiserver_watch_cache_live_event_bytes",
-                "Bytes of all events that are remembered or wait for a watcher.",
+                "Bytes of all events in the history or queued for a watcher.",
                 budget.live(),
             ),
             (
                 "apiserver_watch_cache_copy_bytes",
-                "Bytes of copies of the objects in protobuf and in gzip.",
-                budget.shelf.held(),
+                "Bytes of cached protobuf and gzip encodings.",
+                budget.encodings.held(),
             ),
             (
                 "apiserver_registered_watchers",
-                "Watches under way.",
+                "Open watches.",
                 budget.watchers(),
             ),
         ] {
@@ -114,7 +114,10 @@ impl Collector for Shown {
             None,
             MetricType::Counter,
         )?;
-        for (why, count) in [("slow", &budget.cut_slow), ("budget", &budget.cut_for_room)] {
+        for (why, count) in [
+            ("slow", &budget.terminated_slow),
+            ("budget", &budget.terminated_over_budget),
+        ] {
             cuts.encode_family(&[("reason", why)])?
                 .encode_counter::<NoLabelSet, u64, u64>(&count.load(Ordering::Relaxed), None)?;
         }

@@ -13,9 +13,9 @@ const KIB: usize = 1 << 10;
 fn limits() -> Limits {
     Limits {
         history: 64 * KIB,
-        history_of_one: 32 * KIB,
+        history_per_resource: 32 * KIB,
         waiting: 64 * KIB,
-        waiting_of_one: 16 * KIB,
+        waiting_per_watcher: 16 * KIB,
         pages: 32 * KIB,
     }
 }
@@ -46,7 +46,7 @@ fn one_resource_forgets_its_oldest_history_first() {
     for revision in 1..=20 {
         write(&cache, "a", 8 * KIB, revision);
         assert!(
-            cache.history_bytes() <= limits().history_of_one,
+            cache.history_bytes() <= limits().history_per_resource,
             "{revision}"
         );
     }
@@ -108,7 +108,9 @@ async fn a_slow_watcher_is_cut_and_keeps_what_waited() {
         write(&cache, "a", 4 * KIB, revision);
     }
     assert_eq!(
-        budget.cut_slow.load(std::sync::atomic::Ordering::Relaxed),
+        budget
+            .terminated_slow
+            .load(std::sync::atomic::Ordering::Relaxed),
         1
     );
     let mut seen = 0;
@@ -136,13 +138,13 @@ async fn when_all_hold_too_much_the_furthest_behind_goes_first() {
     // The ring forgets; now only the watchers hold the events.
     cache.forget(usize::MAX);
     write(&cache, "b", 10, 4);
-    budget.press(cache.history_bytes());
+    budget.enforce(cache.history_bytes());
     assert!(budget.live() < 24 * KIB);
     write(&cache, "a", 8 * KIB, 5);
     write(&cache, "a", 8 * KIB, 6);
     write(&cache, "a", 10, 7);
     cache.forget(usize::MAX);
-    budget.press(cache.history_bytes());
+    budget.enforce(cache.history_bytes());
     assert!(behind.next().await.is_none(), "it held the oldest");
     assert!(budget.live() - cache.history_bytes() <= 12 * KIB || later.next().await.is_none());
 }
@@ -155,7 +157,7 @@ async fn initial_objects_that_have_left_the_state_are_not_held_for_ever() {
     let mut stalled = watch(&cache, WatchStart::State);
     for revision in 2..=12 {
         write(&cache, "a", 8 * KIB, revision);
-        budget.press(cache.history_bytes());
+        budget.enforce(cache.history_bytes());
     }
     assert!(stalled.next().await.is_none());
 }

@@ -45,7 +45,7 @@ pub struct Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.mailbox.cut();
+        self.mailbox.terminate();
         self.budget.leave(self.mailbox.number);
     }
 }

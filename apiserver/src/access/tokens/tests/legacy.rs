@@ -27,32 +27,36 @@ fn secret(token: &str) -> Value {
 }
 
 /// A bench whose Secret `kept` holds the token.
-fn holding() -> (Bench, String) {
-    let bench = bench();
-    let token = bench.tokens.keys.sign(&claims().to_json());
-    bench.objects.put(SECRETS, secret(&token));
-    (bench, token)
+fn holding() -> (Fixture, String) {
+    let fixture = fixture();
+    let token = fixture.tokens.keys.sign(&claims().to_json());
+    fixture.objects.put(SECRETS, secret(&token));
+    (fixture, token)
 }
 
 /// The label with the day of last use, once nobody writes it any more.
-async fn last_used(bench: &Bench) -> Option<String> {
-    while !bench.tokens.labelling.lock().is_empty() {
+async fn last_used(fixture: &Fixture) -> Option<String> {
+    while !fixture.tokens.labelling.lock().is_empty() {
         tokio::task::yield_now().await;
     }
-    let secret = bench.objects.get(SECRETS, "a", "kept").await.expect("read");
+    let secret = fixture
+        .objects
+        .get(SECRETS, "a", "kept")
+        .await
+        .expect("read");
     meta::label(&secret.expect("there"), LAST_USED).map(str::to_owned)
 }
 
 #[tokio::test]
 async fn a_token_that_a_secret_holds_is_good_without_an_end() {
-    let (bench, token) = holding();
-    *bench.clock.0.lock() = "2050-01-01T00:00:00Z".parse().expect("a time");
-    let verified = verify(&bench, &token).await.expect("good");
+    let (fixture, token) = holding();
+    *fixture.clock.0.lock() = "2050-01-01T00:00:00Z".parse().expect("a time");
+    let verified = verify(&fixture, &token).await.expect("good");
     assert_eq!(verified.audiences, [ISSUER]);
     assert_eq!(verified.user.name, "system:serviceaccount:a:sa");
     assert_eq!(verified.user.uid, "sa-uid");
     assert!(verified.user.in_group("system:serviceaccounts:a"));
-    let other = bench.tokens.verify(&token, &["other".to_owned()]).await;
+    let other = fixture.tokens.verify(&token, &["other".to_owned()]).await;
     assert!(
         matches!(other, Err(TokenError::Audience(_))),
         "it is for this server alone"
@@ -77,53 +81,53 @@ async fn a_held_token_is_withdrawn_with_its_secret_or_its_account() {
         ]
     };
     for case in 0..5 {
-        let (bench, token) = holding();
+        let (fixture, token) = holding();
         let (what, resource, object) = now(&token)[case].clone();
-        bench.objects.put(resource, object);
-        let answer = verify(&bench, &token).await;
-        assert!(matches!(answer, Err(TokenError::Withdrawn)), "{what}");
+        fixture.objects.put(resource, object);
+        let answer = verify(&fixture, &token).await;
+        assert!(matches!(answer, Err(TokenError::Revoked)), "{what}");
     }
     for (resource, name) in [(SECRETS, "kept"), (ACCOUNTS, "sa")] {
-        let (bench, token) = holding();
-        bench.objects.remove(resource, "a", name);
-        let answer = verify(&bench, &token).await;
-        assert!(matches!(answer, Err(TokenError::Withdrawn)), "no {name}");
+        let (fixture, token) = holding();
+        fixture.objects.remove(resource, "a", name);
+        let answer = verify(&fixture, &token).await;
+        assert!(matches!(answer, Err(TokenError::Revoked)), "no {name}");
     }
 }
 
 #[tokio::test]
 async fn the_day_of_last_use_is_written_once_a_day() {
-    let (bench, token) = holding();
-    assert_eq!(last_used(&bench).await, None);
+    let (fixture, token) = holding();
+    assert_eq!(last_used(&fixture).await, None);
     for _ in 0..3 {
-        verify(&bench, &token).await.expect("good");
-        assert_eq!(last_used(&bench).await.as_deref(), Some("2023-11-14"));
+        verify(&fixture, &token).await.expect("good");
+        assert_eq!(last_used(&fixture).await.as_deref(), Some("2023-11-14"));
     }
-    assert_eq!(bench.objects.writes(), 1);
+    assert_eq!(fixture.objects.writes(), 1);
 }
 
 #[tokio::test]
 async fn a_token_that_was_marked_as_unused_is_refused_with_the_way_out() {
-    let (bench, token) = holding();
+    let (fixture, token) = holding();
     let mut marked = secret(&token);
     marked["metadata"]["labels"] = json!({INVALID_SINCE: "2023-10-01"});
-    bench.objects.put(SECRETS, marked);
-    let error = verify(&bench, &token).await.expect_err("refused");
+    fixture.objects.put(SECRETS, marked);
+    let error = verify(&fixture, &token).await.expect_err("refused");
     let text = error.to_string();
     assert!(
         text.contains("secret a/kept has been marked invalid"),
         "{text}"
     );
     assert!(text.contains(INVALID_SINCE), "{text}");
-    assert_eq!(last_used(&bench).await.as_deref(), Some("2023-11-14"));
+    assert_eq!(last_used(&fixture).await.as_deref(), Some("2023-11-14"));
 }
 
 #[tokio::test]
 async fn only_tokens_with_the_issuer_of_held_ones_are_looked_up_in_secrets() {
-    let (bench, _) = holding();
+    let (fixture, _) = holding();
     let mut claims = claims().to_json();
     claims["iss"] = ISSUER.into();
-    let token = bench.tokens.keys.sign(&claims);
-    bench.objects.put(SECRETS, secret(&token));
-    assert!(verify(&bench, &token).await.is_err());
+    let token = fixture.tokens.keys.sign(&claims);
+    fixture.objects.put(SECRETS, secret(&token));
+    assert!(verify(&fixture, &token).await.is_err());
 }

@@ -27,12 +27,12 @@ fn without_queues_what_does_not_fit_is_refused() {
     assert_eq!(set.arrive(Ticket(1), 0, 1, now), Ok(tickets(&[1])));
     assert_eq!(
         set.arrive(Ticket(2), 0, 5, now),
-        Err(Refusal::ConcurrencyLimit)
+        Err(Rejection::ConcurrencyLimit)
     );
     assert_eq!(set.arrive(Ticket(3), 0, 1, now), Ok(tickets(&[3])));
     assert_eq!(
         set.arrive(Ticket(4), 0, 1, now),
-        Err(Refusal::ConcurrencyLimit)
+        Err(Rejection::ConcurrencyLimit)
     );
     set.leave(Ticket(1), now);
     set.leave(Ticket(3), now);
@@ -61,12 +61,12 @@ fn requests_wait_in_order_until_their_queue_is_full() {
     assert_eq!(set.arrive(Ticket(1), 0, 1, now), Ok(tickets(&[1])));
     assert_eq!(set.arrive(Ticket(2), 0, 1, now), Ok(vec![]));
     assert_eq!(set.arrive(Ticket(3), 0, 1, now), Ok(vec![]));
-    assert_eq!(set.arrive(Ticket(4), 0, 1, now), Err(Refusal::QueueFull));
+    assert_eq!(set.arrive(Ticket(4), 0, 1, now), Err(Rejection::QueueFull));
     assert_eq!((set.seats_running(), set.seats_waiting()), (1, 2));
     assert_eq!(set.leave(Ticket(1), SECOND), tickets(&[2]));
-    assert_eq!(set.give_up(Ticket(3), SECOND), Some(vec![]));
-    assert_eq!(set.give_up(Ticket(3), SECOND), None);
-    assert_eq!(set.give_up(Ticket(2), SECOND), None, "it runs");
+    assert_eq!(set.cancel(Ticket(3), SECOND), Some(vec![]));
+    assert_eq!(set.cancel(Ticket(3), SECOND), None);
+    assert_eq!(set.cancel(Ticket(2), SECOND), None, "it runs");
     assert_eq!(set.leave(Ticket(2), SECOND), vec![]);
     assert!(set.is_idle());
     assert_eq!(set.leave(Ticket(2), SECOND), vec![], "once is enough");
@@ -149,7 +149,7 @@ fn giving_up_lets_smaller_ones_through() {
     set.arrive(Ticket(0), FLOWS[0], 3, now).expect("room");
     assert_eq!(set.arrive(Ticket(1), FLOWS[0], 2, now), Ok(vec![]));
     assert_eq!(set.arrive(Ticket(2), FLOWS[0], 1, now), Ok(vec![]));
-    assert_eq!(set.give_up(Ticket(1), now), Some(tickets(&[2])));
+    assert_eq!(set.cancel(Ticket(1), now), Some(tickets(&[2])));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn levels_may_change_while_requests_wait() {
     set.set_discipline(Discipline::Reject);
     assert_eq!(
         set.arrive(Ticket(9), 0, 1, now),
-        Err(Refusal::ConcurrencyLimit)
+        Err(Rejection::ConcurrencyLimit)
     );
     // Those that wait already are served to the end.
     let mut left = 0;

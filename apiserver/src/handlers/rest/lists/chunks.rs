@@ -13,34 +13,34 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use serde_json::Value;
 
-use super::Form;
-use crate::fairness::throttle::Share;
+use super::ItemEncoder;
+use crate::fairness::throttle::Participant;
 use crate::http::compress::mark_gzip;
-use crate::http::gzip::{Apart, Stream};
+use crate::http::gzip::{Deflater, Stream};
 use crate::http::request::{Body, BoxError, full};
-use crate::storage::cache::{Item, Spare};
+use crate::storage::cache::{CachedEncoding, Item};
 
 /// Items are gathered into pieces of about this size: large enough for TLS and HTTP/2, small enough to start early.
-const PIECE: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 /// Bytes of JSON that are read in a turn, where items have to be made anew: about 0.1 ms.
-const READ: usize = 8 << 10;
+const STEP_BYTES: usize = 8 << 10;
 /// What it costs to look at an item that is at hand, in the same unit.
-const LOOK: usize = 64;
+const CACHED_ITEM_COST: usize = 64;
 /// Items of this size are compressed once for all lists. Smaller ones take a few times less room among others of their kind.
-const LARGE: usize = 8 << 10;
+const PRECOMPRESS_BYTES_MIN: usize = 8 << 10;
 
 /// Lets others go first after some work.
-struct Turns {
-    share: Share,
+struct WorkMeter {
+    participant: Participant,
     /// Bytes since the last turn.
     spent: usize,
 }
 
-impl Turns {
+impl WorkMeter {
     async fn spend(&mut self, bytes: usize) {
         self.spent += bytes;
-        if self.spent >= READ {
-            self.share.turn().await;
+        if self.spent >= STEP_BYTES {
+            self.participant.acquire().await;
             self.spent = 0;
         }
     }
@@ -49,17 +49,24 @@ impl Turns {
 /// The items of a list under way.
 pub(super) struct Items {
     left: VecDeque<Arc<Item>>,
-    form: Form,
-    turns: Turns,
+    encoder: ItemEncoder,
+    meter: WorkMeter,
 }
 
 impl Items {
-    pub(super) fn new(items: Vec<Arc<Item>>, form: Form, share: Share) -> Self {
-        let turns = Turns { share, spent: 0 };
+    pub(super) fn new(
+        items: Vec<Arc<Item>>,
+        encoder: ItemEncoder,
+        participant: Participant,
+    ) -> Self {
+        let meter = WorkMeter {
+            participant,
+            spent: 0,
+        };
         Self {
             left: items.into(),
-            form,
-            turns,
+            encoder,
+            meter,
         }
     }
 
@@ -67,8 +74,8 @@ impl Items {
     pub(super) async fn trees(mut self) -> Vec<Value> {
         let mut trees = Vec::with_capacity(self.left.len());
         for item in self.left {
-            self.turns.spend(item.json.len()).await;
-            trees.push(self.form.tree(&item));
+            self.meter.spend(item.json.len()).await;
+            trees.push(self.encoder.tree(&item));
         }
         trees
     }
@@ -76,14 +83,18 @@ impl Items {
     /// All items in protobuf. Lists that begin together begin at different items, so that they do not all make the same ones.
     async fn messages(&mut self) -> VecDeque<Message> {
         let count = self.left.len();
-        let start = count / (1 + self.turns.share.before);
+        let start = count / (1 + self.meter.participant.before);
         let mut messages = vec![Message::Stored(0); count];
         for at in (start..count).chain(0..start) {
             let item = &self.left[at];
-            let known = self.form.is_plain() && item.knows_protobuf();
-            let spent = if known { LOOK } else { item.json.len() };
-            self.turns.spend(spent).await;
-            messages[at] = self.form.message(item);
+            let known = self.encoder.is_plain() && item.knows_protobuf();
+            let spent = if known {
+                CACHED_ITEM_COST
+            } else {
+                item.json.len()
+            };
+            self.meter.spend(spent).await;
+            messages[at] = self.encoder.message(item);
         }
         messages.into()
     }
@@ -111,40 +122,40 @@ impl Message {
 enum Out {
     Plain(BytesMut),
     /// With what compresses large items, once there is one.
-    Gzip(Box<Stream>, Option<Apart>),
+    Gzip(Box<Stream>, Option<Deflater>),
 }
 
 impl Out {
     /// Whether a piece should go out before so much is added: one that grows is copied.
     fn is_full(&self, next: usize) -> bool {
         match self {
-            Self::Plain(piece) => !piece.is_empty() && piece.len() + next > PIECE,
-            Self::Gzip(stream, _) => stream.ready() >= PIECE,
+            Self::Plain(chunk) => !chunk.is_empty() && chunk.len() + next > CHUNK_BYTES,
+            Self::Gzip(stream, _) => stream.ready() >= CHUNK_BYTES,
         }
     }
 
     fn take(&mut self) -> Bytes {
         match self {
-            Self::Plain(full) => std::mem::replace(full, piece()).freeze(),
+            Self::Plain(full) => std::mem::replace(full, chunk()).freeze(),
             Self::Gzip(stream, _) => stream.take().into(),
         }
     }
 
     fn write(&mut self, bytes: &[u8]) {
         match self {
-            Self::Plain(piece) => piece.extend_from_slice(bytes),
+            Self::Plain(chunk) => chunk.extend_from_slice(bytes),
             Self::Gzip(stream, _) => stream.write(bytes),
         }
     }
 }
 
-fn piece() -> BytesMut {
+fn chunk() -> BytesMut {
     // A separator and the end of the list fit in besides.
-    BytesMut::with_capacity(PIECE + 16)
+    BytesMut::with_capacity(CHUNK_BYTES + 16)
 }
 
 /// A list as pieces of a body.
-pub(super) struct Pieces {
+pub(super) struct Chunks {
     items: Items,
     /// The items in protobuf. Their lengths stand in front of the first, so those are known before.
     messages: Option<VecDeque<Message>>,
@@ -153,7 +164,7 @@ pub(super) struct Pieces {
     ended: bool,
 }
 
-impl Pieces {
+impl Chunks {
     /// Of a list whose JSON begins like this.
     pub(super) fn of_json(start: &str, items: Items) -> Self {
         Self::new(start.as_bytes(), items, None)
@@ -170,13 +181,13 @@ impl Pieces {
     }
 
     fn new(start: &[u8], items: Items, messages: Option<VecDeque<Message>>) -> Self {
-        let mut piece = piece();
-        piece.extend_from_slice(start);
+        let mut chunk = chunk();
+        chunk.extend_from_slice(start);
         Self {
             items,
             messages,
             first: true,
-            out: Out::Plain(piece),
+            out: Out::Plain(chunk),
             ended: false,
         }
     }
@@ -194,17 +205,17 @@ impl Pieces {
             stream.write(&ready.take().unwrap_or_default());
             self.out = Out::Gzip(Box::new(stream), None);
         }
-        let pieces = futures::stream::unfold((ready, self), |(ready, mut pieces)| async move {
-            let piece = match ready {
-                Some(piece) => piece,
+        let chunks = futures::stream::unfold((ready, self), |(ready, mut chunks)| async move {
+            let chunk = match ready {
+                Some(chunk) => chunk,
                 None => {
-                    pieces.items.turns.share.turn().await;
-                    pieces.next().await?
+                    chunks.items.meter.participant.acquire().await;
+                    chunks.next().await?
                 }
             };
-            Some((Ok::<_, BoxError>(Frame::data(piece)), (None, pieces)))
+            Some((Ok::<_, BoxError>(Frame::data(chunk)), (None, chunks)))
         });
-        let mut response = Response::new(StreamBody::new(pieces).boxed_unsync());
+        let mut response = Response::new(StreamBody::new(chunks).boxed_unsync());
         if gzip {
             mark_gzip(response.headers_mut());
         }
@@ -218,7 +229,7 @@ impl Pieces {
         while let Some(item) = self.items.left.front() {
             let size = match self.messages.as_ref().and_then(VecDeque::front) {
                 Some(message) => message.len(),
-                None if self.items.form.is_plain() => item.json.len(),
+                None if self.items.encoder.is_plain() => item.json.len(),
                 // Not known before it is made, and small.
                 None => 0,
             };
@@ -238,42 +249,42 @@ impl Pieces {
         };
         let message = self.messages.as_mut().and_then(VecDeque::pop_front);
         let spent = self.write(&item, message);
-        self.items.turns.spend(spent).await;
+        self.items.meter.spend(spent).await;
     }
 
     /// Writes an item; gives the bytes of work.
     fn write(&mut self, item: &Item, message: Option<Message>) -> usize {
         let first = std::mem::take(&mut self.first);
-        let form = &self.items.form;
-        let spare = match &message {
+        let encoder = &self.items.encoder;
+        let slot = match &message {
             Some(Message::Stored(_)) => Some(&item.deflated.protobuf),
             // Only the first one has nothing before it.
-            None if form.is_plain() && !first => Some(&item.deflated.json),
+            None if encoder.is_plain() && !first => Some(&item.deflated.json),
             _ => None,
         };
         if let Out::Gzip(stream, _) = &mut self.out
-            && let Some(part) = spare.and_then(Spare::get)
+            && let Some(part) = slot.and_then(CachedEncoding::get)
         {
             stream.insert(&part);
-            return LOOK;
+            return CACHED_ITEM_COST;
         }
-        let (before, bytes, at_hand) = match message {
-            None if first => (b"{".to_vec(), form.json(item), form.is_plain()),
-            None => (b",{".to_vec(), form.json(item), form.is_plain()),
+        let (before, bytes, cached) = match message {
+            None if first => (b"{".to_vec(), encoder.json(item), encoder.is_plain()),
+            None => (b",{".to_vec(), encoder.json(item), encoder.is_plain()),
             Some(Message::Made(bytes)) => (protobuf::item_start(bytes.len()), bytes, true),
             Some(Message::Stored(length)) => {
-                let at_hand = item.has_protobuf();
-                (protobuf::item_start(length), form.protobuf(item), at_hand)
+                let cached = item.has_protobuf();
+                (protobuf::item_start(length), encoder.protobuf(item), cached)
             }
         };
-        match (&mut self.out, spare) {
-            (Out::Gzip(stream, apart), Some(spare)) if bytes.len() >= LARGE => {
-                let apart = apart.get_or_insert_default();
+        match (&mut self.out, slot) {
+            (Out::Gzip(stream, deflater), Some(slot)) if bytes.len() >= PRECOMPRESS_BYTES_MIN => {
+                let deflater = deflater.get_or_insert_default();
                 if self.messages.is_some() {
                     // Go's clients want all lists compressed: this copy serves them instead.
                     item.clear_protobuf();
                 }
-                let part = item.copy(spare, || apart.deflate(&[&before, &bytes]).into());
+                let part = item.copy(slot, || deflater.deflate(&[&before, &bytes]).into());
                 stream.insert(&part);
             }
             (out, _) => {
@@ -282,7 +293,7 @@ impl Pieces {
             }
         }
         match self.out {
-            Out::Plain(_) if at_hand => LOOK,
+            Out::Plain(_) if cached => CACHED_ITEM_COST,
             Out::Plain(_) => item.json.len(),
             Out::Gzip(..) => bytes.len(),
         }
@@ -297,7 +308,7 @@ impl Pieces {
         };
         self.out.write(&end);
         match std::mem::replace(&mut self.out, Out::Plain(BytesMut::new())) {
-            Out::Plain(piece) => piece.freeze(),
+            Out::Plain(chunk) => chunk.freeze(),
             Out::Gzip(stream, _) => stream.finish().into(),
         }
     }

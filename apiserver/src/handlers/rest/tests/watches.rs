@@ -95,8 +95,8 @@ async fn a_watch_of_metadata_has_nothing_else() {
 #[test]
 fn events_that_were_joined_held_twice_their_bytes() {
     let line = bytes::Bytes::from(vec![b'x'; 700]);
-    let piece = super::super::stream::joined(vec![line.clone(); 12], 12 * line.len());
-    let room = piece.try_into_mut().expect("the only one").capacity();
+    let chunk = super::super::stream::joined(vec![line.clone(); 12], 12 * line.len());
+    let room = chunk.try_into_mut().expect("the only one").capacity();
     assert_eq!(room, 12 * line.len());
     // One alone is not copied.
     let alone = super::super::stream::joined(vec![line.clone()], line.len());

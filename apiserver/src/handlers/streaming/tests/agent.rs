@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::access::authz::live::Live;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::User;
 use crate::handlers::streaming::{Agents, Streaming};
 use crate::http::request::{Body, empty};
@@ -28,19 +28,18 @@ use crate::http::respond;
 use crate::objects::Resource;
 use crate::objects::fake::Fake;
 use crate::server::Local;
-use crate::server::chain::{Edge, Handler, Parts, fixture};
+use crate::server::chain::{FilterChain, Handler, Parts, fixture};
 
 fn files(dir: &std::path::Path) -> (TlsFiles, TlsFiles) {
-    let authority = Authority::create("ca").expect("an authority");
-    authority.write(dir, "ca").expect("written");
+    let ca = Authority::create("ca").expect("a CA");
+    ca.write(dir, "ca").expect("written");
     let issue = |name: &str, request: CertRequest| {
         let files = TlsFiles {
             ca: dir.join("ca.crt"),
             cert: dir.join(format!("{name}.crt")),
             key: dir.join(format!("{name}.key")),
         };
-        authority
-            .issue_to_files(&request, &files.cert, &files.key)
+        ca.issue_to_files(&request, &files.cert, &files.key)
             .expect("issued");
         files
     };
@@ -122,7 +121,7 @@ async fn start_agent(files: &TlsFiles, shutdown: &Shutdown) -> u16 {
     port
 }
 
-fn edge(agents: Agents, port: u16) -> Arc<Edge> {
+fn chain(agents: Agents, port: u16) -> Arc<FilterChain> {
     let pod = json!({
         "metadata": {"namespace": "ns", "name": "p"},
         "spec": {"nodeName": "n1", "containers": [{"name": "main"}]},
@@ -141,10 +140,10 @@ fn edge(agents: Agents, port: u16) -> Arc<Edge> {
         (pods, waiting),
         (Resource::core("nodes"), node),
     ]);
-    let authorizer = Live::new();
+    let authorizer = ClusterAuthorizer::new();
     let unused: Handler =
         Arc::new(|_, _| Box::pin(async { respond::text(http::StatusCode::OK, "") }));
-    Edge::new(Parts {
+    FilterChain::new(Parts {
         streaming: Streaming {
             objects,
             authorizer: Arc::clone(&authorizer),
@@ -171,12 +170,12 @@ async fn get(sender: &mut SendRequest<Body>, request: http::request::Builder) ->
 
 #[tokio::test]
 async fn logs_and_upgrades_reach_the_agent_and_come_back() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (agent_files, client_files) = files(dir.path());
     let shutdown = Shutdown::new();
     let port = start_agent(&agent_files, &shutdown).await;
     let agents = Agents::new(&client_files).expect("agents");
-    let local = Local::new(&edge(agents, port), User::apiserver(), &shutdown);
+    let local = Local::new(&chain(agents, port), User::apiserver(), &shutdown);
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(local.connect()))
             .await

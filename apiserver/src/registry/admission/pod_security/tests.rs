@@ -202,11 +202,11 @@ async fn pod_security_labels_were_taken_and_ignored() {
         "template": {"metadata": {"labels": labels}, "spec": host["spec"]}}});
     for (namespace, warned) in [("safe", true), ("default", false)] {
         let target = Target::of("apps", "deployments", namespace, "").unwrap();
-        let answer = api
+        let reply = api
             .registry
             .create(&context, &target, deployment.clone())
             .await;
-        let warnings = answer.unwrap().warnings;
+        let warnings = reply.unwrap().warnings;
         let found = warnings.iter().any(|text| text.contains("PodSecurity"));
         assert_eq!(found, warned, "{warnings:?}");
     }
