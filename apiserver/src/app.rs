@@ -1,7 +1,6 @@
-//! The server as a whole: settings in, a running API out.
+//! Builds the server from its configuration, and starts and stops its parts in order.
 //!
-//! It wires the parts and keeps their order of start and stop; it has no logic of its own. Invariant: readiness is only
-//! claimed when the caches are loaded, the authorizer knows its rules and the system objects exist.
+//! Invariant: the server is ready only when the caches and authorization rules are loaded and the system objects exist.
 
 mod tasks;
 mod virtual_resources;
@@ -74,9 +73,9 @@ pub struct Server {
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     advertised: Advertised,
-    /// Authority of clients' certificates.
+    /// CA file for client certificates.
     client_ca: PathBuf,
-    /// Ends everything that was started while building.
+    /// Stops the server's background tasks.
     inner: Shutdown,
 }
 
@@ -169,7 +168,7 @@ impl Server {
         server::local_channel(&self.chain, user, &self.inner)
     }
 
-    /// The verbs, for embedders and tests.
+    /// The registry, for embedders and tests.
     pub fn registry(&self) -> &Arc<Registry> {
         &self.registry
     }
@@ -220,7 +219,7 @@ fn load(checked: &Checked, caches: &Arc<Caches>) -> FlowControl {
     }
 }
 
-/// Takes the port, and says where this server is then reached.
+/// Binds the port and returns the addresses to advertise.
 async fn listen(checked: &Checked) -> Result<(TcpListener, Advertised), BuildError> {
     let fault = |source| BuildError::Listen {
         address: checked.listen,

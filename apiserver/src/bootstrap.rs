@@ -1,9 +1,9 @@
-//! What the API needs to be usable by anybody but its administrators: default roles and bindings, default priority levels, and
-//! the `kubernetes` Service with the addresses of the API servers, and the range of Services.
+//! Default objects: RBAC roles and bindings, flow control objects, the `kubernetes` Service and the default
+//! ServiceCIDR.
 //!
-//! System namespaces and priority classes are the registry's own affair. Everything is created through the registry, like any other write, and reconciled at each start: what an operator added stays,
-//! what is missing comes back, unless its autoupdate annotation says `false`. Invariant: running it twice, or on two servers at
-//! once, changes nothing the second time.
+//! The registry creates system namespaces and priority classes itself. Defaults are reconciled at each start: operator
+//! additions stay and missing parts are restored, unless the autoupdate annotation is `false`. Invariant:
+//! reconciliation is idempotent, also on several servers at once.
 
 pub mod aggregate;
 pub mod client_ca;
@@ -31,9 +31,9 @@ use crate::access::authz::policy::{Rule, rules_of};
 use crate::fairness::seats::Seats;
 use crate::objects::{Objects, Resource};
 
-/// Annotation by which an operator keeps a default object as he changed it.
+/// Setting this annotation to `false` excludes an RBAC object from reconciliation.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-/// The store may still be electing a leader when the server starts.
+/// Retry interval; the store may still be electing a leader at startup.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs until everything is in place or the server stops. The server is ready only after it.
@@ -52,12 +52,12 @@ pub async fn run(objects: &Arc<dyn Objects>, services: Ipv4Net, shutdown: &Shutd
     }
 }
 
-/// One pass over everything. `services` is the range that Services get their addresses from.
+/// Reconciles the default objects once. `services` is the cluster IP range.
 pub async fn reconcile(objects: &dyn Objects, services: Ipv4Net) -> Result<(), Status> {
     // Roles first: a binding without its role grants nothing and looks like a mistake.
     ensure_all(objects, roles::roles(), merge_role).await?;
     ensure_all(objects, roles::bindings(), merge_binding).await?;
-    // Levels first: a schema without its level would be taken for a mistake.
+    // Levels first, so that no schema is reported as dangling.
     for wanted in flow_control::levels() {
         ensure_flow_control(objects, "prioritylevelconfigurations", wanted).await?;
     }
@@ -67,19 +67,20 @@ pub async fn reconcile(objects: &dyn Objects, services: Ipv4Net) -> Result<(), S
     service_range::ensure(objects, services).await
 }
 
-/// Whether an authorizer has seen all default roles and bindings: what follows the registry comes a moment later.
+/// Whether the authorizer has loaded all default roles and bindings.
 pub fn roles_loaded(authorizer: &ClusterAuthorizer) -> bool {
     let mut wanted = roles::roles().into_iter().chain(roles::bindings());
     wanted.all(|it| authorizer.has(it.resource, it.namespace, &it.name))
 }
 
-/// The same of the default schemas and priority levels. Who is served while some are missing is refused for want of seats.
+/// Whether all default flow schemas and priority levels are loaded. Before that, requests may get 429 for lack of
+/// seats.
 pub fn flow_control_loaded(seats: &Seats) -> bool {
     flow_control::levels().all(|level| seats.has_level(meta::name(&level)))
         && flow_control::schemas().all(|schema| seats.has_schema(meta::name(&schema)))
 }
 
-/// There are more than a hundred, and each may wait for the store: one after another, a start would take noticeably longer.
+/// Concurrent writes. Writing more than a hundred objects sequentially would slow startup.
 const CONCURRENCY: usize = 16;
 
 async fn ensure_all(
@@ -129,8 +130,8 @@ async fn ensure(
     objects.update(resource, namespace, present).await.map(drop)
 }
 
-/// Brings back the spec of a default object of flow control, unless an operator has said that it is his or, without a word,
-/// has changed it. The mandatory ones are nobody's.
+/// Restores the spec of a default flow control object, unless an operator disabled autoupdate or changed an unannotated
+/// object. Mandatory objects are always restored.
 async fn ensure_flow_control(
     objects: &dyn Objects,
     name: &'static str,
@@ -164,7 +165,7 @@ async fn ensure_flow_control(
     objects.update(resource, "", present).await.map(drop)
 }
 
-/// Whether two specs say the same; how much the exempt level lends is the operator's.
+/// Compares two specs, ignoring `exempt`, which operators may change.
 fn same_spec(present: &Value, wanted: &Value) -> bool {
     let fields = |spec: &Value| {
         let mut fields = spec.as_object().cloned().unwrap_or_default();

@@ -1,6 +1,6 @@
-//! The server's settings: from file, environment and flags, checked once.
+//! The server's configuration from file, environment and flags.
 //!
-//! Invariant: what [`Config::check`] returns can be used without further questions; all that is wrong is told at once.
+//! Invariant: [`Config::check`] reports all errors together, and its result needs no further validation.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -17,13 +17,13 @@ use crate::storage::cache;
 
 const PORT: u16 = 6443;
 const SERVICE_CIDR: &str = "10.96.0.0/16";
-/// A budget has to hold some objects of the largest size.
+/// Minimum watch cache budget in MiB: enough for several objects of the maximum size.
 const BUDGET_MIN: usize = 16;
-/// More seats than any machine has work for; sums of them stay far from the ends of numbers.
+/// Limit on seats: more than any machine needs, and low enough that sums cannot overflow.
 const SEATS_MAX: u32 = 1_000_000;
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-/// Settings as they are written. Everything that is left out has a default, except the files.
+/// Unvalidated settings. All have defaults, except the files.
 #[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
@@ -39,31 +39,31 @@ pub struct Config {
     /// URLs of the store's members, as in https://10.0.0.1:2379. A real etcd will do too.
     #[arg(long, value_delimiter = ',')]
     pub store_endpoints: Vec<String>,
-    /// Authority that signed the store's certificates.
+    /// CA that signed the store's certificates.
     #[arg(long)]
     pub store_cafile: Option<PathBuf>,
     /// This server's certificate for the store.
     #[arg(long)]
     pub store_certfile: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the preceding certificate.
     #[arg(long)]
     pub store_keyfile: Option<PathBuf>,
-    /// Certificate of the API.
+    /// The API server's serving certificate.
     #[arg(long)]
     pub tls_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the preceding certificate.
     #[arg(long)]
     pub tls_private_key_file: Option<PathBuf>,
-    /// Authority that signs client certificates.
+    /// CA that signs client certificates.
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
     /// Certificate with which this server calls node agents.
     #[arg(long)]
     pub kubelet_client_certificate: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the preceding certificate.
     #[arg(long)]
     pub kubelet_client_key: Option<PathBuf>,
-    /// Authority that signed the node agents' certificates; the client authority when left out.
+    /// CA that signed the node agents' certificates. Defaults to the client CA.
     #[arg(long)]
     pub kubelet_certificate_authority: Option<PathBuf>,
     /// Public keys that verify service-account tokens besides the signing key's own: PEM files of public keys, certificates or
@@ -76,31 +76,30 @@ pub struct Config {
     /// Issuer in service-account tokens.
     #[arg(long)]
     pub service_account_issuer: Option<String>,
-    /// Audiences that tokens may have to be accepted here; the issuer when left out.
+    /// Token audiences that this server accepts. Defaults to the issuer.
     #[arg(long, value_delimiter = ',')]
     pub api_audiences: Vec<String>,
-    /// Addresses of Services.
+    /// CIDR from which cluster IPs are allocated.
     #[arg(long)]
     pub service_cluster_ip_range: Option<Ipv4Net>,
-    /// Ports of Services on nodes, as in 30000-32767.
+    /// Range of node ports, as in 30000-32767.
     #[arg(long)]
     pub service_node_port_range: Option<String>,
     /// File with the key (32 bytes, base64) that encrypts Secrets in the store.
     #[arg(long)]
     pub encryption_key_file: Option<PathBuf>,
-    /// Whether FlowSchemas and PriorityLevelConfigurations decide whose request goes first. Default true.
+    /// Enables API Priority and Fairness. Default true.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub enable_priority_and_fairness: Option<bool>,
-    /// With the next one the seats that the priority levels share. Without priority and fairness: requests that only read and
-    /// are worked on at once; more wait a moment, then get 429; 0 for no limit. Default 400.
+    /// With priority and fairness, this plus the mutating limit is the total number of seats. Otherwise the limit on
+    /// concurrent read-only requests: more wait briefly, then get 429; 0 for no limit. Default 400.
     #[arg(long)]
     pub max_requests_inflight: Option<usize>,
-    /// With the one before the seats that the priority levels share. Without priority and fairness: requests that change
-    /// something and are worked on at once; 0 for no limit. Default 200.
+    /// With priority and fairness, this plus the read-only limit is the total number of seats. Otherwise the limit on
+    /// concurrent mutating requests; 0 for no limit. Default 200.
     #[arg(long)]
     pub max_mutating_requests_inflight: Option<usize>,
-    /// MiB that the watch cache may hold beyond the objects themselves: history for watches that resume, and what waits for
-    /// slow watchers. Default 256.
+    /// MiB that the watch cache may use for event history and the queues of slow watchers. Default 256.
     #[arg(long)]
     pub watch_cache_budget: Option<usize>,
     /// Audit log; none is written when left out.
@@ -120,13 +119,13 @@ pub struct Checked {
     pub node_ports: PortRange,
     pub issuer: String,
     pub inflight: InFlight,
-    /// Seats that the priority levels share; none without priority and fairness.
+    /// Seats that the priority levels share; `None` without priority and fairness.
     pub seats: Option<u32>,
     pub cache: cache::Limits,
 }
 
 impl Config {
-    /// These settings where they say something, the other's elsewhere.
+    /// Merges two configurations; values set in `self` take precedence.
     #[must_use]
     pub fn over(self, below: Self) -> Self {
         let list =
@@ -179,7 +178,7 @@ impl Config {
         }
     }
 
-    /// Checks everything and says all that is wrong.
+    /// Validates the settings and reports all errors together.
     pub fn check(&self) -> Result<Checked, ConfigError> {
         let mut faults = Vec::new();
         let bind = self
@@ -316,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_all_faults_at_once() {
+    fn all_errors_are_reported_together() {
         let config = Config {
             store_endpoints: vec!["https://a:2379".to_owned()],
             service_node_port_range: Some("9".to_owned()),
@@ -337,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_over_the_file() {
+    fn flags_override_the_file() {
         let file = Config {
             secure_port: Some(1),
             service_account_issuer: Some("x".to_owned()),

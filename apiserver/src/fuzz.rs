@@ -1,8 +1,8 @@
-//! Garbled input for what the API server reads before the registry of kinds is asked: queries, continue tokens, Accept headers, bearer
-//! tokens, gRPC requests. Bodies and patches are fuzzed in `api`.
+//! Fuzz tests for queries, continue tokens, Accept headers, bearer tokens and gRPC requests. Bodies are fuzzed in
+//! `api`.
 //!
-//! The whole path behind the decoder runs too, over a store in memory, since a token that decodes is not yet harmless. Invariant: nothing
-//! panics, answers an internal error, shows another namespace's objects or takes a changed token for a good one.
+//! Requests run through the handlers and an in-memory store. Invariant: no input causes a panic or an internal error,
+//! exposes another namespace, or passes as a valid token after modification.
 
 #[path = "../../api/src/fuzz/harness.rs"]
 mod harness;
@@ -30,7 +30,7 @@ use crate::objects::fake::Fake;
 use crate::testing::{TestApi, config_map};
 use harness::{Edit, edits, run};
 
-/// What the decoders treat apart.
+/// Dictionary of strings that are special to the decoders.
 const WORDS: &[&str] = &[
     "",
     "0",
@@ -78,7 +78,7 @@ fn changed(text: &str, edits: &[Edit]) -> Vec<u8> {
     harness::changed(WORDS, text.as_bytes().to_vec(), edits)
 }
 
-/// A server in a runtime whose clock jumps to the next timer when there is nothing to do: waits cost nothing.
+/// A server on a runtime with paused time, so that waiting is instant.
 struct Fixture {
     runtime: tokio::runtime::Runtime,
     api: TestApi,
@@ -104,7 +104,7 @@ impl Fixture {
         Self { runtime, api }
     }
 
-    /// The answer, with as much of its body as comes at once.
+    /// The response, with as much of its body as comes at once.
     fn get(&self, path_and_query: &str, accept: &[u8]) -> Option<(http::response::Parts, Vec<u8>)> {
         let accept = HeaderValue::from_bytes(accept).ok()?;
         let request = Request::get(path_and_query).header("accept", accept);
@@ -147,7 +147,7 @@ fn escaped(bytes: &[u8]) -> String {
     out
 }
 
-/// Holds an answer to what every one must be.
+/// Checks the properties that every response must have.
 fn check_response(
     (head, bytes): &(http::response::Parts, Vec<u8>),
     what: &str,
@@ -272,7 +272,7 @@ fn bearer_tokens() {
     run(edits(), |edits| {
         let token = text(changed(&good, &edits));
         prop_assert!(token == good || verify(&token).is_err(), "{token}");
-        // Claims of any form under a good signature are no more than what they say.
+        // Arbitrary claims with a valid signature must be handled safely too.
         if let Ok(claims) = serde_json::from_slice(&changed(&claims.to_string(), &edits))
             && let Ok(verified) = verify(&signer.sign(&claims))
         {
@@ -302,7 +302,7 @@ fn bearer_tokens() {
     });
 }
 
-/// A good request of each method, as the wire has it.
+/// A valid encoded request for each method.
 fn messages() -> Vec<(&'static str, Vec<u8>)> {
     let target = |name: &str| {
         Some(pb::Target {

@@ -1,7 +1,7 @@
-//! What the outside of the pipeline needs of the registry, as one small seam.
+//! The interface through which modules read and write API objects without depending on the registry.
 //!
-//! Authentication, authorization, streaming and bootstrap read and follow a few kinds; nothing here knows how they are
-//! stored. Invariant: `follow` misses no change, it may only repeat some.
+//! Access control, flow control, streaming and bootstrap use it. Invariant: `follow` may repeat changes but never
+//! misses one.
 
 #[cfg(test)]
 pub(crate) mod fake;
@@ -35,10 +35,10 @@ impl Resource {
     }
 }
 
-/// A step of following a resource.
+/// An event from [`Objects::follow`].
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// Everything that exists now; what is not in it is gone.
+    /// The complete current state, which replaces the previous one.
     Reset(Vec<Value>),
     /// A new or changed object.
     Set(Value),
@@ -46,15 +46,15 @@ pub enum Change {
     Removed {
         /// Empty for cluster-wide objects.
         namespace: String,
-        /// Its name.
+        /// The object's name.
         name: String,
     },
 }
 
-/// Changes that wait for their reader; the writer waits when it is full.
+/// Capacity of a change channel; the sender waits when it is full.
 pub const FOLLOW_QUEUE: usize = 1024;
 
-/// The registry, seen from the edge. All calls act with the server's own identity.
+/// Access to API objects with the server's own identity.
 #[async_trait]
 pub trait Objects: Send + Sync + 'static {
     /// One object from the cache, `None` when there is none.
@@ -64,8 +64,7 @@ pub trait Objects: Send + Sync + 'static {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, Status>;
-    /// One object as new as everything that was acknowledged before the call: for answers that a stale cache would make
-    /// wrong for what was just created.
+    /// A consistent read, which reflects every write acknowledged before the call.
     async fn latest(
         &self,
         resource: Resource,
@@ -93,6 +92,6 @@ pub trait Objects: Send + Sync + 'static {
         namespace: &str,
         object: Value,
     ) -> Result<Value, Status>;
-    /// Sends the present state and then every change into the queue, until its reader is gone.
+    /// Sends the current state and then every change into the queue, until its reader is gone.
     async fn follow(&self, resource: Resource, into: mpsc::Sender<Change>);
 }

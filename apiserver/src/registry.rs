@@ -1,9 +1,8 @@
-//! The verbs of the API over every kind: get, list, watch, create, update, patch, delete, and the subresources.
+//! The API verbs for all kinds: get, list, watch, create, update, patch, delete and subresources.
 //!
-//! It is generic: what a kind is comes from its descriptor and strategy, and the few kinds that need more (pods, services,
-//! namespaces) have a file each. It knows neither HTTP nor gRPC, and does not authenticate or authorize; the callers do.
-//! Invariant: what is written has passed, in this order, decoding, defaulting, admission, the strategy's preparation and
-//! validation, and is guarded by the revision it was computed from.
+//! Kind-specific behavior comes from descriptors and strategies in `corten_api`. The registry is independent of HTTP
+//! and gRPC, and its callers authorize the verb. `write.rs` has the order of defaulting, admission and validation.
+//! Invariant: every write is conditional on the revision it was computed from.
 
 pub mod admission;
 pub mod allocators;
@@ -54,10 +53,10 @@ use crate::registry::allocators::Allocators;
 use crate::storage::Store;
 use crate::storage::cache::{Caches, ResourceCache};
 
-/// Answers a create of something that is not stored: review kinds, and subresources such as `token`.
+/// Handles creates of a resource that is not stored, such as the reviews and `serviceaccounts/token`.
 #[async_trait]
 pub trait VirtualResource: Send + Sync {
-    /// The answer's object; the body has been decoded and defaulted.
+    /// Computes the response object from the decoded body.
     async fn create(
         &self,
         context: &Context,
@@ -69,13 +68,13 @@ pub trait VirtualResource: Send + Sync {
 /// Group, resource and subresource (empty for the resource itself).
 type ResourceKey = (&'static str, &'static str, &'static str);
 
-/// See the module's words. Shared by REST, gRPC and the server's own tasks.
+/// Executes API verbs. Shared by REST, gRPC and the server's own tasks.
 pub struct Registry {
     pub(crate) store: Store,
     pub(crate) caches: Arc<Caches>,
     pub(crate) admission: Admission,
     pub(crate) allocators: Allocators,
-    /// Turns of lists: to find their items, and to write them.
+    /// The throttle for filtering and encoding lists.
     pub(crate) lists: Arc<Throttle>,
     virtual_resources: RwLock<HashMap<ResourceKey, Arc<dyn VirtualResource>>>,
     authorizer: Arc<ClusterAuthorizer>,
@@ -101,7 +100,7 @@ impl Registry {
         }
     }
 
-    /// Puts somebody in charge of creating what is not stored.
+    /// Registers the handler of a virtual resource. Without one, creates fail with 501.
     pub fn register_virtual(
         &self,
         group: &'static str,

@@ -1,8 +1,7 @@
-//! The sockets in front of the pipeline: TLS on TCP, and connections within the process.
+//! Accepts TLS and in-process connections, and passes their requests to the [`FilterChain`].
 //!
-//! HTTP/1.1 (with upgrades) and HTTP/2 on one port. It knows nothing of requests but how to hand them to the [`Edge`] with the
-//! identity that the connection proved. Invariant: a peer can hold one connection slot and bounded memory, never a task without
-//! a deadline before its first request.
+//! HTTP/1.1 (with upgrades) and HTTP/2 share one port. Invariant: a network connection uses one slot and limited
+//! memory, and has a deadline for its first request.
 
 pub mod chain;
 #[cfg(test)]
@@ -36,28 +35,27 @@ use crate::fairness::yielding::YieldingStream;
 use crate::http::request::Body;
 use crate::server::chain::FilterChain;
 
-/// Connections at once; each may carry many streams.
+/// Maximum number of concurrent connections.
 const CONNECTIONS: usize = 10_000;
 /// Streams of one HTTP/2 connection: as upstream, so that clients open a second one at the same point.
 const STREAMS_PER_CONNECTION: u32 = 250;
-/// A client that does not finish its head in this time is cut; so is an idle HTTP/1.1 connection, and one that has not brought a first
-/// request by then, whatever its protocol. As upstream: clients' pools let go of idle connections at the same time, and one that the server
-/// had ended before would fail their next request.
+/// Timeout for request headers, idle HTTP/1.1 connections and a connection's first request. It matches upstream and the
+/// idle timeout of client pools; closing earlier would fail a client's next request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Tokens and impersonation make long heads.
+/// Header size limit, generous for tokens and impersonation.
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
-/// Bytes of one response that a connection takes before it has sent them. hyper's 400 KiB, for each of thousands of watchers that lag, are
-/// more than all objects take.
+/// Send buffer per response. With thousands of lagging watchers, hyper's default of 400 KiB takes more memory than all
+/// objects.
 const SEND_BUFFER_BYTES: usize = 16 << 10;
-/// How soon a vanished HTTP/2 peer is noticed.
+/// HTTP/2 keepalive interval and timeout.
 const PING_EVERY: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
-/// Watches have to end at some time: after this they are cut and resume elsewhere.
+/// Graceful shutdown period; remaining watches are then closed and resume on another server.
 const DRAIN: Duration = Duration::from_secs(5);
-/// Bytes on their way between two ends of a connection within the process.
+/// Buffer size of an in-process connection.
 const DUPLEX_BYTES: usize = 256 * 1024;
 
-/// Serves the edge on a socket until shutdown, then drains.
+/// Serves requests on a socket until shutdown, then drains.
 pub async fn serve(
     chain: Arc<FilterChain>,
     listener: TcpListener,
@@ -79,7 +77,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// A gRPC channel into the edge without a socket, acting as `user`. It ends with the process or with shutdown.
+/// An in-process gRPC channel that acts as `user`. It closes on shutdown.
 pub fn local_channel(chain: &Arc<FilterChain>, user: User, shutdown: &Shutdown) -> Channel {
     let local = Local::new(chain, user, shutdown);
     let connector = tower::service_fn(move |_: Uri| {
@@ -166,7 +164,7 @@ struct Connections {
     chain: Arc<FilterChain>,
     builder: Builder<TokioExecutor>,
     graceful: GracefulShutdown,
-    /// Ends connections at once.
+    /// Closes all connections immediately.
     abort: Shutdown,
 }
 

@@ -1,8 +1,8 @@
-//! The store as the API server sees it: keys, bytes, revisions and guarded transactions over etcd's v3 gRPC API.
+//! The client of the store: ranges, watches and conditional transactions over etcd's v3 API. `cache` builds on it.
 //!
-//! It knows no Kubernetes kind and no JSON; it encrypts and decrypts the values below encrypted prefixes, so that nobody
-//! above can forget to. Invariant: a write is only ever sent with a guard on the revision it was computed from, and
-//! therefore may be repeated after a lost answer: [`Store::commit`] tells "mine was applied" from "somebody else was first".
+//! [`Store`] handles only keys and bytes, and encrypts at rest transparently. Invariant: object writes are conditional
+//! on a revision, so they can be retried after a lost response; [`Store::commit`] distinguishes its own earlier attempt
+//! from another writer.
 
 pub mod cache;
 mod compact;
@@ -31,17 +31,17 @@ use crate::storage::crypt::{Crypt, CryptError};
 /// Upstream's root of all API objects; the watch and every object key live below it.
 pub const ROOT: &str = "/registry/";
 
-/// What the store's own signed numbers mean; it never hands out negative revisions.
+/// Converts etcd's signed revision, which is never negative.
 fn revision_of(number: i64) -> Revision {
     Revision::new(u64::try_from(number).unwrap_or_default())
 }
 
-/// The store's number of a revision.
+/// Converts a revision to etcd's signed type.
 fn number_of(revision: Revision) -> i64 {
     i64::try_from(revision.get()).unwrap_or(i64::MAX)
 }
 
-/// What went wrong between the API server and its store.
+/// A failed request to the store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the store did not answer in time or has no quorum")]
@@ -107,7 +107,7 @@ pub struct Range {
     pub more: bool,
     /// Keys of the range whose values cannot be decrypted: one of them must not hide the others.
     pub unreadable: Vec<Unreadable>,
-    /// The last key that was read, readable or not: where the next page begins behind.
+    /// The last key read, even if undecryptable; the next page starts after it.
     pub last_key: Option<String>,
 }
 
@@ -127,7 +127,7 @@ impl From<Unreadable> for Error {
     }
 }
 
-/// What to read.
+/// The parameters of a range request.
 #[derive(Debug, Clone, Default)]
 pub struct RangeQuery {
     pub start: String,
@@ -150,7 +150,7 @@ impl RangeQuery {
     }
 }
 
-/// The first key behind all keys with this prefix.
+/// The exclusive range end for a prefix.
 pub fn prefix_end(prefix: &str) -> String {
     let mut bytes = prefix.as_bytes().to_vec();
     while let Some(last) = bytes.pop() {
@@ -239,7 +239,7 @@ impl Store {
 
     /// Everything below a prefix, read in pages at one revision.
     pub async fn range_all(&self, prefix: &str) -> Result<Range, Error> {
-        /// Keeps one answer far below the message limit even with the largest objects.
+        /// Keys per page; keeps a response below the message limit even with the largest objects.
         const PAGE: i64 = 500;
         let mut query = RangeQuery::prefix(prefix);
         query.limit = PAGE;
@@ -265,8 +265,8 @@ impl Store {
         self.inner.read_index.read(&self.inner.endpoints).await
     }
 
-    /// What keeps each member, in the order in which they are configured, from answering a read that all acknowledged writes
-    /// are in; nothing for a healthy one.
+    /// Tries a linearizable read on each member. Returns the errors in configuration order, with `None` for a healthy
+    /// member.
     pub async fn member_errors(&self) -> Vec<Option<String>> {
         let read = |member: endpoints::Member| async move {
             let nothing = pb::RangeRequest {
@@ -292,7 +292,7 @@ impl Store {
         Watcher::open(self.clone(), prefix, from).await
     }
 
-    /// Forgets history before a revision.
+    /// Compacts history before a revision.
     pub async fn compact(&self, revision: Revision) -> Result<(), Error> {
         let request = pb::CompactionRequest {
             revision: number_of(revision),

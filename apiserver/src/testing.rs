@@ -1,6 +1,6 @@
-//! What component tests share: a real registry with real caches over an in-memory store, in one process.
+//! Test fixture: a real registry and watch cache over an in-memory store.
 //!
-//! Nothing here imitates the API. Invariant: every test has a store and caches of its own, and they end with it.
+//! Each test has its own store and caches.
 
 use std::sync::Arc;
 

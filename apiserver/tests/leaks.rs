@@ -1,5 +1,6 @@
-//! Bad input and aborted requests, over and over: nothing stays behind. Tasks, watchers, places, connections and memory are
-//! counted before and after. In a process of its own, as most of these belong to the process.
+//! Leak test: tasks, watchers, seats, connections and memory return to baseline after bad input and aborted requests.
+//!
+//! It runs in its own process, because most of these counts are per process.
 
 #[path = "component/harness.rs"]
 #[expect(dead_code, reason = "the component tests use the rest of it")]
@@ -23,7 +24,7 @@ const READS: &str = "apiserver_current_inflight_requests{request_kind=\"readOnly
 const WRITES: &str = "apiserver_current_inflight_requests{request_kind=\"mutating\"}";
 const PANICS: &str = "apiserver_panics_total";
 
-/// What must come back to where it was.
+/// The counts that must return to baseline.
 #[derive(Debug, Clone, Copy)]
 struct ResourceUsage {
     tasks: usize,
@@ -54,7 +55,7 @@ impl ResourceUsage {
     }
 }
 
-/// Bytes that are no request, or not a whole one.
+/// Sends malformed and truncated requests.
 async fn garbage(api: &Api) {
     let chunks: [&[u8]; 6] = [
         b"\x16\x03\x01\x00\x05hello",
@@ -69,7 +70,7 @@ async fn garbage(api: &Api) {
         let mut stream = api.tls("jane", h2).await;
         stream.write_all(chunk).await.expect("sent");
         let mut answer = vec![0; 256];
-        // Some are answered, some are waited for; the connection goes either way.
+        // The server may respond or wait for more; the connection is dropped either way.
         let _ = tokio::time::timeout(Duration::from_millis(20), stream.read(&mut answer)).await;
     }
     // Not even TLS.
@@ -82,7 +83,7 @@ async fn garbage(api: &Api) {
         .expect("sent");
 }
 
-/// Whole requests with bodies that are refused.
+/// Whole requests with bodies that are rejected.
 async fn refused(api: &Api) {
     let deep = format!(
         "{{\"metadata\":{}{}",
@@ -154,7 +155,7 @@ async fn grpc_watches(api: &Api, count: usize) {
     }
 }
 
-/// Watches on connections that are cut under them.
+/// Opens watches and drops their connections.
 async fn cut_watches(api: &Api, count: usize) {
     for _ in 0..count {
         let mut stream = api.tls("jane", false).await;
@@ -185,7 +186,7 @@ async fn within(what: &str, part: impl Future<Output = ()>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_storm_of_bad_input_and_dropped_watches_leaves_nothing_behind() {
+async fn bad_input_and_dropped_watches_leak_nothing() {
     let api = Api::start(|_| {}).await;
     let made = api
         .rest("jane", "POST", MAPS, Some(&config_map("a", 1000)))

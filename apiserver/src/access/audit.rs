@@ -1,8 +1,7 @@
-//! The audit log: who did what when, one JSON line of audit.k8s.io/v1 for each request, without bodies.
+//! The audit log: one `audit.k8s.io/v1` JSON line per request, without bodies.
 //!
-//! Health checks and reads of discovery are left out, and so are the heartbeats of our own components, which would drown
-//! the rest. A full queue drops lines and counts them: an audit disk that hangs must not stop the cluster. Invariant: every
-//! write by a person or a pod is on record unless the drop counter says otherwise.
+//! Health checks, discovery and component heartbeats are omitted as noise. A full queue drops lines and counts them, so
+//! that a hung disk does not stop the cluster. Invariant: every write by a user or pod is logged or counted as dropped.
 
 mod file;
 #[cfg(test)]
@@ -23,7 +22,7 @@ use crate::access::reviews::user_info;
 use crate::access::user::User;
 use crate::http::request::RequestInfo;
 
-/// Where the log goes.
+/// Path and rotation limits of the audit log.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The current file; older ones get a number.
@@ -45,10 +44,10 @@ impl Settings {
     }
 }
 
-/// Lines that wait for the disk.
+/// Capacity of the queue to the file writer, in lines.
 const QUEUE: usize = 8192;
 
-/// Takes events; cheap to clone.
+/// Handle for recording audit events; cheap to clone.
 #[derive(Clone, Default)]
 pub struct Log {
     sender: Option<mpsc::Sender<String>>,
@@ -70,7 +69,7 @@ impl Log {
         }
     }
 
-    /// A log that keeps nothing.
+    /// A disabled log.
     pub fn off() -> Self {
         Self::default()
     }
@@ -92,49 +91,49 @@ impl Log {
     }
 }
 
-/// Lets a gRPC method tell what its call was about: the path names only the method. Found in the request's extensions.
+/// A request extension through which a gRPC method reports its verb and target, as the path names only the method.
 #[derive(Debug, Clone, Default)]
 pub struct Slot(Arc<Mutex<Option<RequestInfo>>>);
 
 impl Slot {
-    /// Says what the call is about.
+    /// Records the call's verb and target.
     pub fn set(&self, info: RequestInfo) {
         *self.0.lock() = Some(info);
     }
 
-    /// What was said.
+    /// The verb and target, if the method has set them.
     pub fn get(&self) -> Option<RequestInfo> {
         self.0.lock().clone()
     }
 }
 
-/// One request.
+/// The audit record of one request.
 #[derive(Debug)]
 pub struct Event<'a> {
     /// Identifies the request.
     pub id: &'a str,
-    /// What was asked.
+    /// Verb and target.
     pub info: &'a RequestInfo,
     /// Path and query.
     pub uri: &'a str,
-    /// Who proved to be asking; absent when authentication failed.
+    /// The authenticated user; `None` if authentication failed.
     pub user: Option<&'a User>,
-    /// As whom, if impersonating.
+    /// The impersonated user, if any.
     pub impersonated: Option<&'a User>,
-    /// Where from.
+    /// The client's IP address.
     pub source: Option<std::net::IpAddr>,
     /// The User-Agent header.
     pub user_agent: &'a str,
     /// The response's code.
     pub code: u16,
-    /// Whether the response only begins here.
+    /// Whether the response has only started (a watch or stream).
     pub long_running: bool,
-    /// When the request came.
+    /// When the request was received.
     pub received: Timestamp,
 }
 
 impl Event<'_> {
-    /// What would drown the rest.
+    /// Whether the request is routine traffic that is not logged.
     fn is_noise(&self) -> bool {
         let info = self.info;
         if !info.is_resource_request {

@@ -1,8 +1,7 @@
-//! Who is asking: identities and the ways to prove them.
+//! Authentication: determines the user of a request.
 //!
-//! Authentication never decides what somebody may do, and never trusts a header except through a proof (a client
-//! certificate, a signed token) or an authorised impersonation. Invariant: bad credentials are refused, they never
-//! fall back to anonymous.
+//! An identity comes only from a client certificate, a verified token or an authorized impersonation. Invariant:
+//! invalid credentials are rejected and never fall back to the anonymous user.
 
 pub mod bearer;
 pub mod impersonation;
@@ -18,7 +17,7 @@ use http::HeaderMap;
 use crate::access::tokens::Tokens;
 use crate::access::user::User;
 
-/// What a connection proves before any request: put into each request's extensions by the server.
+/// The identity and address of a connection's client.
 #[derive(Debug, Clone, Default)]
 pub struct Peer {
     /// The user of a verified client certificate, or the fixed identity of an in-process connection.
@@ -28,7 +27,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// The user that a verified client certificate names; one without a common name names nobody.
+    /// Derives the user from a verified client certificate. Without a common name there is no user.
     pub fn of_certificate(identity: &PeerIdentity, address: Option<SocketAddr>) -> Self {
         let named = !identity.common_name.is_empty();
         let user = named.then(|| {
@@ -42,18 +41,18 @@ impl Peer {
     }
 }
 
-/// What a user carries of the certificate that proved him, for reviews and the audit log.
+/// Key in `User::extra` for the certificate's fingerprint, shown in reviews and the audit log.
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
-/// Credentials were given and are not good, or are needed and were not given.
+/// Credentials are invalid, or required and missing.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Unauthenticated(pub String);
 
-/// Paths that need no identity. Everything else answers 401 without one.
+/// Paths open to anonymous requests. All others return 401 without credentials.
 const ANONYMOUS_PATHS: [&str; 4] = ["/livez", "/readyz", "/healthz", "/version"];
 
-/// All ways to prove an identity, in the order in which they are tried.
+/// Tries the client certificate, then static tokens, then service account tokens.
 pub struct Authenticator {
     /// Service-account tokens; `None` when there is no signing key.
     pub tokens: Option<Arc<Tokens>>,
@@ -62,7 +61,7 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Who sends this request.
+    /// Returns the user who sent the request.
     pub async fn authenticate(
         &self,
         peer: &Peer,

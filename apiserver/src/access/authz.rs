@@ -1,8 +1,7 @@
-//! What an identity may do.
+//! Authorization: decides whether a user may perform a request.
 //!
-//! Authorizers are synchronous functions over caches: they never read the store and never wait, so that a slow store
-//! cannot slow or fail a decision. They do not see bodies; what depends on the object (NodeRestriction, escalation)
-//! is admission's part. Invariant: nothing is allowed unless an authorizer says so.
+//! Authorizers are synchronous and read only caches, so a slow store cannot delay or fail a decision. Checks that need
+//! the object (NodeRestriction, privilege escalation) run during admission. Invariant: requests are denied by default.
 
 pub mod escalation;
 pub mod live;
@@ -21,10 +20,10 @@ use crate::http::request::RequestInfo;
 #[cfg(test)]
 mod tests;
 
-/// One question to the authorizers.
+/// The request attributes on which an authorizer decides.
 #[derive(Debug, Clone, Copy)]
 pub struct Attributes<'a> {
-    /// Who asks.
+    /// The requesting user.
     pub user: &'a User,
     /// The verb, as in RBAC rules.
     pub verb: &'a str,
@@ -51,7 +50,7 @@ pub struct Attributes<'a> {
 }
 
 impl<'a> Attributes<'a> {
-    /// The question that a REST request puts.
+    /// The attributes of a parsed request.
     pub fn of_request(user: &'a User, info: &'a RequestInfo) -> Self {
         Self {
             user,
@@ -69,7 +68,7 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// A question about a resource, for callers that have no REST request (gRPC, admission).
+    /// Attributes for an additional check on a resource, for example during admission.
     pub fn resource(user: &'a User, verb: &'a str, group: &'a str, resource: &'a str) -> Self {
         Self {
             user,
@@ -87,17 +86,17 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// The same question within a namespace.
+    /// Sets the namespace.
     pub fn in_namespace(self, namespace: &'a str) -> Self {
         Self { namespace, ..self }
     }
 
-    /// The same question about one object.
+    /// Sets the object's name.
     pub fn named(self, name: &'a str) -> Self {
         Self { name, ..self }
     }
 
-    /// The same question about a subresource.
+    /// Sets the subresource.
     pub fn with_subresource(self, subresource: &'a str) -> Self {
         Self {
             subresource,
@@ -106,24 +105,24 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// An authorizer's answer.
+/// An authorizer's decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// Allowed; the reason goes to the audit log and to access reviews.
     Allow(String),
-    /// Forbidden, whatever other authorizers think.
+    /// Denied, regardless of other authorizers.
     Deny(String),
     /// This authorizer has no rule; when all say so, the request is forbidden. The reason may be empty.
     NoOpinion(String),
 }
 
 impl Decision {
-    /// Whether the request may go on.
+    /// Whether the request is allowed.
     pub fn is_allowed(&self) -> bool {
         matches!(self, Self::Allow(_))
     }
 
-    /// Why.
+    /// The reason for the decision; may be empty.
     pub fn reason(&self) -> &str {
         match self {
             Self::Allow(reason) | Self::Deny(reason) | Self::NoOpinion(reason) => reason,
@@ -131,26 +130,26 @@ impl Decision {
     }
 }
 
-/// Something that decides.
+/// A source of authorization decisions.
 pub trait Authorizer: Send + Sync {
-    /// Answers at once, from memory.
+    /// Decides from memory, without blocking.
     fn authorize(&self, attributes: &Attributes<'_>) -> Decision;
 
-    /// Whether a refusal is final: until all rules are loaded, who is refused may be allowed a moment later.
+    /// Whether all rules are loaded. Until then a denial is not final.
     fn is_loaded(&self) -> bool {
         true
     }
 }
 
-/// When a server that is still loading its rules is worth another try, in seconds.
+/// `Retry-After` while the rules are loading, in seconds.
 const LOADING_RETRY: u32 = 1;
 
-/// Asks, and turns a refusal into the 403 that clients know.
+/// Authorizes a request. A denial becomes 403, or 503 while the rules are loading.
 pub fn require(authorizer: &dyn Authorizer, attributes: &Attributes<'_>) -> Result<(), Status> {
     match authorizer.authorize(attributes) {
         Decision::Allow(_) => Ok(()),
         Decision::Deny(_) | Decision::NoOpinion(_) if !authorizer.is_loaded() => {
-            // A 403 would be taken for an answer; clients come back after a 503 by themselves.
+            // Clients treat 403 as final but retry after 503.
             let message = "the server is still loading its authorization rules";
             Err(Status::service_unavailable(message).retry_after(LOADING_RETRY))
         }
@@ -158,7 +157,7 @@ pub fn require(authorizer: &dyn Authorizer, attributes: &Attributes<'_>) -> Resu
     }
 }
 
-/// The 403 for a refused question.
+/// The 403 Status for a denied request.
 pub fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
     let mut why = refusal(attributes);
     if !reason.is_empty() {

@@ -1,8 +1,7 @@
-//! Questions that clients put to the server about identities and permissions: TokenReview, SelfSubjectReview and the four
-//! access reviews.
+//! The review APIs: TokenReview, SelfSubjectReview and the four access reviews.
 //!
-//! They are computed, never stored. Whether somebody may ask at all is decided before. Invariant: an access review
-//! gives the very answer that the filter chain would give, because it asks the same authorizer.
+//! Results are computed and never stored. Invariant: an access review gives the same decision as the filter chain,
+//! because both use the same authorizer.
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +23,7 @@ use crate::access::user::User;
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
 
-/// The kind that a resource's body has, `None` for resources that are no reviews.
+/// The kind of a review resource; `None` for other resources.
 pub fn kind_of(group: &str, resource: &str) -> Option<&'static str> {
     match (group, resource) {
         (AUTHENTICATION, "tokenreviews") => Some("TokenReview"),
@@ -37,7 +36,7 @@ pub fn kind_of(group: &str, resource: &str) -> Option<&'static str> {
     }
 }
 
-/// What reviews are answered from.
+/// Evaluates reviews.
 #[derive(Clone, Copy)]
 pub struct Reviewer<'a> {
     /// For TokenReview.
@@ -170,7 +169,7 @@ impl Reviewer<'_> {
         Ok(json!({
             "resourceRules": values(resources),
             "nonResourceRules": values(urls),
-            // The node authorizer has rights that no list of rules can express.
+            // The node authorizer grants permissions that cannot be listed as rules.
             "incomplete": user.node_name().is_some(),
         }))
     }
@@ -204,7 +203,7 @@ fn attributes_error(spec: &Value) -> Option<FieldError> {
     }
 }
 
-/// Selectors are asked about as text or as requirements.
+/// A selector is given either as text or as requirements, not both.
 fn one_selector(resource: &Value, path: &FieldPath) -> Option<FieldError> {
     let both = ["fieldSelector", "labelSelector"]
         .into_iter()

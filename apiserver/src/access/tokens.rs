@@ -1,7 +1,8 @@
-//! Service-account tokens: issued by TokenRequest, verified on every request that bears one.
+//! Service account tokens: issued by TokenRequest and verified on every request.
 //!
-//! Tokens are never stored. They are bound to their ServiceAccount and, when asked for, to a Pod, Secret or Node, and die
-//! with it. `held` verifies the other kind, without an end, that the controllers sign and keep in Secrets. Invariant: a token is accepted only while everything that it names exists with the same uid.
+//! Tokens are not stored. They are bound to a ServiceAccount and optionally to a Pod, Secret or Node. `legacy` verifies
+//! the non-expiring tokens kept in Secrets. Invariant: a token is valid only while the objects it is bound to exist
+//! with the same UIDs.
 
 mod legacy;
 mod request;
@@ -22,13 +23,13 @@ use crate::objects::{Objects, Resource};
 
 /// Prefix of a service account's user name.
 pub const USER_PREFIX: &str = account_token::USER_PREFIX;
-/// Group of all service accounts; followed by `:<namespace>` it is the group of a namespace's.
+/// Group of all service accounts. With the suffix `:<namespace>`, the group of those in one namespace.
 pub const GROUP_ALL: &str = "system:serviceaccounts";
 
-/// Clocks of other apiservers may be ahead of ours by this much.
+/// Tolerated clock skew between API servers.
 const LEEWAY_SECONDS: i64 = 60;
 
-/// Signs and verifies.
+/// Issues and verifies service account tokens.
 pub struct Tokens {
     keys: Keys,
     issuer: String,
@@ -38,28 +39,28 @@ pub struct Tokens {
     labelling: legacy::Labelling,
 }
 
-/// Why a token is not accepted; for the log and for TokenReview, never for the holder of a bad token.
+/// Why a token is invalid. For logs and TokenReview; never returned to the token's bearer.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    /// The signature, the form or the algorithm.
+    /// Invalid signature, format or algorithm.
     #[error("token is malformed or signed by an unknown key")]
     Signature,
     /// Another cluster's token.
     #[error("token has another issuer")]
     Issuer,
-    /// `exp` or `nbf`.
+    /// The current time is outside of `nbf` to `exp`.
     #[error("token has expired or is not valid yet")]
     Time,
-    /// Meant for somebody else.
+    /// None of the token's audiences is accepted.
     #[error("token audiences {0:?} are not what this server accepts")]
     Audience(Vec<String>),
     /// The account, pod, secret or node is gone.
     #[error("{0} that the token is bound to does not exist any more")]
     Unbound(&'static str),
-    /// The Secret that holds the token is gone or holds another one, or the account is another one.
+    /// A legacy token's Secret or ServiceAccount was deleted or replaced.
     #[error("token has been invalidated")]
     Revoked,
-    /// Nobody had used it for long.
+    /// A legacy token was invalidated after a long time without use.
     #[error(
         "the token in secret {0} has been marked invalid. Use tokens from the TokenRequest API or manually created \
          secret-based tokens, or remove the '{label}' label from the secret to temporarily allow use of this token",
@@ -74,9 +75,9 @@ pub enum TokenError {
 /// A verified token.
 #[derive(Debug, Clone)]
 pub struct Verified {
-    /// Who bears it.
+    /// The service account's identity.
     pub user: User,
-    /// The audiences that both the token and the question name.
+    /// The requested audiences that the token also has.
     pub audiences: Vec<String>,
 }
 
@@ -109,7 +110,7 @@ impl Tokens {
         &self.audiences
     }
 
-    /// Whether a bearer token claims to be one of ours, so that others need not be tried.
+    /// Whether a bearer token has the three parts of a JWT.
     pub fn looks_like_jwt(token: &str) -> bool {
         token.bytes().filter(|&byte| byte == b'.').count() == 2
     }
@@ -140,7 +141,7 @@ impl Tokens {
                     .await?;
             }
         }
-        // A pod's token names its node for information; only a token bound to the node itself dies with it.
+        // The node claim of a pod-bound token is informational; only a node-bound token requires the Node to exist.
         if private["pod"].is_null() && !private["node"].is_null() {
             self.check_exists("nodes", "the node", "", &private["node"])
                 .await?;
@@ -191,7 +192,7 @@ impl Tokens {
         found.map(drop).ok_or(TokenError::Unbound(words))
     }
 
-    /// The object of this name, if this holds of it.
+    /// Returns the named object if it satisfies the predicate.
     async fn find(
         &self,
         resource: &'static str,
@@ -204,7 +205,7 @@ impl Tokens {
         if let Some(object) = cached.map_err(TokenError::Lookup)?.filter(&holds) {
             return Ok(Some(object));
         }
-        // The cache may be behind the object's creator.
+        // The cache may not yet have an object that was just created.
         let latest = self.objects.latest(resource, namespace, name).await;
         Ok(latest.map_err(TokenError::Lookup)?.filter(&holds))
     }
@@ -237,7 +238,7 @@ impl Tokens {
     }
 }
 
-/// Of the audiences that are asked for, those that the token names.
+/// The requested audiences that the token also has.
 fn accepted(asked: &[String], named: Vec<String>) -> Result<Vec<String>, TokenError> {
     let accepted: Vec<String> = asked
         .iter()

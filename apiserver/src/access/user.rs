@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use crate::http::request::RequestInfo;
 
-/// Everybody who proved an identity.
+/// Group of all authenticated users.
 pub const GROUP_AUTHENTICATED: &str = "system:authenticated";
-/// Everybody who did not.
+/// Group of the anonymous user.
 pub const GROUP_UNAUTHENTICATED: &str = "system:unauthenticated";
 /// Passes every authorization check.
 pub const GROUP_MASTERS: &str = "system:masters";
@@ -23,11 +23,11 @@ pub const NODE_USER_PREFIX: &str = "system:node:";
 pub struct User {
     /// The user name; unique among all users.
     pub name: String,
-    /// Identifies the user across renames; empty when the proof carries none.
+    /// Identifies the user across renames; empty if the credential has no UID.
     pub uid: String,
     /// Groups, `system:authenticated` included.
     pub groups: Vec<String>,
-    /// Further facts about the proof, such as the pod that a token is bound to.
+    /// Additional attributes of the credential, such as the pod that a token is bound to.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
@@ -58,7 +58,7 @@ impl User {
         }
     }
 
-    /// The apiserver acting for itself.
+    /// The API server's own identity.
     pub fn apiserver() -> Self {
         Self::authenticated("system:apiserver", [GROUP_MASTERS])
     }
@@ -75,13 +75,12 @@ impl User {
     }
 }
 
-/// Who asks and what for: put into the request's extensions by the chain, read by everything behind it
-/// (`request.extensions().get::<Caller>()`). gRPC calls carry it too; their `info` names only the path.
+/// The authenticated sender of a request, which the filter chain passes to the handler.
 #[derive(Debug, Clone)]
 pub struct Caller {
     /// The identity after authentication and impersonation.
     pub user: Arc<User>,
-    /// What is asked for.
+    /// Verb and target. For gRPC calls it has only the method's path and name.
     pub info: Arc<RequestInfo>,
     /// The User-Agent header, empty when absent; field managers are named after it.
     pub user_agent: Arc<str>,

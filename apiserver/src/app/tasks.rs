@@ -1,7 +1,6 @@
-//! What runs beside the requests: caches, authorizer, system objects, the kubernetes Service, repairs, compaction.
+//! Background tasks and readiness checks: watch cache, authorizer, default objects, allocation repair, compaction.
 //!
-//! Invariant: nothing here delays the listener; until the tasks have done their first work the server answers, but is not
-//! ready.
+//! Invariant: no task delays the listener. During startup the server serves requests but is not ready.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,20 +19,20 @@ use crate::server::chain::FilterChain;
 use crate::storage::cache::Caches;
 use crate::storage::{self, Revision};
 
-/// The store may still be electing a leader when the server starts.
+/// Retry interval; the store may still be electing a leader at startup.
 const RETRY: Duration = Duration::from_millis(300);
-/// How soon arrived rules are noticed.
+/// Interval for checking whether the default objects are loaded.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A readiness check of its own, so that people see what is missing.
+/// Name of the readiness check for default objects.
 const BOOTSTRAP: &str = "bootstrap";
 
-/// How often the store is asked whether it answers, and how long it may take: longer than an election.
+/// Interval and timeout of the store's health check. The timeout is longer than a leader election.
 const STORE_EVERY: Duration = Duration::from_secs(2);
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The store's check has the name that people know from upstream's server.
+/// Name of the store's readiness check, as upstream.
 const STORE: &str = "etcd";
 
-/// Starts everything; all of it ends with the server.
+/// Starts all background tasks; they stop with the server.
 pub(super) fn start(server: &Server) {
     let shutdown = &server.inner;
     spawn(
@@ -88,7 +87,7 @@ pub(super) fn start(server: &Server) {
     });
 }
 
-/// What was just written reaches those who obey it through the watch cache, a moment later.
+/// Waits until the default objects have reached the authorizer and flow control through the watch cache.
 async fn wait_for_defaults(
     authorizer: &ClusterAuthorizer,
     seats: Option<&Seats>,
@@ -103,7 +102,7 @@ async fn wait_for_defaults(
     }
 }
 
-/// Adds the checks. Done while building: a server that does not run yet is not ready either.
+/// Registers the readiness checks at build time, so that a server that is not running is not ready.
 pub(super) fn readiness(
     admin: &AdminServer,
     caches: &Arc<Caches>,
@@ -139,7 +138,7 @@ pub(super) fn readiness(
     }
 }
 
-/// Who is sent here while the store does not answer gets errors, when another server might be well.
+/// Fails readiness while the store is unreachable, so that clients are routed to another server.
 async fn check_store(store: storage::Store, admin: AdminServer, shutdown: Shutdown) {
     loop {
         let answered = tokio::select! {

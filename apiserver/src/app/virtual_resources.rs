@@ -1,6 +1,6 @@
-//! Who answers creates of what is not stored: tokens and reviews, for REST and gRPC alike.
+//! Handlers of virtual resources (TokenRequest and the reviews), shared by REST and gRPC.
 //!
-//! Invariant: the answer is computed from the caller's identity and the body alone; nothing is written.
+//! They compute a response and store no object.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::access::reviews::{self, Reviewer};
 use crate::access::tokens::Tokens;
 use crate::registry::{Context, Registry, Target, VirtualResource};
 
-/// Puts them in charge.
+/// Registers the handlers with the registry.
 pub(super) fn register(
     registry: &Registry,
     authorizer: &Arc<ClusterAuthorizer>,

@@ -17,9 +17,9 @@ use crate::access::authz::policy::{Rule, rules_of};
 use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
 
 const ROLES: Resource = Resource::rbac("clusterroles");
-/// Changes come in bursts, a chart's roles for example.
+/// Delay that batches a burst of changes.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-/// How often a failed write is tried again.
+/// Retry interval after a failed write.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Keeps aggregates up to date until shutdown.
@@ -74,7 +74,7 @@ fn take(roles: &mut BTreeMap<String, Value>, change: Change) {
     }
 }
 
-/// Returns when to try again, if something failed.
+/// Updates stale aggregated roles. Returns the retry delay if a write failed.
 async fn write_changed(objects: &dyn Objects, roles: &BTreeMap<String, Value>) -> Option<Duration> {
     let mut again = None;
     for role in stale(roles) {

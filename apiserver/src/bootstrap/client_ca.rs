@@ -1,8 +1,8 @@
-//! The ConfigMap `kube-system/extension-apiserver-authentication`: the authorities of clients' certificates, for API servers that
-//! stand behind this one and have to know its clients.
+//! Publishes the client CAs for extension API servers in the ConfigMap
+//! `kube-system/extension-apiserver-authentication`.
 //!
-//! Several servers may trust different authorities while these are exchanged: each adds its own, and nobody takes away another's
-//! before it has ended. Invariant: nothing is written while everything is there.
+//! During a CA rotation servers may trust different CAs: each adds its own, and only expired ones are removed.
+//! Invariant: an up-to-date ConfigMap is not written.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use crate::objects::{Objects, Resource};
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 const KEY: &str = "client-ca-file";
-/// How often the file and the object are compared; upstream looks as often.
+/// Interval for comparing the CA file with the ConfigMap, as upstream.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Keeps the authorities of the file in the object as long as the server runs.
+/// Keeps the file's CAs in the ConfigMap until shutdown.
 pub fn start(objects: &Arc<dyn Objects>, file: PathBuf, shutdown: &Shutdown) {
     let (objects, shutdown) = (Arc::clone(objects), shutdown.clone());
     spawn("client-ca", TaskKind::Background, async move {
@@ -73,11 +73,11 @@ async fn publish(objects: &dyn Objects, pem: &str, now: Timestamp) -> Result<(),
     objects.update(resource, NAMESPACE, present).await.map(drop)
 }
 
-/// The certificates of both, each once, without those that have ended.
+/// The union of both PEM bundles, without duplicates and expired certificates.
 fn merged(present: &str, own: &str, now: Timestamp) -> String {
     let mut all: Vec<Vec<u8>> = Vec::new();
     for pem in [present, own] {
-        // What is no certificate helps nobody who reads this.
+        // Malformed PEM blocks are dropped.
         for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
             if is_unexpired(&certificate, now) && !all.iter().any(|known| **known == *certificate) {
                 all.push(certificate.to_vec());
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_server_adds_its_authority_and_what_has_ended_goes() {
+    async fn each_server_adds_its_ca_and_expired_ones_are_removed() {
         let objects = Fake::with(&[]);
         let (one, two) = (ca("one"), ca("two"));
         let now = Timestamp::now();

@@ -1,8 +1,7 @@
-//! The Service `kubernetes` and the addresses behind it: every living API server, and no dead one.
+//! Maintains the `kubernetes` Service and its endpoints, through which pods reach the live API servers.
 //!
-//! Each server announces itself in the store under a lease, and writes the addresses of all announced servers into the
-//! Endpoints and the EndpointSlice. It serves pods; components have their own list of servers. Invariant: whether a server
-//! lives is decided by the store's leases alone, never by comparing clocks of hosts.
+//! Each server registers in the store under a lease and writes all registered addresses to the Endpoints and the
+//! EndpointSlice. Invariant: liveness depends only on the store's leases, never on comparing host clocks.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -31,7 +30,7 @@ const NAMESPACE: &str = "default";
 const LEASE_TTL: Duration = Duration::from_secs(15);
 const RENEW: Duration = Duration::from_secs(5);
 
-/// What this server tells about itself.
+/// The addresses that this server advertises.
 #[derive(Debug, Clone)]
 pub struct Advertised {
     /// Where pods reach this server.
@@ -40,14 +39,14 @@ pub struct Advertised {
     pub cluster_ip: IpAddr,
 }
 
-/// Which servers live.
+/// Tracks the live API servers.
 #[async_trait]
 pub trait Presence: Send + Sync + 'static {
-    /// Says that the server at this address lives, for a while.
+    /// Registers the server at this address until its lease expires.
     async fn announce(&self, ip: IpAddr) -> Result<(), Status>;
-    /// Takes it back.
+    /// Deregisters the server at this address.
     async fn withdraw(&self, ip: IpAddr) -> Result<(), Status>;
-    /// All that live.
+    /// The addresses of all live servers.
     async fn living(&self) -> Result<BTreeSet<IpAddr>, Status>;
 }
 
@@ -94,7 +93,7 @@ pub fn start(
     spawn("kubernetes-service", TaskKind::Background, async move {
         let mut last_error = String::new();
         while !shutdown.is_triggered() {
-            // Said once for each cause: a person has to mend an address that no Endpoints may hold.
+            // Log each distinct error once: an invalid address persists until an operator fixes it.
             let outcome = reconciler.renew().await.map_err(|error| error.to_string());
             if let Err(error) = &outcome
                 && *error != last_error
@@ -111,7 +110,7 @@ pub fn start(
                 () = tokio::time::sleep(RENEW) => {}
             }
         }
-        // The server may be cut off already; the lease then runs out by itself.
+        // If the store is unreachable, the lease expires by itself.
         drop(tokio::time::timeout(Duration::from_secs(1), reconciler.leave()).await);
     });
 }
@@ -123,7 +122,7 @@ struct EndpointReconciler {
 }
 
 impl EndpointReconciler {
-    /// Whether nobody but this host could use the address; no Endpoints may hold it.
+    /// Whether the address is loopback, which Endpoints do not allow.
     fn is_local(&self) -> bool {
         self.advertised.address.ip().is_loopback()
     }

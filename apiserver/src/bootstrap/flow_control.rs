@@ -1,13 +1,12 @@
-//! The default FlowSchemas and PriorityLevelConfigurations, as data.
+//! The default FlowSchemas and PriorityLevelConfigurations.
 //!
-//! The mandatory ones come from the kinds themselves; the suggested ones share the server out between nodes, leaders, the
-//! control plane, service accounts and everybody else, by the names and numbers that people expect. Reconciling them is the
-//! parent's job. Invariant: every schema leads to a level of this file or to a mandatory one, which a test shows.
+//! The mandatory ones come from `corten_api`; the suggested ones have upstream's names and shares. Invariant: every
+//! schema references a level in this file or a mandatory one.
 
 use corten_api::kinds::flowcontrol::mandatory;
 use serde_json::{Value, json};
 
-/// A level that queues: name, shares of the server, percent that others may borrow, queues, queues of one flow.
+/// A queuing priority level: name, concurrency shares, lendable percent, queue count and hand size.
 struct Level {
     name: &'static str,
     shares: u32,
@@ -38,8 +37,8 @@ const LEVELS: &[Level] = &[
     level("global-default", 20, 50, 128, 6),
 ];
 
-/// A schema: precedence, name and level, what tells its flows apart, whom it is for (`User x`, `Group x` or
-/// `ServiceAccount namespace/name`), and which of their requests.
+/// A flow schema: precedence, name, level, distinguisher, subjects (`User x`, `Group x` or `ServiceAccount
+/// namespace/name`) and matched requests.
 struct Schema {
     precedence: u32,
     name: &'static str,
@@ -50,7 +49,7 @@ struct Schema {
 }
 
 enum Requests {
-    /// Verbs, group, resources, and whether those outside of namespaces too.
+    /// Verbs, group, resources, and whether cluster-scoped requests match too.
     Resources(
         &'static [&'static str],
         &'static str,
@@ -248,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_object_is_good_and_whole() {
+    fn default_objects_are_valid_and_complete() {
         for object in levels().chain(schemas()) {
             let name = object["metadata"]["name"].clone();
             let version = object["apiVersion"].as_str().expect("a version");

@@ -1,9 +1,7 @@
-//! The default roles and their bindings, as data: here those of the whole cluster, beside it those of upstream's single
-//! controllers and those of namespaces.
+//! The default ClusterRoles and their bindings. Submodules have the per-controller and the namespaced roles.
 //!
-//! Names and rights are the ones that people and charts expect to find in any cluster, plus `corten:` roles for our own
-//! components. Reconciling them is the parent's job. A rule line reads `verbs | group | resources | names`; the group `core`
-//! is the empty one, `*` any, `url` marks a list of paths. Invariant: every line parses, which a test shows.
+//! Names and permissions follow upstream, plus `corten:` roles for our components. A rule line reads `verbs | group |
+//! resources | names`; the group `core` is the empty group, `*` is any, and `url` marks a list of paths.
 
 mod controllers;
 mod namespaced;
@@ -15,19 +13,19 @@ use crate::access::authz::policy::Rule;
 /// One default ClusterRole.
 struct Role {
     name: &'static str,
-    /// The aggregate (`admin`, `edit`, `view`) that this role flows into.
+    /// The role (`admin`, `edit`, `view`) that this one is aggregated into.
     aggregates_to: Option<&'static str>,
-    /// Whether the rules are collected from the roles that flow into this one.
+    /// Whether the role has an `aggregationRule`.
     collects: bool,
     /// One rule a line.
     rules: &'static str,
 }
 
-/// An object that has to be there.
+/// A default role or binding.
 pub(super) struct DefaultObject {
     /// The plural name of its kind.
     pub(super) resource: &'static str,
-    /// Empty for what is of the whole cluster.
+    /// Empty for cluster-scoped objects.
     pub(super) namespace: &'static str,
     pub(super) name: String,
     pub(super) object: Value,
@@ -236,7 +234,7 @@ get list watch | policy | poddisruptionbudgets poddisruptionbudgets/status
 get list watch | networking.k8s.io | ingresses ingresses/status networkpolicies
 get list watch | resource.k8s.io | resourceclaims resourceclaims/status resourceclaimtemplates";
 
-/// Nodes are admitted by the node authorizer; this role exists for those who bind it on purpose.
+/// Not bound by default, because the node authorizer handles nodes.
 const NODE: &str = "\
 create | authentication.k8s.io | tokenreviews
 create | authorization.k8s.io | subjectaccessreviews localsubjectaccessreviews

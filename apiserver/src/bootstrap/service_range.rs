@@ -1,7 +1,7 @@
-//! The ServiceCIDR `kubernetes`: the server's own range, as an object that people can read.
+//! The ServiceCIDR `kubernetes`, which publishes the configured cluster IP range.
 //!
-//! Invariant: it is made when it is missing and never changed; one that says another range stays, with a warning in the log,
-//! since Services may have addresses of it.
+//! Invariant: it is created if missing and never changed. A different range only logs a warning, as Services may use
+//! its addresses.
 
 use corten_api::kinds::networking::GROUP;
 use corten_api::meta;
@@ -32,7 +32,7 @@ pub(super) async fn ensure(objects: &dyn Objects, range: Ipv4Net) -> Result<(), 
     Ok(())
 }
 
-/// It is ready at once: the server itself gives addresses from it.
+/// Created as Ready, because the server already allocates from this range.
 fn object(range: Ipv4Net, now: Timestamp) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",

@@ -1,4 +1,4 @@
-//! Default objects: created once, mended when damaged, left alone when told to.
+//! Tests of creating and reconciling the default objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ async fn a_second_pass_writes_nothing() {
 }
 
 #[tokio::test]
-async fn what_is_missing_comes_back_and_what_was_added_stays() {
+async fn reconciliation_restores_defaults_and_keeps_additions() {
     let objects = Fake::with(&[]);
     pass(&objects).await.expect("first");
     let mut role = objects
@@ -79,7 +79,7 @@ async fn what_is_missing_comes_back_and_what_was_added_stays() {
 }
 
 #[tokio::test]
-async fn levels_come_back_unless_they_are_the_operators() {
+async fn priority_levels_are_restored_unless_an_operator_owns_them() {
     let objects = Fake::with(&[]);
     pass(&objects).await.expect("first");
     let resource = Resource {
@@ -126,7 +126,7 @@ async fn defaults() -> Arc<ClusterAuthorizer> {
         .into_iter()
         .map(|role| (name(&role), role))
         .collect();
-    // Two levels: view flows into edit, edit into admin.
+    // Two levels of aggregation: view into edit, edit into admin.
     for round in 0.. {
         let stale = aggregate::stale(&roles);
         if stale.is_empty() {
@@ -238,7 +238,7 @@ const DEFAULT_PERMISSIONS: &[Permission] = &[
 ];
 
 #[tokio::test]
-async fn what_the_default_roles_allow() {
+async fn default_roles_grant_the_expected_permissions() {
     let live = defaults().await;
     for (user, role) in [("vera", "view"), ("ed", "edit"), ("ada", "admin")] {
         live.apply(

@@ -1,7 +1,7 @@
-//! The ConfigMap `kube-system/kube-apiserver-legacy-service-account-token-tracking`: since which day the last use of tokens in
-//! Secrets is written down. Who removes unused ones has to know: before that day, no label says nothing.
+//! Maintains the ConfigMap `kube-system/kube-apiserver-legacy-service-account-token-tracking`.
 //!
-//! Invariant: a day that stands there is never changed.
+//! It has the date since which use of legacy tokens is recorded. The token cleaner needs it, because a missing label
+//! says nothing about earlier use. Invariant: a valid date is never changed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::create_if_missing;
 use crate::objects::{Objects, Resource};
 
 const NAMESPACE: &str = "kube-system";
-/// How soon it comes back when somebody has deleted it, or its day.
+/// Interval for restoring a deleted ConfigMap or date.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the ConfigMap there as long as the server runs.
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_day_stays_and_only_nonsense_is_replaced() {
+    async fn only_an_invalid_start_date_is_replaced() {
         let objects = Fake::with(&[]);
         let at = |text: &str| text.parse::<Timestamp>().expect("a time");
         for now in ["2026-01-01T10:00:00Z", "2026-01-02T10:00:00Z"] {

@@ -1,14 +1,13 @@
-//! Whose request goes first when there are more than the server can work on: API priority and fairness, as a pure core.
+//! API Priority and Fairness as a pure state machine, without clocks, tasks or sockets.
 //!
-//! A [`Classifier`] finds the flow schema of a request, which leads to a priority level. Every level has a part of the
-//! server's seats; what finds none waits in one of the level's queues, and the queues take turns, so that a flow that floods
-//! the server delays itself and not the others. Seats that a level leaves empty are lent to those that want them.
+//! A [`Classifier`] maps a request to a flow schema and its priority level. Each level has a share of the server's
+//! seats and queues the excess fairly, so that a flooding flow delays only itself. Unused seats are lent to other
+//! levels.
 //!
-//! Nothing here knows a clock, a task or a socket. The shell tells what happens and when, and wakes the requests whose tickets
-//! it gets back: [`Fairness::arrive`], then [`Fairness::leave`] for whatever was started, or [`Fairness::give_up`] for what
-//! has waited for too long or lost its client; [`Fairness::rebalance`] every [`REBALANCE_PERIOD`]. Times are those since any
-//! fixed moment. Invariant: every ticket that was started keeps its seats until it leaves, and each wait ends with exactly
-//! one of started and given up.
+//! The caller reports events and wakes the requests whose tickets are returned: [`Fairness::arrive`], then
+//! [`Fairness::leave`] after execution or [`Fairness::cancel`] on timeout or disconnect, and [`Fairness::rebalance`]
+//! every [`REBALANCE_PERIOD`]. Times are measured from any fixed epoch. Invariant: a dispatched ticket keeps its seats
+//! until it leaves, and a queued ticket is either dispatched or cancelled.
 
 pub mod classify;
 pub mod dealer;
@@ -37,44 +36,44 @@ use self::shares::{Bounds, Sharing};
 
 /// How often seats are lent and taken back.
 pub const REBALANCE_PERIOD: Duration = Duration::from_secs(10);
-/// No request waits for longer.
+/// Upper limit on queuing time.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// A request may spend this part of its time on waiting.
+/// A request may queue for its timeout divided by this.
 const WAIT_PART: u32 = 4;
 
-/// How long a request may wait that must be answered within `timeout`.
+/// The maximum queuing time of a request with this timeout.
 pub fn wait_max(timeout: Duration) -> Duration {
     (timeout / WAIT_PART).min(WAIT_MAX)
 }
 
-/// One request on its way through a level.
+/// Identifies a queued or executing request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(u64);
 
-/// What becomes of a request that has come.
+/// The decision about an arriving request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is worked on now.
+    /// The request executes now.
     Run,
-    /// It waits until its ticket is started.
+    /// The request is queued until its ticket is dispatched.
     Wait,
-    /// It is not taken; its ticket means nothing.
+    /// The request is rejected and its ticket is void.
     Refuse(Rejection),
 }
 
-/// Why a request is not taken.
+/// Why a request is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rejection {
     /// Its queue is full.
     QueueFull,
     /// The level has no queues and no seat left.
     ConcurrencyLimit,
-    /// It has waited for too long; only the shell knows that.
+    /// It was queued for too long; the caller detects this.
     TimedOut,
 }
 
 impl Rejection {
-    /// The name that upstream's metrics give it.
+    /// The `reason` label in upstream's metrics.
     pub fn reason(self) -> &'static str {
         match self {
             Self::QueueFull => "queue-full",
@@ -84,23 +83,23 @@ impl Rejection {
     }
 }
 
-/// The answer to a request that has come.
+/// The result of [`Fairness::arrive`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct Arrived {
-    /// Names the request from here on.
+    /// Identifies the request in later calls.
     pub ticket: Ticket,
-    /// What becomes of it.
+    /// Whether the request runs, waits or is rejected.
     pub outcome: Outcome,
-    /// Others that start now.
+    /// Other requests that are dispatched now.
     pub started: Vec<Ticket>,
 }
 
-/// The answer to a request that does not want to wait any more.
+/// The result of [`Fairness::cancel`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Cancelled {
-    /// It has left its queue, and these start in its wake.
+    /// The request left its queue, and these requests are dispatched as a result.
     Left(Vec<Ticket>),
-    /// Too late: it has been started, and must leave.
+    /// The request was already dispatched, so [`Fairness::leave`] must be called.
     Running,
 }
 
@@ -125,7 +124,7 @@ struct Level {
 }
 
 impl Fairness {
-    /// A server with so many seats, and with the mandatory objects only.
+    /// Starts with `seats` in total and only the mandatory schemas and levels.
     pub fn new(seats: u32, now: Duration) -> Self {
         let mut fairness = Self {
             seats,
@@ -134,14 +133,14 @@ impl Fairness {
             next: 0,
             classifier: Arc::new(Classifier::new(&[], |_| false)),
         };
-        // Nobody waits yet, so nobody can start.
+        // The queues are empty, so nothing is dispatched.
         fairness.configure(&[], &[], now);
         fairness
     }
 
-    /// Takes over the FlowSchemas and PriorityLevelConfigurations that exist now, and tells whom that lets start.
+    /// Replaces the FlowSchemas and PriorityLevelConfigurations, and returns the tickets dispatched as a result.
     ///
-    /// Broken levels count as absent, schemas without a level are left out, mandatory objects that are absent are made up.
+    /// Invalid levels and dangling schemas are ignored; missing mandatory objects are synthesized.
     pub fn configure(&mut self, schemas: &[Value], levels: &[Value], now: Duration) -> Vec<Ticket> {
         let parsed = levels.iter().filter_map(Config::parse);
         let mut configs: BTreeMap<Arc<str>, Config> = parsed
@@ -171,13 +170,12 @@ impl Fairness {
         self.rebalance(now)
     }
 
-    /// What requests are matched with. It does not change until the next `configure`, so that the shell may keep it outside
-    /// of its lock.
+    /// The current classifier. It is immutable, so the caller can use it without its lock.
     pub fn classifier(&self) -> &Arc<Classifier> {
         &self.classifier
     }
 
-    /// The most seats that one request of the flow should ask for: more would keep the others out while it waits for them.
+    /// The maximum seats for one request of the flow. A wider request would block others while it waits.
     pub fn seats_max(&self, flow: &Flow) -> u32 {
         self.levels
             .get(&flow.level)
@@ -189,7 +187,7 @@ impl Fairness {
         self.levels.get(name).map(|level| &level.config)
     }
 
-    /// A request has come that takes so many seats.
+    /// Dispatches, queues or rejects a request that needs `seats`.
     pub fn arrive(&mut self, flow: &Flow, seats: u32, now: Duration) -> Arrived {
         let ticket = Ticket(self.next);
         self.next += 1;
@@ -230,7 +228,7 @@ impl Fairness {
         }
     }
 
-    /// A request that was started has been answered. Tells who starts now.
+    /// Releases a finished request's seats and returns the tickets dispatched as a result.
     pub fn leave(&mut self, ticket: Ticket, now: Duration) -> Vec<Ticket> {
         let Some(name) = self.tickets.remove(&ticket) else {
             return Vec::new();
@@ -243,13 +241,13 @@ impl Fairness {
         if level.wanted || !level.queues.is_idle() {
             return started;
         }
-        // The last request of a level that nobody wants any more: its seats go to the others.
+        // A deleted level has drained: redistribute its seats.
         self.levels.remove(&name);
         self.share();
         self.rebalance(now)
     }
 
-    /// A request does not want to wait any longer.
+    /// Removes a request from its queue.
     pub fn cancel(&mut self, ticket: Ticket, now: Duration) -> Cancelled {
         let level = self
             .tickets
@@ -266,15 +264,14 @@ impl Fairness {
         Cancelled::Left(started)
     }
 
-    /// Counts a refused request of the flow, and tells after how many seconds its client should come again.
+    /// Counts a rejection and returns the `Retry-After` value in seconds.
     pub fn refuse(&mut self, flow: &Flow, now: Duration) -> u32 {
         self.levels
             .get_mut(&flow.level)
             .map_or(1, |level| level.rejections.record(now))
     }
 
-    /// Lends seats from the levels that have too many to those that want more, by what they have wanted since the last time.
-    /// Tells whom that lets start.
+    /// Redistributes seats between levels by their recent demand, and returns the tickets dispatched as a result.
     pub fn rebalance(&mut self, now: Duration) -> Vec<Ticket> {
         let bounds: Vec<Bounds> = self
             .levels
@@ -330,13 +327,13 @@ impl Fairness {
 /// The seats of a level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// Seats of requests that are worked on.
+    /// Seats of executing requests.
     pub running: u32,
-    /// Seats of requests that wait.
+    /// Seats of queued requests.
     pub waiting: u32,
-    /// Seats that it has now; an exempt level heeds it not.
+    /// The current limit, after lending and borrowing; exempt levels ignore it.
     pub limit: u32,
-    /// Seats that its shares give it.
+    /// The nominal limit, derived from the level's shares.
     pub nominal: u32,
 }
 

@@ -1,8 +1,7 @@
-//! How many requests are worked on at once where priority and fairness is switched off: reads and writes apart, so that
-//! neither starves the other.
+//! Max-in-flight limits, used when priority and fairness is disabled. Reads and writes have separate pools.
 //!
-//! Long-running requests are not counted, nor are the administrators' and health checks, which must work when everything
-//! else is stuck. Invariant: memory for waiting requests is bounded; whoever does not fit is told when to come back.
+//! Long-running requests, administrators and health checks are exempt. Invariant: the number of waiting requests is
+//! limited; the excess gets 429 with `Retry-After`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,7 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::http::metrics::Metrics;
 
-/// How many requests are worked on at once.
+/// Limits on concurrent requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InFlight {
     /// Requests that only read; 0: no limit.
@@ -32,13 +31,13 @@ impl Default for InFlight {
     }
 }
 
-/// A short burst waits, a long overload is told so.
+/// Maximum wait for a slot: absorbs a burst, but rejects under sustained overload.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// Waiting requests for each one that is worked on.
+/// Maximum number of waiting requests per slot.
 const WAITING_PER_SLOT: usize = 4;
 const RETRY_AFTER_SECONDS: u32 = 1;
 
-/// Two pools.
+/// The slot pools for reads and writes.
 pub(crate) struct Limits {
     reads: Pool,
     writes: Pool,
@@ -53,7 +52,7 @@ struct Pool {
     inflight: Gauge,
 }
 
-/// Held while the request is worked on.
+/// An in-flight slot, released on drop.
 pub(crate) struct Slot<'a> {
     inflight: &'a Gauge,
     _permit: SemaphorePermit<'a>,
@@ -87,7 +86,7 @@ impl Limits {
         }
     }
 
-    /// Waits for a slot, or refuses.
+    /// Waits for a slot, or fails with 429.
     pub(crate) async fn enter(&self, read_only: bool) -> Result<Slot<'_>, Status> {
         let pool = if read_only { &self.reads } else { &self.writes };
         let permit = match pool.slots.try_acquire() {
@@ -110,7 +109,7 @@ impl Limits {
 
 impl Pool {
     async fn wait(&self) -> Option<SemaphorePermit<'_>> {
-        /// Counts down even when the client goes away in between.
+        /// Decrements the waiter count even if the request is cancelled.
         struct Waiting<'a>(&'a AtomicUsize);
         impl Drop for Waiting<'_> {
             fn drop(&mut self) {

@@ -1,9 +1,8 @@
-//! Whom the server works for now: the fair queues of [`crate::fairness::core`] with a lock, a clock and requests that wait.
+//! Runs [`crate::fairness::core`] with a lock, a clock and waiting requests.
 //!
-//! A request is matched with the schemas outside of the lock, asks for its seats under it, and waits, if it has to, without
-//! it. Nothing here knows objects of the API or bodies but `follow`, which learns the schemas and levels, and `place`, which
-//! gives seats back once an answer is on its way. Invariant: a started ticket leaves exactly once, when its [`Seat`] is dropped,
-//! and one that waits gives up when its client goes away.
+//! Classification and waiting happen outside the lock. `config_sync` loads schemas and levels, and `permit` releases
+//! seats as the response is sent. Invariant: a dispatched ticket leaves exactly once, when its [`Seat`] is dropped, and
+//! a queued ticket is cancelled when its client disconnects.
 //!
 //! ```text
 //!  request ── permit.enter ── classify ── arrive ──┬── Seat ── response, or initial events of a watch ── leave
@@ -53,11 +52,11 @@ pub type ObjectCounter = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;
 
 const REFUSED: &str = "too many requests, please try again later";
 
-/// See the module's words.
+/// The server's API Priority and Fairness controller.
 pub struct Seats {
     state: Mutex<State>,
     routes: ArcSwap<Routes>,
-    /// Places whose answers are on their way to their clients.
+    /// Streamed responses that still hold seats.
     open_responses: OpenResponses,
     objects: ObjectCounter,
     flows: FlowMetrics,
@@ -70,7 +69,7 @@ pub struct Seats {
 
 struct State {
     core: Fairness,
-    /// How those that wait are told that they may start. No longer than the queues, which have bounds.
+    /// Wakes queued requests on dispatch. Its size is limited by the queue lengths.
     waiting: HashMap<Ticket, oneshot::Sender<()>>,
 }
 
@@ -78,14 +77,14 @@ impl State {
     fn start(&mut self, tickets: Vec<Ticket>) {
         for ticket in tickets {
             if let Some(dispatched) = self.waiting.remove(&ticket) {
-                // Whoever has gone away meanwhile gives the seats back by himself.
+                // A request that was cancelled meanwhile releases its seats on drop.
                 let _ = dispatched.send(());
             }
         }
     }
 }
 
-/// What is needed to find a request's way without the lock.
+/// The data for classifying a request without the lock.
 struct Routes {
     classifier: Arc<Classifier>,
     by_schema: HashMap<Arc<str>, Arc<Route>>,
@@ -122,7 +121,7 @@ impl Drop for Seat {
     }
 }
 
-/// One request in a queue. Dropped before its turn it gives up, whatever has happened meanwhile.
+/// A queued request. Dropping it cancels the ticket, or releases its seats if it was just dispatched.
 struct Waiting<'a> {
     seats: &'a Seats,
     route: &'a Route,
@@ -140,7 +139,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// What becomes of a request at first.
+/// The decision about an arriving request.
 enum Arrival<'a> {
     Runs(Ticket),
     Waits(Waiting<'a>),
@@ -148,7 +147,7 @@ enum Arrival<'a> {
 }
 
 impl Seats {
-    /// So many seats for everybody, and the mandatory schemas and levels.
+    /// Starts with `total` seats and the mandatory schemas and levels.
     pub(crate) fn new(
         total: u32,
         objects: ObjectCounter,
@@ -175,7 +174,7 @@ impl Seats {
         })
     }
 
-    /// Follows schemas and levels, lends seats, and looks after slow readers, until shutdown.
+    /// Watches schemas and levels, rebalances seats and reclaims them from slow readers, until shutdown.
     pub fn start(self: &Arc<Self>, objects: &Arc<dyn Objects>, shutdown: &Shutdown) {
         config_sync::start(self, objects, shutdown);
         let (seats, stop) = (Arc::clone(self), shutdown.clone());
@@ -188,19 +187,19 @@ impl Seats {
         });
     }
 
-    /// Whether the stored schemas and levels are obeyed already, and not only the mandatory ones.
+    /// Whether the stored schemas and levels are in effect.
     pub fn is_configured(&self) -> bool {
         self.configured.load(Ordering::Acquire)
     }
 
-    /// Whether a schema has arrived here, obeyed or dangling.
+    /// Whether a schema is loaded, even if it is dangling.
     pub fn has_schema(&self, name: &str) -> bool {
         let routes = self.routes.load();
         let dangling = routes.classifier.dangling();
         routes.by_schema.contains_key(name) || dangling.iter().any(|one| &**one == name)
     }
 
-    /// Whether a priority level has arrived here.
+    /// Whether a priority level is loaded.
     pub fn has_level(&self, name: &str) -> bool {
         self.state.lock().core.level(name).is_some()
     }
@@ -219,7 +218,7 @@ impl Seats {
         }
     }
 
-    /// Takes over what exists now. Tells what requests are matched with from here on.
+    /// Replaces the configuration and returns the new classifier.
     fn configure(&self, schemas: &[Value], levels: &[Value]) -> Arc<Classifier> {
         let mut state = self.state.lock();
         let started = state.core.configure(schemas, levels, self.now());
@@ -242,7 +241,7 @@ impl Seats {
         self.flows.show_levels(&state.core);
     }
 
-    /// Which way a request goes.
+    /// Finds the request's flow and its schema's metrics.
     fn classify(&self, user: &User, info: &RequestInfo) -> (Flow, Arc<Route>) {
         let routes = self.routes.load();
         let flow = routes.classifier.classify(user, info);
@@ -250,7 +249,7 @@ impl Seats {
         (flow, route.unwrap_or_default())
     }
 
-    /// Waits for seats, or refuses.
+    /// Waits for seats, or fails with 429.
     async fn enter(
         self: &Arc<Self>,
         flow: &Flow,
@@ -271,7 +270,7 @@ impl Seats {
         let since = Instant::now();
         let dispatched =
             tokio::time::timeout(wait_max(REQUEST_TIMEOUT), &mut waiting.dispatched).await;
-        // Its turn may come in the very moment in which it has waited for too long.
+        // Dispatch can race with the timeout.
         let runs = matches!(dispatched, Ok(Ok(()))) || !self.cancel(waiting.ticket);
         waiting.settled = true;
         route.waited(runs, since.elapsed());
@@ -337,7 +336,7 @@ impl Seats {
         Status::too_many_requests(REFUSED, seconds)
     }
 
-    /// False when it is too late, because it has been started.
+    /// Cancels a queued ticket. Returns false if it was already dispatched.
     fn cancel(&self, ticket: Ticket) -> bool {
         let mut state = self.state.lock();
         state.waiting.remove(&ticket);

@@ -1,11 +1,11 @@
-//! Watchers and lists take turns with everybody else: of thousands that are ready at once, a few go on at a time.
+//! A cooperative throttle for lists and watches, which protects the latency of writes.
 //!
-//! The runtime runs what is ready in the order it came. With an event for each of 10,000 watchers, or fifty lists under way, a write had
-//! to wait for all of them at each of its steps. Here they wait outside of the runtime's queue; watchers find more events to send
-//! together when their turn comes.
-//! A crowd also has no more than a share of the processors: writes take longer on a machine without a free one, however soon their turn
-//! is. And with 100 changes a second for 1,000 watchers, sending one event at a time took all there was, and events came late.
-//! Does not bound anything else, and costs a look at a counter while few are busy. Invariant: whoever waits is let on, in order.
+//! Tokio runs ready tasks in FIFO order, so with 10,000 ready watchers or fifty lists a write would wait for all of
+//! them at each await. Here they wait for a permit outside the run queue, and a few proceed per scheduler round.
+//! Waiting watchers also batch more events.
+//!
+//! A token bucket limits their share of CPU time, because writes slow down without an idle CPU. Under light load the
+//! throttle costs one counter check. Invariant: permits are granted in FIFO order and no waiter starves.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -25,18 +25,18 @@ use tokio::time::Instant;
 const WATCHERS_PER_CPU: usize = 8;
 /// Permits for lists per CPU and scheduler round; a chunk costs about 50 µs. Up to this many lists run without queuing.
 const LISTS_PER_CPU: usize = 2;
-/// Processor time that a watcher's turn is taken to need: a small piece on its way through HTTP/2, TLS and the kernel.
+/// Assumed CPU time for sending one small chunk through HTTP/2, TLS and the kernel.
 const WATCHER_STEP_COST: Duration = Duration::from_micros(25);
-/// A list is a long one from its turn of this number on: at about 3 MiB. The many short ones of nodes for their pods go on without a rest.
+/// A list counts as long after this many steps (about 3 MiB). Short lists, such as a node's pods, cause no pauses.
 const LONG_LIST_STEPS: usize = 100;
-/// What watchers may have of all processors, and lists of the time while more than [`LISTS`] long ones are under way. With half of it for
-/// lists, the slowest hundredth of writes still took 1.0 to 1.4 times as long as without any.
+/// Fraction of CPU time for watchers, and of wall time for lists while long lists outnumber the permits. With 0.5 for
+/// lists, p99 write latency was still 1.0 to 1.4 times that without lists.
 const WATCHERS_SHARE: f64 = 0.25;
 const LISTS_SHARE: f64 = 0.3;
-/// So many seconds of that at once, after a quiet time: one event for thousands of watchers is sent without a rest.
+/// Burst sizes of the token buckets, in seconds. One event for thousands of watchers is sent without a pause.
 const WATCHERS_BURST: f64 = 0.125;
 const LISTS_BURST: f64 = 0.05;
-/// What the runtime's clock tells apart.
+/// Resolution of tokio's timer.
 const TICK: Duration = Duration::from_millis(1);
 
 /// The number of CPUs that this process may use; at least 1.
@@ -44,34 +44,34 @@ pub(crate) fn available_cpus() -> usize {
     available_parallelism().map_or(1, |count| count.get())
 }
 
-/// The turns of one server.
+/// A throttle shared by all lists, or all watchers, of a server.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     permits: Semaphore,
-    /// Turns for each round of the runtime.
+    /// Permits granted per scheduler round.
     permits_per_round: usize,
-    /// A task deals out new turns.
+    /// Whether the refill task is running.
     refilling: AtomicBool,
-    /// [`Share`]s that there are, and those of them that have taken [`LONG`] turns.
+    /// Number of [`Participant`]s, and of those that have taken [`LONG_LIST_STEPS`] steps.
     participants: AtomicUsize,
     long: AtomicUsize,
-    /// Seconds that there are for these turns.
+    /// The time budget, in seconds.
     time: Mutex<TokenBucket>,
-    /// What one turn takes of them; nothing: what a round with such turns took.
+    /// Budget charged per permit; `None` charges the round's measured duration.
     step_cost: Option<Duration>,
 }
 
-/// Of one that takes many turns. While there are few, it only lets others go first: standing in line costs each list a fifth more.
+/// A task that takes many steps. While there are few, they only yield, because queuing makes a list 20% more expensive.
 #[derive(Debug)]
 pub(crate) struct Participant {
     throttle: Arc<Throttle>,
-    /// How many there were when it came.
+    /// Number of participants when this one joined.
     pub(crate) before: usize,
     steps: AtomicUsize,
 }
 
 impl Participant {
-    /// Waits for the next turn.
+    /// Waits until the next step may run.
     pub(crate) async fn acquire(&self) {
         if self.steps.fetch_add(1, Ordering::Relaxed) + 1 == LONG_LIST_STEPS {
             self.throttle.long.fetch_add(1, Ordering::Relaxed);
@@ -94,20 +94,19 @@ impl Drop for Participant {
 }
 
 impl Throttle {
-    /// For all lists.
+    /// The throttle for lists on `cpus` CPUs (at least 1).
     pub(crate) fn of_lists(cpus: usize) -> Arc<Self> {
         let time = TokenBucket::new(LISTS_BURST, LISTS_SHARE, Instant::now());
         Arc::new(Self::new(LISTS_PER_CPU * cpus, time, None))
     }
 
-    /// For all watchers.
+    /// The throttle for watchers on `cpus` CPUs (at least 1).
     pub(crate) fn of_watchers(cpus: usize) -> Arc<Self> {
         let time = TokenBucket::new(WATCHERS_BURST, WATCHERS_SHARE, Instant::now());
         let cost = WATCHER_STEP_COST / u32::try_from(cpus).unwrap_or(u32::MAX);
         Arc::new(Self::new(WATCHERS_PER_CPU * cpus, time, Some(cost)))
     }
 
-    /// So many turns for each round of the runtime.
     fn new(permits_per_round: usize, time: TokenBucket, step_cost: Option<Duration>) -> Self {
         Self {
             permits: Semaphore::new(permits_per_round),
@@ -120,7 +119,7 @@ impl Throttle {
         }
     }
 
-    /// For one that will take many turns.
+    /// Registers a task that will take many steps.
     pub(crate) fn participant(self: &Arc<Self>) -> Participant {
         Participant {
             before: self.participants.fetch_add(1, Ordering::Relaxed),
@@ -129,13 +128,14 @@ impl Throttle {
         }
     }
 
-    /// Waits for a turn. Cancel-safe: who stops waiting leaves the line.
+    /// Waits for a permit. Cancel-safe.
     pub(crate) async fn acquire(self: &Arc<Self>) {
         let mut permit = std::pin::pin!(self.permits.acquire());
         let taken = match poll!(permit.as_mut()) {
             std::task::Poll::Ready(taken) => taken,
             std::task::Poll::Pending => {
-                // Looked at only once it stands in line: so either it sees that nobody deals, or who deals sees it.
+                // Checked after queuing, so that either this task starts the refill or the running refill sees this
+                // task.
                 if !self.refilling.swap(true, Ordering::SeqCst) {
                     spawn("throttle", TaskKind::Background, refill(Arc::clone(self)));
                 }
@@ -147,13 +147,13 @@ impl Throttle {
         }
     }
 
-    /// Turns that were taken in this round.
+    /// Permits used in this round.
     fn taken(&self) -> usize {
         self.permits_per_round
             .saturating_sub(self.permits.available_permits())
     }
 
-    /// How long to rest after a round with so many turns.
+    /// How long to pause after a round that used `taken` permits.
     fn pause(&self, taken: usize, round: Duration) -> Duration {
         let taken = u32::try_from(taken).unwrap_or(u32::MAX);
         let spent = match self.step_cost {
@@ -166,7 +166,7 @@ impl Throttle {
     }
 }
 
-/// Gives new turns after each round of the runtime, until a round leaves all of them.
+/// Refills the permits after each scheduler round, until a round uses none.
 async fn refill(throttle: Arc<Throttle>) {
     loop {
         let began = Instant::now();
@@ -174,7 +174,7 @@ async fn refill(throttle: Arc<Throttle>) {
         let taken = throttle.taken();
         if taken > 0 {
             let pause = throttle.pause(taken, began.elapsed());
-            // Shorter ones than the runtime's clock tells apart are collected.
+            // Pauses below the timer resolution accumulate in the bucket.
             if pause >= TICK {
                 tokio::time::sleep(pause).await;
             }
@@ -182,7 +182,7 @@ async fn refill(throttle: Arc<Throttle>) {
             continue;
         }
         throttle.refilling.store(false, Ordering::SeqCst);
-        // Some may have come to stand in line just before.
+        // A task may have queued just before the flag was cleared.
         if throttle.taken() == 0 || throttle.refilling.swap(true, Ordering::SeqCst) {
             return;
         }
@@ -197,7 +197,7 @@ mod tests {
     const WATCHERS: usize = WATCHERS_PER_CPU * CPUS;
     const LISTS: usize = LISTS_PER_CPU * CPUS;
 
-    /// Lets `watchers` take `each` turns, and gives the most turns that were taken between two looks of a bystander.
+    /// Runs `watchers` tasks of `each` steps. Returns the most steps between two polls of an unthrottled task.
     async fn max_steps_between_polls(
         throttle: Arc<Throttle>,
         watchers: usize,
@@ -228,19 +228,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn thousands_of_watchers_held_up_each_step_of_a_write() {
+    async fn few_watchers_run_per_scheduler_round() {
         let most = max_steps_between_polls(Throttle::of_watchers(CPUS), 5000, 3).await;
         assert!(most <= 2 * WATCHERS, "{most} steps in one round");
     }
 
     #[tokio::test]
-    async fn fifty_lists_held_up_each_step_of_a_write() {
+    async fn few_lists_run_per_scheduler_round() {
         let most = max_steps_between_polls(Throttle::of_lists(CPUS), 50, 100).await;
         assert!(most <= 2 * LISTS, "{most} steps in one round");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn sending_each_event_alone_took_all_processors() {
+    async fn watchers_stay_within_their_cpu_share() {
         let throttle = Throttle::of_watchers(CPUS);
         let cost = throttle.step_cost.expect("a watcher's").as_secs_f64();
         let taken = Arc::new(AtomicUsize::new(0));
@@ -259,7 +259,7 @@ mod tests {
         assert!((0.95..1.01).contains(&(spent / allowed)), "{spent} s");
     }
 
-    /// How many times as long fifty lists of so many turns take as the work in them.
+    /// The ratio of elapsed time to work time for fifty lists of `steps` steps.
     async fn fifty_lists(steps: usize) -> f64 {
         const STEP: Duration = Duration::from_micros(200);
         let (throttle, began) = (Throttle::of_lists(CPUS), Instant::now());
@@ -280,9 +280,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn writes_were_slower_while_lists_had_all_processors() {
+    async fn long_lists_stay_within_their_time_share() {
         let long = fifty_lists(10 * LONG_LIST_STEPS).await;
-        // A tenth of its turns makes a list a long one.
+        // The first tenth of the steps runs without pauses.
         let rested = long / (0.1 + 0.9 / LISTS_SHARE);
         assert!((0.95..1.05).contains(&rested), "{long}");
         let short = fifty_lists(LONG_LIST_STEPS - 1).await;
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-    async fn nobody_waits_for_ever() {
+    async fn no_waiter_starves() {
         for watchers in [WATCHERS - 1, WATCHERS, WATCHERS + 1, 1000] {
             for _ in 0..50 {
                 max_steps_between_polls(Throttle::of_watchers(CPUS), watchers, 3).await;

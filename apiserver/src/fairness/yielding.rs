@@ -1,8 +1,7 @@
-//! Connections take turns: one that has much to send lets the others go first after each piece.
+//! Makes a busy connection yield to other tasks at regular byte counts.
 //!
-//! A client on a quick network takes a list of 50 MB as fast as it is encrypted, and the connection's task never has to wait: whoever
-//! shares its thread waits instead. Does not bound how much is sent.
-//! Invariant: who gives way is woken at once, so nothing waits for another event.
+//! A fast client reads a 50 MB list as quickly as it is encrypted, so the connection would never yield its thread.
+//! Invariant: a yielding task wakes itself and needs no IO event to continue.
 
 use std::io;
 use std::pin::Pin;
@@ -10,13 +9,13 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Sent in one turn: 0.2 to 0.4 ms of a processor, as a list of 52 MB takes 86 to 153 ms in all.
+/// Bytes between yields: 0.2 to 0.4 ms of CPU time (a 52 MB list takes 86 to 153 ms).
 const YIELD_BYTES: usize = 128 << 10;
 
-/// A stream whose writer gives way after each turn.
+/// A stream that yields after every [`YIELD_BYTES`] written.
 pub(crate) struct YieldingStream<S> {
     stream: S,
-    /// Of this turn.
+    /// Bytes left until the next yield.
     left: usize,
 }
 
@@ -40,7 +39,7 @@ impl<S> YieldingStream<S> {
         let written = write(&mut self.stream, cx);
         self.left = match written {
             Poll::Ready(Ok(bytes)) => self.left.saturating_sub(bytes),
-            // It waits by itself.
+            // A pending write yields anyway.
             _ => YIELD_BYTES,
         };
         written
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn others_have_their_turn_while_much_is_sent() {
+    async fn a_busy_connection_yields_to_other_tasks() {
         let turns = Arc::new(AtomicUsize::new(0));
         let others = Arc::clone(&turns);
         let other = async move {

@@ -1,7 +1,7 @@
-//! What the server offers: `/api`, `/apis` and everything below them, classic and aggregated.
+//! API discovery: `/api`, `/apis` and their group and version documents, in legacy and aggregated form.
 //!
-//! Documents are made from the registry of kinds once and kept encoded. Invariant: both forms list exactly the resources
-//! that requests are routed to, because both come from the same descriptors.
+//! Documents are made from the registry of kinds once and kept encoded. Invariant: both forms list exactly the
+//! resources that requests are routed to, because both come from the same descriptors.
 
 mod documents;
 #[cfg(test)]
@@ -45,7 +45,7 @@ enum Form {
     Aggregated,
 }
 
-/// The version of the aggregated form; v1.35 has no other any more.
+/// The only version of aggregated discovery in v1.35.
 const AGGREGATED: &str = "v2";
 
 struct Documents {
@@ -82,7 +82,7 @@ static DOCUMENTS: LazyLock<Documents> = LazyLock::new(|| {
     }
 });
 
-/// Answers a GET below `/api` or `/apis` that names no resource.
+/// Serves a GET for a discovery document.
 pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
     let path = request.uri().path().trim_end_matches('/');
     let form = if matches!(path, "/api" | "/apis") {
@@ -141,7 +141,7 @@ const AGGREGATED_JSON: HeaderValue = HeaderValue::from_static(
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
 );
 
-/// The form that the client prefers. As upstream has it, whoever takes the aggregated one at all is given it.
+/// Negotiates the form. As upstream, aggregated discovery wins whenever it is acceptable.
 fn wanted(headers: &HeaderMap) -> Result<Form, Status> {
     const OFFERED: [(&str, ()); 1] = [("application/json", ())];
     let Some(accept) = Accept::read(headers, &ACCEPT) else {

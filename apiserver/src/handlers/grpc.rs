@@ -1,8 +1,8 @@
-//! The gRPC service `corten.api.v1.Resources`: the registry's verbs for Corten's own components.
+//! The gRPC service `corten.api.v1.Resources`, used by Corten's components.
 //!
-//! The same verbs, admission and errors as REST, without its negotiation: objects travel as JSON. The chain has authenticated
-//! the caller; each call asks the authorizer itself, because only here it is known what it is about. Invariant: no call
-//! reaches the registry before the authorizer allowed exactly its verb and target.
+//! It has the same verbs, admission and errors as REST; objects are JSON. The filter chain authenticates the caller,
+//! but each method authorizes its call, because the target is in the message. Invariant: no call reaches the registry
+//! before its exact verb and target are authorized.
 
 mod errors;
 #[cfg(test)]
@@ -31,12 +31,12 @@ use crate::registry::{
 };
 use errors::to_grpc;
 
-/// Room for lists; requests are bounded by the registry's own limits.
+/// Maximum response size, large enough for lists.
 const REPLY_BYTES_MAX: usize = 1 << 30;
-/// The body limit of REST and some room for what surrounds the object.
+/// Maximum request size: the REST body limit plus the message's other fields.
 const REQUEST_BYTES_MAX: usize = (3 << 20) + (64 << 10);
 
-/// See the module's words.
+/// The service implementation.
 pub struct Resources {
     registry: Arc<Registry>,
 }
@@ -49,14 +49,14 @@ pub fn routes(registry: Arc<Registry>) -> tonic::service::Routes {
     tonic::service::Routes::new(service)
 }
 
-/// One authorised call.
+/// One authorized call.
 struct Call {
     target: Target,
     context: Context,
 }
 
 impl Resources {
-    /// Waits until there is room for the call, and asks whether it is allowed.
+    /// Acquires seats, authorizes the call and resolves its target.
     async fn enter<T: Sync>(
         &self,
         request: &Request<T>,
@@ -89,7 +89,7 @@ impl Resources {
         )?;
         target.check_scope(verb)?;
         let mut context = Context::new(user);
-        // Components are built with the server: a field that it does not know is a fault to be found early.
+        // Components are built with the server, so an unknown field is a bug that should be visible.
         context.validation = FieldValidation::Warn;
         Ok(Call { target, context })
     }
@@ -302,7 +302,7 @@ impl Resources {
 /// Objects travel as JSON.
 const JSON: MediaType = MediaType::Text(Encoding::Json);
 const NO_SELECTORS: (&str, &str) = ("", "");
-/// Calls that go through no list.
+/// The estimate for calls other than list and watch.
 const SINGLE_OBJECT: WorkEstimate = WorkEstimate {
     limit: 0,
     initial_events: false,
@@ -333,7 +333,7 @@ fn delete_options(json: &[u8]) -> Result<DeleteOptions, Status> {
     DeleteOptions::from_json(&body::delete_options(json, JSON)?)
 }
 
-/// The same words that the REST path would give.
+/// The `RequestInfo` of the equivalent REST request.
 fn info_of(target: &pb::Target, verb: &str, selectors: (&str, &str)) -> RequestInfo {
     let some = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
     let namespace = if target.resource == "namespaces" && target.group.is_empty() {

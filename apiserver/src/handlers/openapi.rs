@@ -1,7 +1,7 @@
 //! Serves `/openapi/v2` and `/openapi/v3`, as kubectl explain and apply read them.
 //!
-//! The documents are built by `corten_api::openapi` on first use and kept, plain and compressed. Invariant: a document's hash in
-//! the v3 index is that of its JSON and changes with it, so clients may cache by it for ever.
+//! The documents are built by `corten_api::openapi` on first use and kept, plain and compressed. Invariant: a
+//! document's hash in the v3 index is that of its JSON and changes with it, so clients may cache by it forever.
 
 #[cfg(test)]
 mod tests;
@@ -57,11 +57,11 @@ impl Document {
     }
 }
 
-/// What describes a group and version.
+/// The OpenAPI v3 document of one group version.
 struct Versioned {
-    /// Its hash names both forms, as upstream has it.
+    /// Its hash names both forms, as upstream.
     json: Document,
-    /// Few clients ask for it, so it is made for the first.
+    /// Encoded on first use, as few clients request it.
     protobuf: OnceLock<Document>,
 }
 
@@ -111,13 +111,13 @@ static V3_INDEX: LazyLock<Document> = LazyLock::new(|| {
 
 static V2: LazyLock<Document> = LazyLock::new(|| Document::of(&openapi::v2()));
 
-/// The same document in the form that client-go asks for first.
+/// The v2 document in protobuf, which client-go prefers.
 static V2_ENCODED: LazyLock<Document> = LazyLock::new(|| {
     let bytes = openapi::v2_protobuf(&openapi::v2());
     Document::of_bytes(HeaderValue::from_static(V2_PROTOBUF), bytes.into())
 });
 
-/// Answers a GET below `/openapi/`.
+/// Serves a GET below `/openapi/`.
 pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
     let path = request.uri().path().trim_end_matches('/');
     match path {
@@ -137,7 +137,7 @@ pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
     }
 }
 
-/// A document named by its hash never changes; an old hash leads to the new one.
+/// A URL with the current hash is immutable; an outdated hash is redirected.
 fn send_hashed(
     request: &Request<Body>,
     name: &str,
@@ -204,7 +204,7 @@ const V3_FORMS: [(&str, Form); 3] = [
     (V3_PROTOBUF, Form::Protobuf),
 ];
 
-/// The form that the client prefers of those there are.
+/// Negotiates the encoding, or fails with 406.
 fn accepted(request: &Request<Body>, offered: &[(&str, Form)]) -> Result<Form, Status> {
     let Some(accept) = Accept::read(request.headers(), &ACCEPT) else {
         return Ok(Form::Json);

@@ -1,7 +1,7 @@
-//! Kubernetes' REST API over the registry: from an HTTP request with an identity to an HTTP response.
+//! The Kubernetes REST API: translates HTTP requests into registry calls and encodes the results.
 //!
-//! It does not authenticate, authorize or log; the chain did. It does not decide what happens to objects; the registry does.
-//! Invariant: every refusal leaves as a Status in JSON, and a body is read only up to its limit.
+//! The filter chain has authenticated and authorized the request. Invariant: every error is a JSON Status, and a body
+//! is read only up to its limit.
 
 mod binary;
 pub(crate) mod body;
@@ -33,16 +33,16 @@ use crate::registry::{Context, DeleteOptions, PatchKind, Registry, Reply, Target
 use negotiate::Negotiated;
 use query::Query;
 
-/// What REST stands on.
+/// Shared state of the REST handler.
 #[derive(Clone)]
 pub struct Api {
     pub registry: Arc<Registry>,
-    /// Turns of watchers; those of lists are the registry's.
+    /// The throttle for watchers; the registry has the one for lists.
     watchers: Arc<Throttle>,
 }
 
 impl Api {
-    /// REST over a registry; clones share their turns.
+    /// Creates the handler state. Clones share the throttle.
     pub fn new(registry: Arc<Registry>) -> Self {
         Self {
             registry,
@@ -59,16 +59,16 @@ pub async fn handle(api: &Api, caller: &Caller, request: Request<Body>) -> Respo
     }
 }
 
-/// One request with everything that was read from its head.
+/// A request with its parsed path, query and headers.
 struct Call<'a> {
     api: &'a Api,
     target: Target,
     context: Context,
     query: Query,
     accepted: Negotiated,
-    /// Whether the client takes compressed answers.
+    /// Whether the client accepts gzip.
     gzip: bool,
-    /// What the client is told of its body, whatever becomes of the request.
+    /// Warnings about the request body, sent even if the request fails.
     warnings: Mutex<Vec<String>>,
 }
 
@@ -203,7 +203,7 @@ impl Call<'_> {
     }
 }
 
-/// Patches name their language as the body's media type.
+/// The patch type from `Content-Type`; 415 if it is unknown.
 fn patch_kind(request: &Request<Body>) -> Result<PatchKind, Status> {
     debug_assert_eq!(request.method(), Method::PATCH);
     let given = request

@@ -1,8 +1,7 @@
-//! pods/log, exec, attach and portforward, and in `proxy` the three kinds of proxying: finds the node agent of the pod and becomes a pipe to it.
+//! Forwards pods/log, exec, attach and portforward to the pod's node agent. `proxy` has the proxy subresources.
 //!
-//! The agent speaks the streaming protocols itself (WebSocket, SPDY); here bytes are only copied. Authorization has happened
-//! before, except for the right to create that a GET with an upgrade needs as well. Invariant: the agent sees our client certificate
-//! and no credential of the caller, and what the agent answers is passed on as it is; a refusal becomes a Status.
+//! The agent implements WebSocket and SPDY; this module only copies bytes. An upgrade additionally requires the
+//! `create` permission. Invariant: the agent sees the server's client certificate and none of the caller's credentials.
 
 mod agent;
 mod container;
@@ -33,18 +32,18 @@ use crate::access::user::Caller;
 use crate::http::request::{Body, empty};
 use crate::objects::{Objects, Resource};
 
-/// What streams need.
+/// The handler of streaming subresources.
 pub struct Streaming {
     /// Where pods and nodes are read.
     pub objects: Arc<dyn Objects>,
-    /// For the second right that upgrades need.
+    /// Checks the `create` permission for upgrades.
     pub authorizer: Arc<ClusterAuthorizer>,
     /// How agents are reached; `None` when the server has no certificate for them.
     pub agents: Option<Agents>,
 }
 
 impl Streaming {
-    /// Answers a request to one of the four subresources.
+    /// Serves log, exec, attach or portforward.
     pub async fn serve(
         &self,
         caller: &Caller,
@@ -54,7 +53,7 @@ impl Streaming {
         let upgrade = request.headers().contains_key(UPGRADE);
         self.check_method(caller, upgrade)?;
         let pods = GroupResource::new("", "pods");
-        // As new as what the client has seen: it may have waited for the pod elsewhere.
+        // A consistent read, because the client may have seen the pod on another server.
         let pod = self
             .objects
             .latest(Resource::core("pods"), &info.namespace, &info.name)
@@ -67,7 +66,7 @@ impl Streaming {
             .node_of(node_name, &info.subresource, &info.name)
             .await?
         else {
-            // A pod that no node has yet has an empty log, as upstream answers.
+            // As upstream, an unscheduled pod has an empty log.
             let mut nothing = Response::new(empty());
             *nothing.status_mut() = StatusCode::NO_CONTENT;
             return Ok(nothing);
@@ -82,7 +81,7 @@ impl Streaming {
         forward(connection, request, location, upgrade).await
     }
 
-    /// A WebSocket opens with GET, but what it does is a creation: reading rights must not be enough.
+    /// A WebSocket opens with GET, but read permission must not be enough: upgrades require `create`.
     fn check_method(&self, caller: &Caller, upgrade: bool) -> Result<(), Status> {
         let info = &caller.info;
         if info.subresource == "log" {
@@ -131,10 +130,10 @@ impl Streaming {
     }
 }
 
-/// Of an agent's refusal, what is passed on; as upstream.
+/// Maximum size of an agent's error body, as upstream.
 const REFUSAL_BYTES_MAX: usize = 50_000;
 
-/// Headers that belong to one hop, or that would tell the agent too much.
+/// Hop-by-hop and sensitive headers, which are not forwarded.
 const DROPPED: [&str; 7] = [
     "authorization",
     "cookie",
@@ -207,7 +206,7 @@ async fn forward(
     ))
 }
 
-/// The agent says no in plain words; clients of the API expect a Status.
+/// Converts the agent's plain-text error into a Status.
 async fn refusal(answer: Response<Incoming>) -> Status {
     let code = answer.status().as_u16();
     let body = Limited::new(answer.into_body(), REFUSAL_BYTES_MAX)

@@ -1,12 +1,11 @@
-//! `/version`: the Kubernetes release whose API is spoken, in upstream's shape.
+//! `/version`: the Kubernetes release whose API is served, in upstream's format.
 //!
-//! Clients decide by major and minor what they may use. Invariant: it names the release that the schemas were
-//! generated from.
+//! Clients decide by major and minor what they may use. Invariant: it names the release that the schemas were generated
+//! from.
 
 use corten_base::version;
 use serde_json::{Value, json};
 
-/// The document.
 pub(crate) fn document() -> Value {
     let (major, minor) = numbers(version::KUBERNETES);
     json!({
@@ -35,7 +34,7 @@ fn numbers(version: &str) -> (&str, &str) {
     )
 }
 
-/// As Go names it.
+/// The platform as `GOOS/GOARCH`.
 fn platform() -> String {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -1,13 +1,13 @@
-//! What a client says it takes, in `Accept` and `Accept-Encoding`: ranges with parameters and qualities (RFC 9110, 12.5).
+//! Parses `Accept` and `Accept-Encoding` (RFC 9110, 12.5) and matches them against the caller's offers.
 //!
-//! It knows no media type: callers name what they have, best first. Invariant: a quality of 0 means never, also beside a
-//! wildcard that would allow it; between equal qualities the more specific range goes first, then the client's order, as upstream has it.
+//! Invariant: quality 0 excludes a type even if a wildcard allows it. At equal quality the more specific range wins,
+//! then the client's order, as upstream.
 
 use std::cmp::Reverse;
 
 use http::{HeaderMap, HeaderName};
 
-/// Headers with more ranges than this are read this far: no client has so many, and each may be compared with all others.
+/// Further ranges are ignored, because matching is quadratic.
 const RANGES_MAX: usize = 64;
 
 /// All ranges of a header, in order of preference.
@@ -16,7 +16,7 @@ pub(crate) struct Accept<'a> {
     ranges: Vec<Range<'a>>,
 }
 
-/// One range: a name in which `*` stands for anything, and what goes with it.
+/// A media range or coding, with its parameters and quality.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Range<'a> {
     name: &'a str,
@@ -26,7 +26,7 @@ pub(crate) struct Range<'a> {
 }
 
 impl<'a> Accept<'a> {
-    /// Reads every header of this name; what is no range is passed over. `None` when nothing is said, which means that anything goes.
+    /// Parses all headers of this name and skips malformed ranges. `None` means that anything is acceptable.
     pub(crate) fn read(headers: &'a HeaderMap, name: &HeaderName) -> Option<Self> {
         let values = headers.get_all(name).iter();
         let texts = values.filter_map(|value| value.to_str().ok());
@@ -38,12 +38,12 @@ impl<'a> Accept<'a> {
         let mut items = items.filter(|item| !item.is_empty()).peekable();
         items.peek()?;
         let mut ranges: Vec<Range<'a>> = items.take(RANGES_MAX).map(Range::parse).collect();
-        // Stable: what is equal keeps the client's order.
+        // The stable sort keeps the client's order for ties.
         ranges.sort_by_key(|range| Reverse((range.quality, range.specificity())));
         Some(Self { ranges })
     }
 
-    /// The first offer that is taken. `judge` looks at the parameters, and says what the two come to or that they do not go together.
+    /// The best acceptable offer. `select` inspects the range's parameters and returns `None` to skip the pair.
     pub(crate) fn choose<O: Copy, T>(
         &self,
         offers: &[(&str, O)],
@@ -57,12 +57,12 @@ impl<'a> Accept<'a> {
         })
     }
 
-    /// Whether this name is taken, whatever its parameters.
+    /// Whether this name is acceptable, ignoring parameters.
     pub(crate) fn takes(&self, name: &str) -> bool {
         self.choose(&[(name, ())], |_, ()| Some(())).is_some()
     }
 
-    /// Whether a range that is at least as specific as `wanted` says never.
+    /// Whether a range at least as specific as `wanted` excludes the offer with quality 0.
     fn refuses(&self, wanted: &Range<'_>, offer: &str) -> bool {
         let rank = |range: &Range<'_>| (range.specificity(), range.parameters.len());
         let never = self.ranges.iter().filter(|range| range.quality == 0);
@@ -98,7 +98,7 @@ impl<'a> Range<'a> {
         found.next_back().map_or("", |(_, value)| value)
     }
 
-    /// Whether the range is meant for all of its kind: 0 is any, 2 is one.
+    /// 0 for `*/*`, 1 for `type/*`, 2 for an exact name.
     fn specificity(&self) -> u8 {
         match self.name {
             "*" | "*/*" => 0,
@@ -119,14 +119,14 @@ impl<'a> Range<'a> {
         }
     }
 
-    /// A refusal with parameters is of what has them all.
+    /// Whether `wanted` has all parameters of this range.
     fn parameters_within(&self, wanted: &Self) -> bool {
         let mut own = self.parameters.iter();
         own.all(|parameter| wanted.parameters.contains(parameter))
     }
 }
 
-/// In thousandths, as exact as the standard allows. What is no number comes last and is not refused, as upstream has it.
+/// Parses a quality into thousandths. As upstream, a malformed value ranks last but stays acceptable.
 fn quality(text: &str) -> u16 {
     let given = text.parse::<f32>().unwrap_or(0.001);
     #[expect(
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_that_is_there() {
+    fn the_best_available_offer_is_chosen() {
         let cases = [
             ("application/json", "json"),
             ("application/json;q=0.5, application/yaml", "yaml"),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn never_is_never() {
+    fn quality_zero_excludes_an_offer() {
         for header in [
             "application/json;q=0",
             "*/*;q=0.000",
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_the_judges() {
+    fn the_caller_interprets_parameters() {
         let header = "application/json;as=Table;v=v1, application/yaml;as=\"List\";q=0.5";
         let accept = Accept::parse([header].into_iter()).expect("something is said");
         let chosen = accept.choose(&OFFERS, |range, offer| {

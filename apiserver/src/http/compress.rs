@@ -1,4 +1,4 @@
-//! gzip for large answers to clients that ask for it.
+//! Compresses large responses with gzip for clients that accept it.
 //!
 //! Watches and streams are never compressed: each event must leave at once. Invariant: the compressed body decodes to
 //! exactly the frames of the original, in order.
@@ -19,7 +19,7 @@ use crate::http::accept::Accept;
 use crate::http::gzip::Stream;
 use crate::http::request::{Body, BoxError};
 
-/// Smaller answers cost more to compress than to send; the threshold is upstream's.
+/// Upstream's threshold; smaller responses cost more to compress than to send.
 const MIN_BYTES: u64 = 128 * 1024;
 
 /// Whether the client accepts gzip.
@@ -49,7 +49,7 @@ pub(crate) fn compressed(response: Response<Body>) -> Response<Body> {
     Response::from_parts(head, Gzip { body, stream }.boxed_unsync())
 }
 
-/// Says that a body is compressed.
+/// Sets the headers of a gzip response.
 pub(crate) fn mark_gzip(headers: &mut HeaderMap) {
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
@@ -65,11 +65,11 @@ pub(crate) fn gzip(bytes: &[u8]) -> Bytes {
 
 struct Gzip {
     body: Body,
-    /// `None` when its end has been written.
+    /// `None` after the gzip stream is finished.
     stream: Option<Stream>,
 }
 
-/// What is handed on at once.
+/// Compressed bytes buffered before a frame is sent.
 const CHUNK: usize = 32 * 1024;
 
 impl http_body::Body for Gzip {

@@ -1,13 +1,13 @@
-//! gzip (RFC 1952) as a stream of parts, of which some were compressed before, apart from the others.
+//! A gzip (RFC 1952) writer that can splice in precompressed parts.
 //!
-//! A part stands on its own when it was compressed with an empty window and ends with a whole byte; the checksum of the whole follows
-//! from those of the parts. Invariant: nothing refers back across the border of a part that was inserted.
+//! A part is self-contained if it was compressed with an empty window and ends on a byte boundary. The parts' CRCs are
+//! combined. Invariant: no back-reference crosses the boundary of an inserted part.
 
 use flate2::{Compress, Compression, Crc, FlushCompress};
 
 /// Magic, method deflate, no flags, no time, fastest, unknown system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 255];
-/// For parts that are sent many times. Higher ones take longer and save little of what is large.
+/// Level for reusable parts. Higher levels are slower and save little on large objects.
 const PRECOMPRESSION_LEVEL: u32 = 2;
 
 /// Bytes that were compressed to be inserted into any stream.
@@ -18,13 +18,13 @@ pub struct Deflated {
 }
 
 impl Deflated {
-    /// As they are inserted.
+    /// The raw deflate blocks.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// Compresses bytes apart from others. Worth keeping: it takes a quarter of a MiB.
+/// Compresses self-contained parts. Reuse it: its state takes 256 KiB.
 #[derive(Debug)]
 pub struct Deflater(Compress);
 
@@ -35,7 +35,7 @@ impl Default for Deflater {
 }
 
 impl Deflater {
-    /// These bytes, one after the other.
+    /// Compresses the concatenation of `parts`.
     pub fn deflate(&mut self, parts: &[&[u8]]) -> Deflated {
         let (mut sum, mut bytes) = (Crc::new(), Vec::new());
         self.0.reset();
@@ -45,25 +45,25 @@ impl Deflater {
         }
         run(&mut self.0, &[], &mut bytes, FlushCompress::Sync);
         Deflated {
-            // In a place of its own size: what a grown vector gives back leaves gaps in the heap.
+            // Copy to an exact-size allocation: the vector has excess capacity, and shrinking it fragments the heap.
             bytes: bytes.as_slice().into(),
             sum,
         }
     }
 }
 
-/// One gzip stream under way.
+/// A gzip stream being written.
 #[derive(Debug)]
 pub struct Stream {
     deflate: Compress,
-    /// Whether something was compressed since the last border.
+    /// Whether data was written since the last inserted part.
     used: bool,
     sum: Crc,
     out: Vec<u8>,
 }
 
 impl Stream {
-    /// An empty one.
+    /// Starts a stream with the gzip header.
     pub fn start() -> Self {
         Self {
             deflate: Compress::new(Compression::fast(), false),
@@ -80,7 +80,7 @@ impl Stream {
         run(&mut self.deflate, plain, &mut self.out, FlushCompress::None);
     }
 
-    /// Adds what was compressed before.
+    /// Appends a precompressed part.
     pub fn insert(&mut self, part: &Deflated) {
         if std::mem::take(&mut self.used) {
             run(&mut self.deflate, &[], &mut self.out, FlushCompress::Sync);
@@ -100,7 +100,7 @@ impl Stream {
         std::mem::take(&mut self.out)
     }
 
-    /// The rest of the stream.
+    /// Finishes the stream and returns the remaining bytes.
     pub fn finish(mut self) -> Vec<u8> {
         run(&mut self.deflate, &[], &mut self.out, FlushCompress::Finish);
         self.out.extend_from_slice(&self.sum.sum().to_le_bytes());
@@ -111,7 +111,7 @@ impl Stream {
 
 /// Compresses all of `plain`. With a flush, everything before it is in `out` afterwards.
 fn run(deflate: &mut Compress, mut plain: &[u8], out: &mut Vec<u8>, flush: FlushCompress) {
-    /// A flush writes some bytes more than once if it finds less room than for its mark.
+    /// Minimum free capacity in bytes. With too little, a flush repeats its marker.
     const ROOM: usize = 64;
     loop {
         out.reserve(plain.len() / 4 + ROOM);
@@ -120,7 +120,7 @@ fn run(deflate: &mut Compress, mut plain: &[u8], out: &mut Vec<u8>, flush: Flush
         done.expect("only a stream that has ended refuses more");
         let taken = usize::try_from(deflate.total_in() - before).unwrap_or(plain.len());
         plain = &plain[taken..];
-        // Room that is left means that nothing waits for it.
+        // Unused capacity means that no output is pending.
         if plain.is_empty() && out.len() < out.capacity() {
             return;
         }
@@ -147,14 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_a_stream_too() {
+    fn an_empty_stream_is_valid_gzip() {
         assert_eq!(unpacked(&Stream::start().finish()), b"");
     }
 
     proptest! {
-        /// Whatever is compressed together, apart, or taken in between: the whole comes out, with the right checksum.
+        /// Any mix of written and inserted parts decompresses to the input, with a valid checksum.
         #[test]
-        fn parts_make_the_whole(
+        fn spliced_parts_decompress_to_the_input(
             parts in prop::collection::vec((any::<bool>(), any::<bool>(), prop::collection::vec(0_u8..6, 0..2000), 1_usize..60), 0..12),
         ) {
             let (mut stream, mut sent, mut whole) = (Stream::start(), Vec::new(), Vec::new());

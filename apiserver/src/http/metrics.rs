@@ -1,7 +1,7 @@
-//! What the pipeline counts, under upstream's names so that dashboards keep working.
+//! Request metrics, under upstream's names so that existing dashboards work.
 //!
-//! Invariant: labels come from the list of known kinds and verbs; a client cannot invent one, so the number of series is
-//! bounded.
+//! Invariant: labels come from the list of known kinds and verbs; a client cannot invent one, so the number of series
+//! is bounded.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use crate::http::request::{RequestInfo, query_pairs};
 
-/// What is said of a request, in upstream's labels.
+/// Upstream's labels of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct RequestLabels {
     verb: &'static str,
@@ -52,7 +52,7 @@ pub(crate) struct Metrics {
     panics: Counter,
 }
 
-/// From a cached read to a slow list.
+/// Latency buckets in seconds, from a cached read to a slow list.
 const BUCKETS: [f64; 14] = [
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 1.5, 3.0, 10.0, 60.0,
 ];
@@ -110,7 +110,7 @@ impl Metrics {
     }
 
     pub(crate) fn observe(&self, labels: RequestLabels, code: u16, took: Duration) {
-        // Watches and streams last for as long as somebody listens.
+        // The duration of watches and streams depends on the client and is not recorded.
         if !matches!(labels.verb, "WATCH" | "CONNECT") {
             let durations = self.durations.get_or_create(&labels);
             durations.observe(took.as_secs_f64());
@@ -148,7 +148,7 @@ impl Metrics {
 }
 
 impl RequestLabels {
-    /// `applies` tells server-side apply from other patches.
+    /// `applies` is true for server-side apply.
     pub(crate) fn of(info: &RequestInfo, query: &str, applies: bool) -> Self {
         let (group, version, resource, subresource) = known(info);
         let one = !info.name.is_empty() || info.verb == "create";
@@ -171,7 +171,7 @@ impl RequestLabels {
     }
 }
 
-/// Upstream's names: methods, but for reads of collections, watches, server-side apply, and what connects to a pod or node.
+/// Upstream's `verb` label: the HTTP method, or LIST, WATCH, APPLY or CONNECT.
 fn verb(info: &RequestInfo, applies: bool) -> &'static str {
     match info.verb.as_str() {
         "watch" => "WATCH",

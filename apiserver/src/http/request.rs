@@ -1,9 +1,7 @@
-//! What an HTTP request asks for, resolved from method, path and query alone, exactly as clients of
-//! Kubernetes expect it to be resolved.
+//! Parses method, path and query into a [`RequestInfo`], by Kubernetes' rules.
 //!
-//! It does not look at bodies, does not know which resources exist and decides nothing: discovery, authorization
-//! and the registry each read the same [`RequestInfo`]. Invariant: the resolution is a pure function, so that two
-//! stages of the pipeline can never disagree about what a request is.
+//! It reads no body and does not know which resources exist. Invariant: authorization and handlers use the same result,
+//! so they cannot disagree about a request.
 
 use std::borrow::Cow;
 
@@ -40,7 +38,7 @@ pub fn empty() -> Body {
 pub struct RequestInfo {
     /// False for `/healthz`, `/apis/apps` and everything else that names no resource.
     pub is_resource_request: bool,
-    /// The decoded path, as it stands in RBAC's nonResourceURLs.
+    /// The decoded path, as matched by RBAC's `nonResourceURLs`.
     pub path: String,
     /// get, list, watch, create, update, patch, delete, deletecollection; for other paths the method in lower case.
     pub verb: String,
@@ -107,7 +105,7 @@ impl RequestInfo {
         )
     }
 
-    /// The path behind the subresource, for proxied requests: `a/b` of `pods/x/proxy/a/b`.
+    /// The path after the subresource: `a/b` for `pods/x/proxy/a/b`.
     pub fn rest(&self) -> String {
         self.parts.get(3..).unwrap_or_default().join("/")
     }
@@ -192,9 +190,9 @@ fn verb_of(method: &Method) -> &'static str {
     }
 }
 
-/// The name that a field selector allows alone, so that a rule with resourceNames can admit the list.
+/// The single name that a field selector requires, so that a rule with `resourceNames` can allow the list.
 fn pinned_name(selector: &str) -> Option<String> {
-    // Read as the registry reads it: a comma may be escaped and then belongs to a value.
+    // Use the registry's parser: an escaped comma is part of a value.
     let selector = FieldSelector::parse(selector).ok()?;
     let value = selector.required_value("metadata.name")?;
     let usable = !value.is_empty() && value != "." && value != ".." && !value.contains(['/', '%']);

@@ -1,7 +1,7 @@
-//! Responses that the edge makes itself: a Status for REST and for gRPC, JSON documents, plain text.
+//! Builds simple responses: a Status for REST or gRPC, JSON documents and plain text.
 //!
-//! Objects and lists are encoded by `rest`. Invariant: whatever goes wrong, a REST client reads a Status in JSON and a gRPC
-//! client a gRPC status, never an empty connection.
+//! Objects and lists are encoded by `rest`. Invariant: whatever goes wrong, a REST client reads a Status in JSON and a
+//! gRPC client a gRPC status, never an empty connection.
 
 use base64::Engine;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// The ASCII characters that are percent-encoded in `grpc-message`.
 const GRPC_MESSAGE_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// A Status as REST's answer.
+/// A Status as a REST response.
 pub fn status(status: &Status) -> Response<Body> {
     let mut response = json_bytes(status.to_json().to_string().into());
     *response.status_mut() =
@@ -45,7 +45,7 @@ pub fn json_bytes(bytes: Bytes) -> Response<Body> {
     response
 }
 
-/// What HEAD gets: everything but the body. HTTP/2 would send one, and clients count that as a fault of the connection's.
+/// Removes the body for a HEAD request. Over HTTP/2 it would be sent, which clients treat as a protocol error.
 pub fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
     if let Some(length) = body.size_hint().exact() {
@@ -65,7 +65,7 @@ pub fn text(code: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     response
 }
 
-/// A Status as gRPC's answer without messages.
+/// A Status as a gRPC response without messages.
 pub fn grpc_status(status: &Status) -> Response<Body> {
     let mut response = Response::new(empty());
     let headers = response.headers_mut();
@@ -106,7 +106,7 @@ pub fn grpc_code(http: u16) -> u16 {
     }
 }
 
-/// The code for audit and metrics: gRPC hides refusals behind a 200.
+/// The HTTP code for audit and metrics. gRPC errors have HTTP status 200, so their code is mapped.
 pub fn code_of(response: &Response<Body>) -> u16 {
     let refused = response
         .headers()

@@ -1,8 +1,7 @@
-//! What a handler left unread of a request's body, and reading it after the answer is known.
+//! Drains the part of a request body that the handler did not read.
 //!
-//! An answer that comes before the end of the body makes the transport cut the request short: over HTTP/1.1 the connection,
-//! over HTTP/2 the stream. The client may learn of the cut first and never see the answer. Invariant: what is read here
-//! is bounded in bytes and time, and nothing of it is kept.
+//! Responding early closes the HTTP/1.1 connection or resets the HTTP/2 stream, and the client may then miss the
+//! response. Invariant: draining is limited in bytes and time, and buffers nothing.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,17 +15,17 @@ use parking_lot::Mutex;
 
 use crate::http::request::{Body, BoxError};
 
-/// Bytes that are read and thrown away; whoever sends more may miss the answer.
+/// Maximum bytes to discard; a client that sends more may miss the response.
 const BYTES_MAX: usize = 16 << 20;
-/// A client that sends no further in this time has to find its answer by itself.
+/// Timeout for draining.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// Where a body comes back to when its reader lets go of it.
+/// Receives a request body that was dropped before its end.
 #[derive(Clone, Default)]
 pub(crate) struct UnreadBody(Arc<Mutex<Option<Body>>>);
 
 impl UnreadBody {
-    /// The same body, which comes back here unless it is read to its end.
+    /// Wraps a body so that its unread part is returned here on drop.
     pub(crate) fn watch(&self, body: Body) -> Body {
         if body.is_end_stream() {
             return body;
@@ -38,12 +37,12 @@ impl UnreadBody {
         watched.boxed_unsync()
     }
 
-    /// Reads what came back.
+    /// Drains the unread part, if any.
     pub(crate) async fn read(&self) {
         let Some(body) = self.0.lock().take() else {
             return;
         };
-        // Not finishing is no fault: the answer is the same, only less sure to arrive.
+        // On timeout the response is sent anyway.
         let _ = tokio::time::timeout(WAIT, drain(body)).await;
     }
 }

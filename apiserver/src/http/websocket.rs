@@ -1,7 +1,7 @@
-//! Watches and logs over WebSocket, for browsers: the same answers, an event or a piece of log to a message.
+//! Watches and logs over WebSocket, for browsers: one event or log chunk per message.
 //!
-//! The request goes on as a plain GET; only a good answer becomes a WebSocket, any other stays what it is. Facts: logs are spoken
-//! in `binary.k8s.io` (also without a protocol) or `base64.binary.k8s.io`; watches have no protocol, and JSON goes as text.
+//! The request is handled as a plain GET, and only a successful response is upgraded. Logs use the subprotocol
+//! `binary.k8s.io` (the default) or `base64.binary.k8s.io`. Watches use none and send JSON as text.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -27,21 +27,21 @@ use crate::http::request::{Body, RequestInfo, empty};
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64_BINARY: &str = "base64.binary.k8s.io";
-/// A line that is longer than any object may be is no event.
+/// Maximum length of an event line; larger than any object.
 const LINE_BYTES_MAX: usize = 64 << 20;
 
-/// How the answer is cut into messages.
+/// How the response body is split into messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Framing {
-    /// As the pieces come.
+    /// One binary message per chunk.
     Binary,
-    /// The same, in letters.
+    /// One base64 text message per chunk.
     Base64,
-    /// A line of JSON each.
+    /// One text message per JSON line.
     Lines,
 }
 
-/// A WebSocket that waits for its answer.
+/// A WebSocket handshake that waits for the handler's response.
 pub(crate) struct PendingUpgrade {
     upgrade: OnUpgrade,
     accept: HeaderValue,
@@ -49,7 +49,7 @@ pub(crate) struct PendingUpgrade {
     framing: Framing,
 }
 
-/// Takes the wish for a WebSocket out of a request for a watch or a log; none when there is no such wish.
+/// Removes the WebSocket upgrade from a watch or log request; `None` if there is none.
 pub(crate) fn take_upgrade(
     info: &RequestInfo,
     request: &mut Request<Body>,
@@ -105,7 +105,7 @@ fn negotiate_protocol(
 }
 
 impl PendingUpgrade {
-    /// The answer as a WebSocket, if it is one that can be.
+    /// Upgrades a successful response; others are returned unchanged.
     pub(crate) fn respond(self, response: Response<Body>) -> Response<Body> {
         let kind = response.headers().get(http::header::CONTENT_TYPE);
         let is_json = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
@@ -176,7 +176,7 @@ where
     }
 }
 
-/// What a piece of the body completes; `rest` holds the beginning of what is not complete.
+/// The messages that this chunk completes. `rest` buffers an incomplete line.
 fn messages(framing: Framing, rest: &mut BytesMut, chunk: Bytes) -> Vec<Message> {
     match framing {
         Framing::Binary => vec![Message::Binary(chunk)],
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn protocols_are_agreed_on() {
+    fn subprotocols_are_negotiated() {
         let negotiate_protocol = |offered: &str, is_log| {
             let mut headers = HeaderMap::new();
             if !offered.is_empty() {

@@ -1,4 +1,4 @@
-//! Objects in a map, for tests of what stands on the seam. It neither validates nor notifies.
+//! An in-memory [`Objects`] for tests. It neither validates nor sends change events.
 
 use std::collections::HashMap;
 
@@ -17,7 +17,7 @@ type Key = (Resource, String, String);
 pub(crate) struct Fake {
     objects: Mutex<HashMap<Key, Value>>,
     writes: Mutex<usize>,
-    /// What `get` still shows of an object, until somebody asks for the latest.
+    /// Stale states that `get` returns until `latest` is called.
     behind: Mutex<HashMap<Key, Option<Value>>>,
 }
 
@@ -88,7 +88,7 @@ impl Objects for Fake {
         Ok(self.objects.lock().get(&key).cloned())
     }
 
-    /// What the fake's `get` was told to hide, it shows here, as a cache that has caught up does.
+    /// Returns the current state, like a cache that has caught up.
     async fn latest(
         &self,
         resource: Resource,

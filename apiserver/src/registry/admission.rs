@@ -1,9 +1,8 @@
-//! Admission: what the cluster adds to an object, and what it refuses although the request is well formed and allowed.
+//! The built-in admission plugins.
 //!
-//! Functions that read top to bottom: [`Admission::admit`] may change the object, [`Admission::validate`] only refuses, and
-//! [`Admission::charge`], the last before the store, takes what is let in from the namespace's quotas.
-//! Webhooks and policies will stand in the first two places. Invariant: admission reads the watch caches and never
-//! the store, except to make sure before it says that a namespace does not exist.
+//! [`Admission::admit`] mutates, [`Admission::validate`] only rejects, and [`Admission::charge`] updates ResourceQuota
+//! usage last. Plugins read the watch cache, and make a consistent read before they report a namespace, ServiceAccount
+//! or RuntimeClass as missing.
 
 mod certificates;
 mod limits;
@@ -25,7 +24,7 @@ use serde_json::Value;
 use crate::access::authz::{escalation, restriction};
 use crate::registry::{Context, Registry, Target};
 
-/// What is done to the object.
+/// The type of write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Create,
@@ -50,7 +49,7 @@ impl Review<'_> {
             && self.target.subresource.is_empty()
     }
 
-    /// Whether it changes how large a pod is.
+    /// Whether this is an update of `pods/resize`.
     fn is_resize(&self) -> bool {
         let ResourceDescriptor {
             group, resource, ..
@@ -63,9 +62,9 @@ impl Review<'_> {
 /// Settings of the built-in admission steps.
 #[derive(Debug, Clone)]
 pub struct Admission {
-    /// How long pods stay on a node that is not ready, when they say nothing else.
+    /// Default `tolerationSeconds` for the not-ready taint.
     pub not_ready_toleration_seconds: i64,
-    /// The same for unreachable nodes.
+    /// Default `tolerationSeconds` for the unreachable taint.
     pub unreachable_toleration_seconds: i64,
 }
 
@@ -79,7 +78,7 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// Completes an object, or refuses it.
+    /// Runs the mutating plugins, which may also reject the object.
     pub async fn admit(
         &self,
         registry: &Registry,
@@ -102,7 +101,7 @@ impl Admission {
         if review.is_resize() {
             limits::admit(registry, review, object);
         }
-        // On updates too: a client that writes the list anew need not know what stands in it.
+        // On updates too, so that a client that replaces the tolerations need not repeat the defaults.
         if review.operation != Operation::Delete && review.is("", "pods") {
             pods::add_default_tolerations(self, object);
         }
@@ -116,12 +115,12 @@ impl Admission {
         Ok(())
     }
 
-    /// Completes a binding of a pod to a node.
+    /// Adds the node's topology labels to a Binding.
     pub fn admit_binding(&self, registry: &Registry, node: &str, binding: &mut Value) {
         pods::add_topology(registry, node, binding);
     }
 
-    /// Refuses what must not be. `object` is none for deletions, `old` is none for creations.
+    /// Runs the validating plugins. `object` is `None` for a delete, and `old` is `None` for a create.
     pub fn validate(
         &self,
         registry: &Registry,
@@ -143,7 +142,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Takes what the object uses from the quotas of its namespace, or refuses it.
+    /// Charges the namespace's ResourceQuotas, or fails with 403.
     pub async fn charge(
         &self,
         registry: &Registry,
@@ -151,11 +150,11 @@ impl Admission {
         new: &Value,
         old: Option<&Value>,
     ) -> Result<(), Status> {
-        // Charging writes an object, which is again under review.
+        // Boxed because it recurses: updating a quota goes through the write path.
         Box::pin(quota::charge(registry, review, new, old)).await
     }
 
-    /// What a client is to be told about an object that is let through.
+    /// Warnings for the client about an admitted object.
     pub fn warnings(
         &self,
         registry: &Registry,
@@ -169,7 +168,7 @@ impl Admission {
     }
 }
 
-/// Refuses to delete namespaces that hold the cluster's own objects, and the priorities of its own pods.
+/// Forbids deleting system namespaces and system priority classes.
 fn protect_system_objects(review: &Review<'_>) -> Result<(), Status> {
     const NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
     let name = review.target.name.as_str();

@@ -1,9 +1,9 @@
-//! Cluster addresses and node ports of Services: one key in the store per number in use, written in the same transaction as
-//! the Service that uses it. The key of an address is that of its IPAddress.
+//! Allocates cluster IPs and node ports: one store key per value, written in the Service's transaction. The key of an
+//! IP is its IPAddress object.
 //!
-//! Upstream keeps one bitmap per range; a key per number needs no lock, no repair after a crash between two writes, and two
-//! servers collide only when they pick the same number. Free numbers are guessed from the cached Services; the store's guard
-//! decides. Invariant: a number is held by at most one Service, and is released in the transaction that gives it up.
+//! Unlike upstream's bitmaps this needs no lock and no crash repair, and servers conflict only if they pick the same
+//! value. Candidates come from the cache; the transaction's guard decides. Invariant: a value belongs to at most one
+//! Service.
 
 mod addresses;
 mod pick;
@@ -29,7 +29,7 @@ use self::addresses::{IP_PREFIX, ip_address};
 use crate::storage::cache::Snapshot;
 use crate::storage::{Guard, Op, Txn};
 
-/// Below it lie the keys of the node ports in use.
+/// Key prefix of allocated node ports.
 pub(crate) const PORT_PREFIX: &str = "/registry/corten/nodeports/";
 
 /// The ranges to allocate from.
@@ -39,11 +39,11 @@ pub struct Allocators {
     pub node_ports: PortRange,
 }
 
-/// What a write of a Service needs besides the Service.
+/// The allocations and releases that accompany a Service write.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
     pub txn: Txn,
-    /// Keys whose number the client asked for, with the error to give when it is taken.
+    /// Keys of explicitly requested values, each with the error to return if it is taken.
     demanded: BTreeMap<String, FieldError>,
 }
 
@@ -58,8 +58,8 @@ impl Plan {
 }
 
 impl Allocators {
-    /// Fills in the numbers that `new` lacks, and plans the keys to take and to give back. `services` and `known` are what
-    /// is known of the others; `key` names the Service in the keys' values.
+    /// Fills in the IP and ports that `new` lacks, and plans the keys to create and delete. `services` and `pool` come
+    /// from the cache; `key` is the Service's `namespace/name`.
     pub fn plan(
         &self,
         services: &Snapshot,
@@ -72,7 +72,7 @@ impl Allocators {
         let mut plan = Plan::default();
         let wanted = match new {
             Some(new) => {
-                // Fields of the client; what it left out is filled in below and may be picked again.
+                // Record the client's values first; those filled in below can be picked again on a conflict.
                 plan.demanded = errors_if_taken(new);
                 self.check_ranges(pool, &held, new)?;
                 self.fill(services, pool, new)?;
@@ -97,7 +97,7 @@ impl Allocators {
         Ok(plan)
     }
 
-    /// Numbers that are held already stay, whatever has become of their range.
+    /// Checks new values against the ranges. Existing allocations stay valid when a range changes.
     fn check_ranges(
         &self,
         pool: &AddressPool,
@@ -218,7 +218,7 @@ fn fill_cluster_ip(pool: &AddressPool, service: &mut Value) -> Result<(), FieldE
     Ok(())
 }
 
-/// What lies at the key of a number that a Service holds.
+/// The value stored at an allocation key.
 fn value_of(key: &str, service: &str, now: Timestamp) -> Bytes {
     match key.strip_prefix(IP_PREFIX) {
         Some(ip) => ip_address(ip, service, now),
@@ -226,7 +226,7 @@ fn value_of(key: &str, service: &str, now: Timestamp) -> Bytes {
     }
 }
 
-/// The keys of all numbers that a Service holds.
+/// The allocation keys of a Service.
 pub(crate) fn keys_of(service: &Value) -> Vec<String> {
     let mut keys = Vec::new();
     if needs_cluster_ip(service)
@@ -264,10 +264,10 @@ fn errors_if_taken(service: &Value) -> BTreeMap<String, FieldError> {
     errors
 }
 
-/// Where the port is that load balancers ask for the health of a node.
+/// The spec field with the node port for load balancer health checks.
 const HEALTH_PORT: &str = "healthCheckNodePort";
 
-/// All ports that a Service holds on every node, and where it names them.
+/// All node ports of a Service, with their field paths.
 fn ports_of(service: &Value) -> impl Iterator<Item = (FieldPath, u16)> + '_ {
     let ports = service["spec"]["ports"].as_array().into_iter().flatten();
     let ports = ports

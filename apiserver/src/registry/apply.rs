@@ -1,7 +1,6 @@
-//! Server-side apply, and the note that every write takes of its manager.
+//! Server-side apply. `corten_api::managed` does the merging.
 //!
-//! It does not merge; `corten_api::managed` does. Invariant: what an apply is refused for is computed from the object that is in the
-//! store, and an apply that changes nothing writes nothing.
+//! Invariant: conflicts are computed against the stored object, and an apply that changes nothing writes nothing.
 
 use corten_api::decode;
 use corten_api::managed::{self, Managers, Operation};
@@ -14,11 +13,11 @@ use super::patch::check_identity;
 use super::write::{Ownership, Part, part_of};
 use super::{Context, FieldValidation, Registry, Reply, Target};
 
-/// What an apply may say of an object's metadata when only its status is meant.
+/// The metadata fields that an apply to `status` keeps.
 const IDENTITY: [&str; 4] = ["name", "namespace", "uid", "resourceVersion"];
 
 impl Registry {
-    /// Makes an object what its manager wishes, or creates it.
+    /// Merges an applied configuration into the object, or creates the object.
     pub(super) async fn apply(
         &self,
         context: &Context,
@@ -63,7 +62,7 @@ impl Registry {
                     return Err(Status::conflict(&resource, &target.name, &why));
                 }
                 self.require_create(context, target)?;
-                // Wishes that were taken from another cluster still say their revision there.
+                // A configuration exported from another cluster may still have its resourceVersion.
                 let mut config = config.clone();
                 meta::set_revision(&mut config, None);
                 let empty = Value::Object(serde_json::Map::new());
@@ -99,7 +98,7 @@ pub(super) fn decode_configuration(
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
     check_identity(target, &config)?;
-    // What the path does not write is not the manager's to own either.
+    // The manager must not own fields that this path does not write.
     let status = target.descriptor.strategy.rules().status;
     if let Some(fields) = config.as_object_mut() {
         match part {

@@ -1,7 +1,6 @@
-//! The objects that a cluster cannot be without: system namespaces and system priority classes.
+//! Creates the system namespaces and system priority classes.
 //!
-//! RBAC's default objects are not here, they belong to authorization. Invariant: what exists is left alone, so that several
-//! servers may do this at once and people may change what they get.
+//! Invariant: existing objects are left unchanged, so servers can run this concurrently and operators' edits stay.
 
 use corten_api::status::{Reason, Status};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
-//! ComponentStatus: whether scheduler, controllers and the store's members answer, looked at when somebody asks.
+//! ComponentStatus: the health of scheduler, controllers and store members, computed on request.
 //!
-//! Scheduler and controllers may run on any host, and more than one of each: what tells of them is the lease that their
-//! leader renews. A member of the store answers if it can serve a read that all acknowledged writes are in.
+//! Scheduler and controllers are healthy while their leader Lease is renewed. A store member is healthy if it serves a
+//! linearizable read.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ const LEADER_LEASES: [(&str, &str); 2] = [
 ];
 
 impl Registry {
-    /// All components that are selected. Whoever reads them reads them whole: there are few, and no revision.
+    /// Lists the selected components, without pagination or a revision.
     pub(super) async fn components(
         &self,
         target: &Target,
@@ -41,7 +41,7 @@ impl Registry {
     pub(super) async fn component(&self, target: &Target) -> Result<Arc<Item>, Status> {
         let items = self.all_components(target).await?;
         let found = items.into_iter().find(|item| *item.name == *target.name);
-        // As upstream says it: the one, not the resource.
+        // Upstream's message uses the singular name.
         let one = GroupResource::new("", target.descriptor.singular);
         found.ok_or_else(|| Status::not_found(&one, &target.name))
     }
@@ -62,7 +62,7 @@ impl Registry {
         states.into_iter().map(item).collect()
     }
 
-    /// Why nobody leads, if so.
+    /// An error message if the component has no leader.
     fn leader_error(&self, lease: &str, now: Timestamp) -> Result<Option<String>, Status> {
         let target = Target::of("coordination.k8s.io", "leases", "kube-system", lease)?;
         let snapshot = self.cache(&target)?.snapshot();
@@ -74,7 +74,7 @@ impl Registry {
     }
 }
 
-/// What a lease says against its holder.
+/// An error message if the Lease has no holder or has expired.
 fn lease_error(lease: &str, spec: &Value, now: Timestamp) -> Option<String> {
     let renewed: Option<Timestamp> = spec["renewTime"].as_str().and_then(|it| it.parse().ok());
     let good_for = spec["leaseDurationSeconds"].as_i64().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Who acts, and how a write is to be carried out.
+//! The user and options of a registry call.
 //!
 //! Invariant: the time of a request is taken once, so that all its timestamps agree.
 
@@ -10,15 +10,15 @@ use jiff::Timestamp;
 
 use crate::access::user::User;
 
-/// The circumstances of one request.
+/// The user, write options and time of one request.
 #[derive(Debug, Clone)]
 pub struct Context {
     pub user: Arc<User>,
-    /// Everything but the write.
+    /// Run all steps but store nothing.
     pub dry_run: bool,
-    /// Who is noted as the owner of what is written.
+    /// The manager name recorded in `managedFields`.
     pub field_manager: String,
-    /// An apply takes over what belongs to others.
+    /// Whether an apply takes ownership of conflicting fields.
     pub force: bool,
     pub validation: FieldValidation,
     pub now: Timestamp,
@@ -37,7 +37,7 @@ impl Context {
         }
     }
 
-    /// What kinds may note of the request in their objects.
+    /// The request attributes that a strategy may record in an object.
     pub(super) fn request(&self) -> Request<'_> {
         Request {
             now: self.now,
@@ -48,7 +48,7 @@ impl Context {
         }
     }
 
-    /// The server acting for itself.
+    /// A context with the server's own identity.
     pub fn internal() -> Self {
         Self {
             field_manager: "kube-apiserver".to_owned(),

@@ -1,7 +1,7 @@
-//! Continue tokens: where a paged list goes on, and at which revision.
+//! Continue tokens: the next key and the revision of a paginated list.
 //!
 //! Opaque to clients and readable by every API server over the same store. Invariant: a token leads back into the key
-//! range of the request it came from, or is refused.
+//! range of the request it came from, or is rejected.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::storage::Revision;
 
 const VERSION: &str = "meta.k8s.io/v1";
-/// Written as revision when the list may go on at any later state.
+/// Revision value that lets the list continue at the latest state.
 const ANY: i64 = -1;
 
 #[derive(Serialize, Deserialize)]
@@ -26,11 +26,11 @@ struct Wire {
 /// A decoded token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Token {
-    /// None: the first revision is gone, and the client chose to go on with a later one.
+    /// `None` if the original revision was compacted and the client continues at a later one.
     pub(super) revision: Option<Revision>,
-    /// The first key of the next page, behind the resource's prefix.
+    /// The first key of the next page, without the resource's prefix.
     pub(super) start: String,
-    /// How many objects there are from there on, where it is known: so each page need not count them again.
+    /// The number of remaining objects, if known, so that pages need not recount.
     pub(super) left: Option<usize>,
 }
 
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trips_and_refuses_nonsense() {
+    fn tokens_round_trip_and_invalid_ones_are_rejected() {
         let token = Token {
             revision: Some(Revision::new(7)),
             start: "a/b\0".to_owned(),

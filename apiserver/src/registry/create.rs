@@ -1,7 +1,7 @@
-//! Create: from a client's object to a stored one.
+//! The create verb, with retries around the write path in `write`.
 //!
-//! Invariant: the name is taken by the store's own guard; what was looked up before (namespace, defaults) may be stale by
-//! one request, as upstream's is.
+//! Invariant: the store's transaction enforces name uniqueness. Admission reads caches, which may be slightly stale, as
+//! upstream.
 
 use std::borrow::Cow;
 
@@ -17,7 +17,7 @@ use crate::storage::Stored;
 const ATTEMPTS: usize = 8;
 
 impl Registry {
-    /// Creates an object, or whatever the subresource calls creating.
+    /// Creates an object, or performs a POST to a subresource or virtual resource.
     pub async fn create(
         &self,
         context: &Context,
@@ -84,7 +84,7 @@ impl Registry {
         ))
     }
 
-    /// Why a name is not free. Who waits for an object to go is told that it is on its way.
+    /// The AlreadyExists error, which mentions if the existing object is terminating.
     fn exists(&self, target: &Target, present: Stored) -> Status {
         let mut status = Status::already_exists(&target.group_resource(), &target.name);
         let present = self.decode_stored(target, Some(present));

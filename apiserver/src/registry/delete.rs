@@ -1,7 +1,7 @@
-//! Delete: at once, gracefully, or held by finalizers.
+//! The delete verb: immediate, graceful, or deferred by finalizers.
 //!
-//! What happens is decided by a function of object, options and time; the loop around it carries it out. Invariant: an
-//! object leaves the store only when nothing holds it: no finalizer, no grace period that still runs.
+//! A pure function plans the deletion and a retry loop executes it. Invariant: an object is removed only when it has no
+//! finalizers and no remaining grace period.
 
 use std::sync::Arc;
 
@@ -22,10 +22,10 @@ use crate::storage::{Committed, Txn};
 
 /// Objects of a collection that are deleted at the same time.
 const CONCURRENT_MAX: usize = 16;
-/// See `modify`.
+/// Attempts before the request times out; each failed one means that another writer succeeded.
 const ATTEMPTS_MAX: usize = 50;
 
-/// What becomes of the objects that the deleted one owns.
+/// The propagation policy for dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
     Background,
@@ -74,7 +74,7 @@ impl DeleteOptions {
             return Err(invalid(FieldError::not_supported(&path, other, ["All"])));
         }
         Ok(Self {
-            // Negative periods were allowed once and mean "soon".
+            // Negative periods were once allowed and mean one second.
             grace_period_seconds: body["gracePeriodSeconds"]
                 .as_i64()
                 .map(|seconds| if seconds < 0 { 1 } else { seconds }),
@@ -105,14 +105,14 @@ fn invalid(error: FieldError) -> Status {
     Status::invalid(&kind, "", &[error])
 }
 
-/// What is to be done with the object.
+/// The action that a delete request results in.
 #[derive(Debug, PartialEq)]
 enum Deletion {
-    /// Nothing holds it.
+    /// Remove the object from the store.
     Remove,
-    /// It is marked, and waits for its finalizers or its grace period.
+    /// Store this terminating object, which waits for finalizers or its grace period.
     Mark(Value),
-    /// It is already waiting.
+    /// The object is already terminating and does not change.
     Pending,
 }
 
@@ -126,7 +126,7 @@ impl Registry {
     ) -> Result<Reply, Status> {
         let reply = self.delete_object(context, target, options).await?;
         let warning = target.descriptor.strategy.deletion_warning();
-        // Who said what shall become of the dependents knows.
+        // No warning is needed if the client chose a propagation policy.
         let warning = warning.filter(|_| options.propagation.is_none());
         Ok(reply.warn(warning.map(str::to_owned).into_iter().collect()))
     }
@@ -197,7 +197,7 @@ impl Registry {
         ))
     }
 
-    /// Deletes every selected object, and answers with what they were.
+    /// Deletes all selected objects and returns their previous states.
     pub async fn delete_collection(
         &self,
         context: &Context,
@@ -214,12 +214,12 @@ impl Registry {
             };
             let deletion = async move {
                 match self.delete(context, &one, options).await {
-                    // Somebody else was faster.
+                    // Already deleted by another client.
                     Err(status) if status.code() == 404 => Ok(()),
                     other => other.map(|_| ()),
                 }
             };
-            // Boxed, so that the compiler need not prove anything about the borrowed futures' names.
+            // Boxed to avoid a lifetime inference error on the borrowed futures.
             Box::pin(deletion) as BoxFuture<'_, Result<(), Status>>
         });
         let deletions: Vec<_> = deletions.collect();
@@ -267,14 +267,14 @@ impl Registry {
     }
 }
 
-/// Whether a deleted object has nothing left that holds it.
+/// Whether a terminating object can be removed: no finalizers and no grace period remain.
 pub(super) fn is_released(descriptor: &ResourceDescriptor, object: &Value) -> bool {
     meta::is_deleting(object)
         && !has_finalizers(descriptor, object)
         && meta::deletion_grace_seconds(object).is_none_or(|seconds| seconds == 0)
 }
 
-/// Finalizers hold an object; a namespace's content holds it too, by a list of its own.
+/// Whether the object has finalizers, including a Namespace's `spec.finalizers`.
 fn has_finalizers(descriptor: &ResourceDescriptor, object: &Value) -> bool {
     let content = is_namespace(descriptor)
         && object["spec"]["finalizers"]
@@ -298,7 +298,7 @@ fn plan_deletion(
         .strategy
         .graceful_delete(old, options.grace_period_seconds);
     if meta::is_deleting(old) && graceful == GracefulDelete::Immediate {
-        // Nothing runs down: a client may still change its mind about the dependents.
+        // No grace period is running, so the propagation policy can still change.
         set_propagation(&mut new, options.propagation);
         return match new {
             new if !has_finalizers(descriptor, &new) => Deletion::Remove,
@@ -307,7 +307,7 @@ fn plan_deletion(
         };
     }
     if meta::is_deleting(old) {
-        // A running deletion can only be hastened.
+        // A running grace period can only be shortened.
         let Some(running) = meta::deletion_grace_seconds(old) else {
             return if has_finalizers(descriptor, old) {
                 Deletion::Pending
@@ -347,7 +347,7 @@ fn plan_deletion(
     };
     meta::set_deletion(&mut new, now + SignedDuration::from_secs(grace), grace);
     if is_namespace(descriptor) {
-        // It ends with its content, whenever that is.
+        // A Namespace has no grace period; it is removed once it is empty.
         meta::metadata_mut(&mut new).shift_remove("deletionGracePeriodSeconds");
     }
     if is_released(descriptor, &new) {
@@ -369,7 +369,7 @@ fn default_propagation(descriptor: &ResourceDescriptor, object: &Value) -> Optio
     (descriptor.strategy.orphans_by_default() && !decided).then_some(Propagation::Orphan)
 }
 
-/// The garbage collector is told by finalizers what the client wants for the dependents.
+/// Records the propagation policy as finalizers for the garbage collector.
 fn set_propagation(object: &mut Value, wanted: Option<Propagation>) {
     let Some(wanted) = wanted else { return };
     for (finalizer, policy) in [
@@ -384,11 +384,11 @@ fn set_propagation(object: &mut Value, wanted: Option<Propagation>) {
     }
 }
 
-/// What a deletion answers that took the object away; `last` is the item as a tree.
+/// The response after an object was removed; `last` is its final state.
 fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -> Reply {
     let graceful = target.descriptor.strategy.graceful_delete(&last, Some(0));
     if graceful != GracefulDelete::Immediate {
-        // As if it had been marked on its way.
+        // Kinds with graceful deletion are returned as if they had been marked first.
         if !meta::is_deleting(&last) {
             let generation = meta::generation(&last) + 1;
             meta::set_generation(&mut last, generation);

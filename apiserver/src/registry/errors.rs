@@ -1,4 +1,4 @@
-//! The one edge where faults of store and cache become the Status that a client sees.
+//! Converts store and cache errors into API Statuses.
 //!
 //! Invariant: the client learns what to do (try again, list again, send less); the cause goes to the log.
 
@@ -6,7 +6,7 @@ use corten_api::status::Status;
 
 use crate::storage::{self, cache};
 
-/// After this many seconds a store without quorum is worth another try.
+/// `Retry-After` while the store is unavailable, in seconds.
 const RETRY_AFTER: u32 = 1;
 
 impl From<storage::Error> for Status {

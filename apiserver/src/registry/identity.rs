@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Context, Target};
 
-/// Gives the object its identity: type, namespace, uid and time.
+/// Sets a new object's type, namespace, UID and creation time, and clears server-owned metadata.
 pub(super) fn assign(context: &Context, target: &Target, object: &mut Value) -> Result<(), Status> {
     if !matches!(meta::resource_version(object), "" | "0") {
         return Err(Status::bad_request(

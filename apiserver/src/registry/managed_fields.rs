@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{Context, Target};
 
-/// A client that does not say who it is.
+/// The manager name for clients that send none.
 const UNKNOWN_MANAGER: &str = "unknown";
 
 pub(super) fn writer_of(context: &Context, target: &Target, operation: Operation) -> Writer {
@@ -24,7 +24,7 @@ pub(super) fn writer_of(context: &Context, target: &Target, operation: Operation
     }
 }
 
-/// Puts a list of managers into an object; null takes it out.
+/// Sets `metadata.managedFields`; null removes it.
 pub(super) fn set(object: &mut Value, managers: Value) {
     let metadata = meta::metadata_mut(object);
     if managers.is_null() {
@@ -34,7 +34,7 @@ pub(super) fn set(object: &mut Value, managers: Value) {
     }
 }
 
-/// The managers of an object that is about to be made. Its status is not its maker's to own where it is written by itself.
+/// `managedFields` of a new object. The creator does not own the status if the kind has a status subresource.
 pub(super) fn after_create(context: &Context, target: &Target, object: &mut Value) -> Value {
     let nothing = Value::Object(serde_json::Map::new());
     let rules = target.descriptor.strategy.rules();
@@ -47,7 +47,7 @@ pub(super) fn after_create(context: &Context, target: &Target, object: &mut Valu
     managers
 }
 
-/// The managers after a write that is no apply. `given` is what the client said of them itself.
+/// `managedFields` after an update. `given` is the value that the client sent.
 pub(super) fn after_update(
     context: &Context,
     target: &Target,
@@ -59,7 +59,7 @@ pub(super) fn after_update(
     let Some(ty) = schema::lookup(&gvk) else {
         return old["metadata"]["managedFields"].clone();
     };
-    // Through a subresource nobody rewrites who owns the object.
+    // `managedFields` cannot be overwritten through a subresource.
     let known = match target.subresource.as_str() {
         "" => Managers::given(given, old),
         _ => Managers::of(old),

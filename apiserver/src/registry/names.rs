@@ -1,6 +1,4 @@
-//! Names that the server makes up for `generateName`.
-//!
-//! Invariant: a generated name is the prefix, cut to leave room, and five letters or digits that form no words.
+//! Generates names for `generateName`: the truncated prefix plus five random characters.
 
 use rand::Rng;
 
@@ -10,7 +8,7 @@ const SUFFIX: usize = 5;
 /// Names of pods become host names, which hold 63 characters.
 const NAME_MAX: usize = 63;
 
-/// A name with this prefix; unique with good luck, the store decides.
+/// A random name with this prefix. The store detects collisions.
 pub(super) fn generate(prefix: &str) -> String {
     let mut end = prefix.len().min(NAME_MAX - SUFFIX);
     while !prefix.is_char_boundary(end) {

@@ -1,7 +1,7 @@
-//! The registry as the edge of the server uses it: a few kinds, read, followed and written under the server's own name.
+//! Implements [`Objects`] for the registry.
 //!
-//! Invariant: following starts with the whole state and misses nothing after it; a follower that was cut is started over
-//! with a new whole state.
+//! Invariant: `follow` starts with the complete state and misses no change; after a terminated watch it sends the
+//! complete state again.
 
 use async_trait::async_trait;
 use corten_api::status::Status;
@@ -97,7 +97,7 @@ impl Objects for Registry {
     }
 }
 
-/// Passes on until the watch is cut (then `Ok`) or the reader is gone.
+/// Forwards events until the watch is terminated (`Ok`) or the receiver is dropped (`Err`).
 async fn relay(
     watch: &mut Watch,
     into: &mpsc::Sender<Change>,

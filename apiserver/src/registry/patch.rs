@@ -1,8 +1,8 @@
-//! Patch: three ways to say what changes, one loop that applies it to the present object. The fourth, server-side apply, is in
-//! `apply`.
+//! The patch verb: JSON patch, merge patch and strategic merge patch. Server-side apply is in `apply`.
 //!
-//! It does not know how patches work; `corten_api::patch` does. Invariant: a patch without a resourceVersion never ends in a
-//! conflict, it is applied again to whatever is there.
+//! `corten_api::patch` computes the patched object, which is checked against the schema here. `Write::prepare` in
+//! `write` then admits and validates it like any update. Invariant: a patch without a resourceVersion is reapplied on a
+//! conflict.
 
 use corten_api::decode;
 use corten_api::field::{FieldError, FieldPath};
@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::write::part_of;
 use super::{Context, Registry, Reply, Target};
 
-/// The language of a patch.
+/// The patch type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PatchKind {
     /// RFC 6902.
@@ -27,7 +27,7 @@ pub enum PatchKind {
 }
 
 impl Registry {
-    /// Changes an object as the patch says.
+    /// Patches an object or subresource. Fails with 422 if the result is invalid.
     pub async fn patch(
         &self,
         context: &Context,
@@ -80,7 +80,7 @@ fn apply(
     })
 }
 
-/// Who updates with another uid means another object; who patches it asks for a change that there is none of.
+/// Changing the UID by patch is a validation error (422), whereas in a PUT it is a failed precondition (409).
 fn check_uid(target: &Target, patched: &Value, old: &Value) -> Result<(), Status> {
     let wanted = meta::uid(patched);
     if wanted.is_empty() || wanted == meta::uid(old) {
@@ -95,7 +95,7 @@ fn check_uid(target: &Target, patched: &Value, old: &Value) -> Result<(), Status
     ))
 }
 
-/// A patch may change much, but not which object it is.
+/// Rejects a patch that changes the name or namespace.
 pub(super) fn check_identity(target: &Target, patched: &Value) -> Result<(), Status> {
     let name = meta::name(patched);
     if !name.is_empty() && name != target.name {

@@ -1,4 +1,4 @@
-//! What pods need beyond the verbs: binding to a node, and eviction that respects disruption budgets.
+//! The pod subresources `binding` and `eviction`.
 //!
 //! Invariant: a pod is bound once and never again, and an eviction that is let through has been counted against the
 //! budget before the pod is deleted.
@@ -14,9 +14,9 @@ use super::{Context, DeleteOptions, Registry, Reply, Target};
 use crate::registry::admission::{Operation, Review};
 use crate::storage::cache::Item;
 
-/// When the next eviction may be worth a try, in seconds.
+/// `Retry-After` for an eviction, in seconds.
 const RETRY_AFTER: u32 = 10;
-/// Evictions that a budget's controller may be behind. Upstream's number.
+/// Maximum number of entries in a budget's `disruptedPods`, as upstream.
 const DISRUPTED_MAX: usize = 2000;
 const POLICY: &str = "policy";
 const BUDGETS: &str = "poddisruptionbudgets";
@@ -110,7 +110,7 @@ impl Registry {
                 let dry_run = context.dry_run || options.dry_run;
                 let counted = self.spend(context, budget, &object, dry_run).await?;
                 if !counted && options.resource_version.is_none() {
-                    // It goes for free only as it is: by now it may be ready.
+                    // The pod is exempt only at this revision: it may have become ready since.
                     options.resource_version = Some(meta::resource_version(&object).to_owned());
                     free_of = Some(&budget.name);
                 }
@@ -121,7 +121,7 @@ impl Registry {
                 ));
             }
         }
-        // What was judged is this pod, not another of the same name.
+        // Delete the pod that was checked, not a replacement with the same name.
         options.uid.get_or_insert_with(|| item.uid.to_string());
         let ended = self.mark_and_delete(context, &pod, options).await;
         match (ended, free_of) {
@@ -144,7 +144,7 @@ impl Registry {
         self.delete(context, pod, &options).await.map(drop)
     }
 
-    /// Says on the pod why it goes, for whoever judges its end (a Job does not count it as a failure).
+    /// Sets the `DisruptionTarget` condition, by which a Job can distinguish an eviction from a failure.
     async fn mark_evicted(
         &self,
         context: &Context,
@@ -167,7 +167,7 @@ impl Registry {
             .modify(context, pod, Part::Internal, &mut compute)
             .await?;
         if let Some(revision) = &mut options.resource_version {
-            // The mark is our own write; the deletion is to follow it and no other.
+            // Move the deletion's precondition past our own write.
             meta::resource_version(&marked.into_value()).clone_into(revision);
         }
         Ok(())
@@ -188,7 +188,7 @@ impl Registry {
         Ok(found)
     }
 
-    /// Takes one disruption from the budget, or says why there is none; false when the pod needs none.
+    /// Takes one disruption from the budget. Returns false if the pod needs none, and an error if none is allowed.
     async fn spend(
         &self,
         context: &Context,
@@ -231,7 +231,7 @@ fn set_disruption_target(pod: &mut Value, now: jiff::Timestamp) {
     };
     let is_target = |condition: &Value| condition["type"] == "DisruptionTarget";
     let known = conditions.iter().find(|condition| is_target(condition));
-    // The time tells when it became true, not when it was last said.
+    // Keep the transition time if the condition is already true.
     let since = known
         .filter(|condition| condition["status"] == "True")
         .map(|condition| condition["lastTransitionTime"].clone());
@@ -271,7 +271,7 @@ fn refused(why: String) -> Status {
     Status::failure(Reason::TooManyRequests, REFUSED).cause("DisruptionBudget", "", why)
 }
 
-/// The numbers are old: new ones are a matter of moments.
+/// A retryable error for a budget whose status is stale.
 fn being_processed(name: &str) -> Status {
     let why = format!("The disruption budget {name} is still being processed by the server.");
     refused(why).retry_after(RETRY_AFTER)
@@ -289,13 +289,13 @@ fn check_budget(name: &str, budget: &Value) -> Result<(), Status> {
         return Err(Status::forbidden(Some(&resource), name, why));
     }
     match count("disruptionsAllowed") {
-        // Without a time to ask again: clients that were told one would wait in silence, and evict as soon as they may.
+        // No `Retry-After`: clients would retry silently and evict as soon as it is allowed.
         ..=0 => Err(refused(denial_reason(name, status))),
         _ => Ok(()),
     }
 }
 
-/// Why a budget allows nothing. Its numbers say nothing after a failed calculation.
+/// Explains why a budget allows no disruption. Its counts are meaningless after a failed sync.
 fn denial_reason(name: &str, status: &Value) -> String {
     let conditions = status["conditions"].as_array().into_iter().flatten();
     let mut cause = conditions.filter(|condition| {
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_budget_that_is_being_processed_names_a_time_to_ask_again() {
+    fn only_a_stale_budget_sets_retry_after() {
         let (later, why) = refusal(json!({"observedGeneration": 1, "disruptionsAllowed": 1}));
         assert_eq!(later, Some(RETRY_AFTER));
         assert!(
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_blames_numbers_only_when_they_explain_it() {
+    fn a_denial_cites_counts_only_when_they_explain_it() {
         let cause = |reason: &str, message: &str, healthy: i64| {
             let condition = json!({
                 "type": "DisruptionAllowed", "status": "False", "reason": reason, "message": message,

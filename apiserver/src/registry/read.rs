@@ -1,7 +1,7 @@
-//! Get, list and watch: always from the cache, except for pages of lists that are older than the cache remembers.
+//! Get, list and watch. They are served from the watch cache, except for lists at revisions that it no longer has.
 //!
-//! It does not encode. Invariant: without a resourceVersion a read shows everything that was acknowledged before it began;
-//! all pages of a list show one revision.
+//! It does not encode. Invariant: without a resourceVersion a read shows everything that was acknowledged before it
+//! began; all pages of a list show one revision.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::fairness::throttle::Throttle;
 use crate::storage::cache::{Item, ResourceCache, Selection, Snapshot, Watch, WatchStart};
 use crate::storage::{self, RangeQuery, Revision, prefix_end};
 
-/// How a given resourceVersion is meant.
+/// The `resourceVersionMatch` parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RevisionMatch {
     Exact,
@@ -51,13 +51,13 @@ pub struct WatchOptions {
 pub struct List {
     pub revision: Revision,
     pub items: Vec<Arc<Item>>,
-    /// Where the next page begins; none on the last page.
+    /// Where the next page begins; `None` on the last page.
     pub continue_token: Option<String>,
-    /// How many objects follow; none when unknown.
+    /// How many objects follow; `None` when unknown.
     pub remaining: Option<i64>,
 }
 
-/// Objects that a list looks at in a turn: about 0.05 ms.
+/// Objects that a list filters per throttle step: about 0.05 ms.
 const OBJECTS_PER_STEP: usize = 512;
 
 /// Where a list reads.
@@ -78,7 +78,7 @@ impl Registry {
         if target.subresource == "scale" {
             return self.get_scale(target).await;
         }
-        // Streams: whoever may read a pod's log may not therefore read the pod.
+        // Permission for a streaming subresource must not expose the pod itself.
         let own_kind = target
             .sub()
             .is_none_or(|sub| sub.kind == target.descriptor.kind);
@@ -142,7 +142,7 @@ impl Registry {
                 self.wait_for_version(given).await?;
                 (revision, at_revision(cache, revision))
             }
-            // A client that goes on behind a token that has expired takes the present state.
+            // A list that continues after an expired token uses the current state.
             later => {
                 let given = if later.is_some() { "" } else { given };
                 let (revision, snapshot) = self.present(cache, given).await?;
@@ -169,7 +169,7 @@ impl Registry {
         let cache = self.cache(target)?;
         let mut selection = selection(target, &options.label_selector, &options.field_selector)?;
         if !target.name.is_empty() {
-            // Besides the client's own conditions: those may be what the watch was authorised by.
+            // Add to the client's selector, on which authorization may have depended.
             selection.fields = selection
                 .fields
                 .and_equals("metadata.name", target.name.as_str());
@@ -191,7 +191,7 @@ impl Registry {
         Ok(Watch::open(cache, selection, start, observed)?)
     }
 
-    /// Waits until the cache may answer for this resourceVersion: empty for everything acknowledged, "0" for anything.
+    /// Waits until the cache has this resourceVersion: empty means the latest, "0" means any.
     async fn wait_for_version(&self, resource_version: &str) -> Result<(), Status> {
         match resource_version {
             "" => {
@@ -203,14 +203,14 @@ impl Registry {
         Ok(())
     }
 
-    /// The present snapshot and the revision that a list of it shows.
+    /// The current snapshot and the revision that a list of it shows.
     async fn present(
         &self,
         cache: &ResourceCache,
         resource_version: &str,
     ) -> Result<(Revision, Arc<Snapshot>), Status> {
         self.wait_for_version(resource_version).await?;
-        // In this order: what is observed is in the snapshot that is taken afterwards.
+        // Read the revision first, so that the snapshot is at least as new.
         let observed = self.caches.observed();
         let snapshot = cache.snapshot();
         Ok((observed.max(snapshot.revision), snapshot))
@@ -228,12 +228,12 @@ fn at_revision(cache: &ResourceCache, revision: Revision) -> Source {
     Source::Store
 }
 
-/// What a page is cut by.
+/// The parameters of one page.
 struct Page<'a> {
     cache: &'a ResourceCache,
     selection: &'a Selection,
     start: Option<&'a str>,
-    /// How many objects there are from there on, if the token said it.
+    /// The number of remaining objects, if the continue token has it.
     left: Option<usize>,
     /// 0: no limit.
     limit: usize,
@@ -265,7 +265,7 @@ impl Page<'_> {
                 continue;
             }
             following += 1;
-            // With selectors it is enough to know whether anything follows; without, clients are told how much.
+            // `remainingItemCount` is reported only without selectors.
             if self.selection.has_selectors() {
                 break;
             }
@@ -280,7 +280,7 @@ impl Page<'_> {
         self.list(items, following)
     }
 
-    /// How many objects there are, if the page is the first of all of them.
+    /// The total object count, if this is the first page of a list across namespaces.
     fn all(&self, snapshot: &Snapshot) -> Option<usize> {
         let whole = self.start.is_none() && self.selection.namespace.is_none();
         whole.then(|| snapshot.len())
@@ -299,7 +299,7 @@ impl Page<'_> {
     }
 
     async fn of_store(&self, store: &storage::Store) -> Result<List, Status> {
-        /// A filter may drop most of what is read.
+        /// Keys per range request; selectors may drop most of them.
         const READ: i64 = 500;
         let prefix = self.cache.prefix();
         let low = self
@@ -388,7 +388,7 @@ impl Page<'_> {
     }
 }
 
-/// Parses selectors and refuses fields that the kind does not offer.
+/// Parses selectors and rejects fields that the kind does not offer.
 pub(super) fn selection(target: &Target, labels: &str, fields: &str) -> Result<Selection, Status> {
     let labels =
         LabelSelector::parse(labels).map_err(|error| Status::bad_request(error.to_string()))?;

@@ -1,6 +1,6 @@
-//! What a verb answers, before anybody encodes it.
+//! The result of a registry verb, before encoding.
 //!
-//! Invariant: an object that came from the store keeps its encoded bytes; only answers that exist nowhere else are trees.
+//! Stored objects keep their encoded bytes; only computed results are JSON values.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::storage::cache::Item;
 
-/// The object or Status that answers a request.
+/// The object or Status to return.
 #[derive(Debug, Clone)]
 pub enum Content {
     /// A stored object, in the form in which its kind is stored.
@@ -44,19 +44,19 @@ impl Reply {
         Self::of(Content::Status(status))
     }
 
-    /// The same with 201.
+    /// Sets the code to 201.
     pub fn created(mut self) -> Self {
         self.code = 201;
         self
     }
 
-    /// The same with warnings added.
+    /// Appends warnings.
     pub fn warn(mut self, warnings: Vec<String>) -> Self {
         self.warnings.extend(warnings);
         self
     }
 
-    /// The object as a tree, whatever form it has.
+    /// The object as a JSON value, whatever form it has.
     pub fn into_value(self) -> Value {
         match self.content {
             Content::Item(item) => item.value(),

@@ -35,7 +35,7 @@ impl Registry {
             .await
     }
 
-    /// Computes a new Scale from the present one, and stores what it says.
+    /// Computes a new Scale from the current one, and stores what it says.
     pub(super) async fn patch_scale(
         &self,
         context: &Context,
@@ -61,8 +61,8 @@ impl Registry {
         Ok(Reply::value(scale_of(&reply.into_value())))
     }
 
-    /// Server-side apply of a Scale. The number has the same path in the object, so the wish is laid over the object
-    /// itself, whose list of managers then names the writer with the subresource.
+    /// Server-side apply of a Scale. `spec.replicas` has the same path in the parent object, so it is applied there and
+    /// the manager is recorded with the subresource.
     pub(super) async fn apply_scale(
         &self,
         context: &Context,
@@ -91,7 +91,7 @@ impl Registry {
                 managed::apply(ty, &live, &config, managers, &writer, context.force, &now)
                     .map_err(|conflicts| managed::conflicts_status(&conflicts))?;
             let mut new = applied.object;
-            // Who applied a number and wishes none any more gets what a Scale without one says.
+            // A manager that stops applying `replicas` resets it to a Scale's default of 0.
             if new["spec"]["replicas"].is_null() {
                 new["spec"]["replicas"] = 0.into();
             }
@@ -132,7 +132,7 @@ fn scale_of(object: &Value) -> Value {
         .filter_map(|key| Some((key.to_owned(), object["metadata"].get(key)?.clone())));
     let metadata: serde_json::Map<String, Value> = metadata.collect();
     let selector = &object["spec"]["selector"];
-    // A ReplicationController's is a plain map.
+    // A ReplicationController's selector is a plain map.
     let plain = object["kind"] == "ReplicationController";
     let selector = if plain {
         json!({"matchLabels": selector})
@@ -154,7 +154,7 @@ fn scale_of(object: &Value) -> Value {
     })
 }
 
-/// As upstream writes it: a label that must have one value is an equation.
+/// Formats a selector as upstream does: `in` with one value becomes `key=value`.
 fn selector_text(selector: &LabelSelector) -> String {
     let term = |requirement: &Requirement| match (requirement.operator, &*requirement.values) {
         (Operator::In, [value]) => format!("{}={value}", requirement.key),

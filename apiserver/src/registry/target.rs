@@ -1,7 +1,7 @@
-//! What a request is about: a kind, and an object or collection of it.
+//! The target of a request: a resource, and one object or a collection of it.
 //!
-//! Invariant: a target exists only for a known resource (and known subresource), and what a kind without namespaces has
-//! is never reached through one: there the rules of that namespace would decide about the whole cluster.
+//! Invariant: a target names a known resource and subresource. Cluster-scoped objects cannot be addressed through a
+//! namespace, whose Roles would otherwise grant access to them.
 
 use corten_api::kinds::{self, ResourceDescriptor, Subresource};
 use corten_api::meta::{GroupKind, GroupResource, GroupVersionKind};
@@ -44,7 +44,7 @@ impl Target {
             own if own == name && descriptor.group.is_empty() && resource == "namespaces" => "",
             _ => return Err(Status::no_such_path()),
         };
-        // What could lead a path elsewhere is nobody's name.
+        // Reject names that could escape their path segment.
         if matches!(name, "." | "..") || name.contains(['/', '%']) {
             return Err(Status::bad_request(format!("{name:?} cannot be a name")));
         }
@@ -69,7 +69,7 @@ impl Target {
         })
     }
 
-    /// The same object by another name.
+    /// A copy of the target with another name.
     pub fn named(&self, name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -82,7 +82,7 @@ impl Target {
         object_key(&self.namespace, &self.name)
     }
 
-    /// Where the object lies in the store.
+    /// The object's key in the store.
     pub fn store_key(&self) -> String {
         format!(
             "{}{}/{}",
@@ -119,7 +119,7 @@ impl Target {
         self.descriptor.subresource(&self.subresource)
     }
 
-    /// Refuses targets that the verb would take for less or more than they say: what was authorised is what is done.
+    /// Rejects a name or namespace scope that does not fit the verb, so that the operation matches what was authorized.
     pub fn check_scope(&self, verb: &str) -> Result<(), Status> {
         let collection = matches!(verb, "list" | "deletecollection")
             || (verb == "create" && self.subresource.is_empty());
@@ -137,7 +137,7 @@ impl Target {
         Ok(())
     }
 
-    /// Refuses verbs that the path does not offer.
+    /// Rejects verbs that the path does not offer.
     pub fn require_verb(&self, verb: &str) -> Result<(), Status> {
         let offered = match self.sub() {
             None => self.descriptor.has_verb(verb),
@@ -160,7 +160,7 @@ impl Target {
         Status::not_found(&self.group_resource(), &self.name)
     }
 
-    /// 403 for this object, with the reason behind "is forbidden: ".
+    /// 403 for this object; `why` follows "is forbidden: ".
     pub fn forbidden(&self, why: &str) -> Status {
         Status::forbidden(Some(&self.group_resource()), &self.name, why)
     }

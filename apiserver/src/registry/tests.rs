@@ -1,4 +1,4 @@
-//! The verbs over a real cache and store: what clients of every kind rely on.
+//! Tests of the verbs over a real cache and store.
 
 mod apply;
 mod faults;
@@ -103,7 +103,7 @@ async fn updates_conflict_only_when_they_should() {
 }
 
 #[tokio::test]
-async fn patches_apply_to_what_is_there() {
+async fn patches_apply_to_the_current_object() {
     let api = TestApi::start().await;
     api.create(
         "",
@@ -467,7 +467,7 @@ async fn selectors_select_and_unknown_fields_are_refused() {
 }
 
 #[tokio::test]
-async fn secrets_are_sealed_in_the_store_and_open_in_the_api() {
+async fn secrets_are_encrypted_at_rest() {
     let api = TestApi::start().await;
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"password": "hunter2"}});
     api.create("", "secrets", "default", secret).await;

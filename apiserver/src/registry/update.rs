@@ -1,7 +1,8 @@
-//! Update: one loop for PUT, PATCH, status, scale, binding and the server's own changes.
+//! The optimistic concurrency loop for PUT, PATCH, subresources and internal changes. Each attempt goes through
+//! `write`.
 //!
-//! The change is a function of the present object, so that it can be computed again when somebody else was first.
-//! Invariant: a refusal that was computed from the cache is only believed when the store still has the same revision.
+//! The change is a function of the current object, so it can be recomputed after a conflict. Invariant: an error or
+//! no-op computed from the cache is returned only if the store has the same revision.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,18 +18,18 @@ use crate::access::authz::{self, Attributes};
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Stored, Txn};
 
-/// Rounds before the client is told to come back; each lost round means that another writer won.
+/// Attempts before the request times out; each failed one means that another writer succeeded.
 const ATTEMPTS_MAX: usize = 50;
 
-/// Computes the new object from the present one.
+/// Computes the new object from the current one.
 pub(super) type Compute<'a> = dyn FnMut(&Value) -> Result<Value, Status> + Send + 'a;
 
-/// One round's end.
+/// The result of one attempt.
 enum Attempt {
     Done(Reply),
     /// Nothing to write.
     Unchanged(Vec<String>),
-    /// Somebody else wrote; this is there now.
+    /// Another writer was first; this is the current value.
     Conflict(Option<Stored>),
 }
 
@@ -51,7 +52,7 @@ impl Registry {
         let creates = part == Part::Main && target.descriptor.strategy.rules().create_on_update;
         match updated {
             Err(status) if status.code() == 404 && creates => {
-                // What is not there has another uid than any.
+                // A UID precondition cannot match a missing object.
                 check_uid(target, &object, &Value::Null)?;
                 self.require_create(context, target)?;
                 let mut object = object;
@@ -64,7 +65,7 @@ impl Registry {
         }
     }
 
-    /// A PUT was authorised as an update; that it creates is only known here.
+    /// A PUT or apply was authorized as `update` or `patch`; creating the object also requires `create`.
     pub(super) fn require_create(&self, context: &Context, target: &Target) -> Result<(), Status> {
         let descriptor = target.descriptor;
         let attributes = Attributes::resource(
@@ -79,7 +80,7 @@ impl Registry {
         authz::require(self.authorizer(), &attributes)
     }
 
-    /// A change of the server's own to an object: no rules, but under its revision.
+    /// Changes an object on the server's behalf, without admission or validation.
     pub(crate) async fn modify_internal(
         &self,
         target: &Target,
@@ -91,7 +92,7 @@ impl Registry {
             .map(drop)
     }
 
-    /// Changes an object until the change is stored, refused or pointless.
+    /// Applies `compute` to the current object and stores the result, retrying on conflicts.
     pub(super) async fn modify(
         &self,
         context: &Context,
@@ -126,7 +127,7 @@ impl Registry {
                 Ok(Attempt::Unchanged(warnings)) => {
                     Ok(Reply::item(Arc::clone(&current)).warn(warnings))
                 }
-                // Asking the store again would only cost the client the same patience a second time.
+                // Rereading from an unavailable store would make the client wait for a second timeout.
                 Err(status) if status.is(&Reason::ServiceUnavailable) => return Err(status),
                 Err(status) => Err(status),
             };
@@ -150,7 +151,7 @@ impl Registry {
         ))
     }
 
-    /// The object from the cache, or from the store when the cache has none. The flag tells which.
+    /// The object from the cache, or else from the store. The flag is true if it came from the store.
     pub(super) async fn current(&self, target: &Target) -> Result<(Arc<Item>, bool), Status> {
         let cached = self.cache(target)?.snapshot();
         if let Some(item) = cached.get(&target.namespace, &target.name) {
@@ -212,7 +213,7 @@ impl Registry {
         })
     }
 
-    /// The update took away the last thing that held a deleted object.
+    /// Removes a terminating object whose last finalizer this update has cleared.
     async fn remove_released(
         &self,
         context: &Context,

@@ -317,7 +317,7 @@ impl Write<'_> {
 }
 
 impl Registry {
-    /// What the object's numbers and addresses need in the same transaction; nothing for kinds without.
+    /// Plans a Service's cluster IP and node port allocations; empty for other kinds.
     pub(super) fn plan_allocations(
         &self,
         target: &Target,
@@ -337,7 +337,7 @@ impl Registry {
     }
 }
 
-/// Which rules apply to the addressed path.
+/// The part of the object that the request path writes.
 pub(super) fn part_of(target: &Target) -> Result<Part<'_>, Status> {
     match (target.subresource.as_str(), target.sub()) {
         ("", _) => Ok(Part::Main),
@@ -350,7 +350,7 @@ pub(super) fn part_of(target: &Target) -> Result<Part<'_>, Status> {
     }
 }
 
-/// The bytes that are stored: without the revision, which the store itself knows.
+/// Serializes an object for the store. The caller has removed its resourceVersion.
 pub(super) fn encode(object: &Value) -> bytes::Bytes {
     let encoded = serde_json::to_vec(object);
     encoded

@@ -1,9 +1,7 @@
-//! The way of every request: who is it, may they, is there room, and then to the part that answers.
+//! The filter chain: authentication, impersonation, flow control, authorization, then dispatch to a handler.
 //!
-//! [`Edge::pass`] is the filter chain and reads top to bottom, with a reason wherever the order matters. It answers nothing
-//! about objects itself; `rest`, `grpc` and `streaming` do. Invariant: nothing behind `dispatch` runs without an
-//! authenticated and authorised [`Caller`] in the request's extensions (gRPC methods authorise each call themselves, as only
-//! they see what it is about).
+//! [`FilterChain::run_filters`] has the steps in order. Invariant: every handler gets an authenticated [`Caller`]. REST
+//! requests are authorized here; gRPC methods authorize their own calls, because the target is in the message.
 
 mod dispatch;
 #[cfg(test)]
@@ -40,10 +38,10 @@ use crate::http::request::{self, Body, RequestInfo};
 use crate::http::unread_body::UnreadBody;
 use crate::http::{REQUEST_TIMEOUT, respond};
 
-/// Where the audit id is told to the client.
+/// Response header with the audit ID.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// Something that answers requests that have passed the chain.
+/// Serves a request that has passed the filters.
 pub type Handler =
     Arc<dyn Fn(Caller, Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
@@ -61,13 +59,13 @@ pub fn grpc_handler(routes: tonic::service::Routes) -> Handler {
     })
 }
 
-/// What an edge is made of.
+/// The dependencies of a [`FilterChain`].
 pub struct Parts {
-    /// Who is asking.
+    /// Authenticates requests.
     pub authenticator: Arc<Authenticator>,
-    /// What they may do.
+    /// Authorizes requests.
     pub authorizer: Arc<ClusterAuthorizer>,
-    /// Where it is written down.
+    /// The audit log.
     pub audit: audit::Log,
     /// Health checks and metrics of this process.
     pub admin: AdminServer,
@@ -77,20 +75,20 @@ pub struct Parts {
     pub grpc: Handler,
     /// Logs, exec, attach, port-forward.
     pub streaming: Streaming,
-    /// How many requests are worked on at once.
+    /// Limits concurrent requests.
     pub load: FlowControl,
 }
 
-/// By what it is decided whether there is room for a request.
+/// The method of limiting concurrent requests.
 pub enum FlowControl {
     /// Priority and fairness.
     Fair {
-        /// Of the whole server.
+        /// The server's total seats.
         seats: u32,
-        /// By which the work of lists is estimated.
+        /// Object counts for estimating the work of lists.
         objects: ObjectCounter,
     },
-    /// One bound for reads and one for writes.
+    /// Max-in-flight limits for reads and for writes.
     Fixed(InFlight),
 }
 
@@ -99,7 +97,7 @@ enum Gate {
     Fixed(Box<Limits>),
 }
 
-/// The pipeline's outside. Connections hold it in an `Arc`.
+/// The entry point of every request, shared by all connections.
 pub struct FilterChain {
     authenticator: Arc<Authenticator>,
     authorizer: Arc<ClusterAuthorizer>,
@@ -112,13 +110,13 @@ pub struct FilterChain {
     metrics: Metrics,
 }
 
-/// What is remembered of a request for audit and metrics.
+/// Request data for the audit log and metrics.
 struct RequestRecord {
     id: Arc<str>,
     info: Arc<RequestInfo>,
     uri: String,
     user_agent: Arc<str>,
-    /// Whether the body is a configuration to be applied, which metrics tell from other patches.
+    /// Whether this is a server-side apply, which metrics count separately.
     applies: bool,
     grpc: bool,
     user: Option<Arc<User>>,
@@ -165,14 +163,14 @@ impl RequestRecord {
         self.info.is_long_running() || (self.grpc && self.info.verb == "watch")
     }
 
-    /// Terminals, logs and the like, which may do nothing for hours. Watches are no such thing: they begin with work.
+    /// Whether this is exec, logs or a similar stream that may idle for hours. Watches are excluded, as they start with
+    /// work.
     fn is_stream(&self) -> bool {
         self.info.is_long_running() && self.info.verb != "watch"
     }
 }
 
 impl FilterChain {
-    /// Puts the parts together.
     pub fn new(parts: Parts) -> Arc<Self> {
         let metrics = Metrics::register(&parts.admin);
         let gate = match parts.load {
@@ -194,7 +192,7 @@ impl FilterChain {
         })
     }
 
-    /// The fair queues, unless they are switched off. Somebody has to start them.
+    /// The priority and fairness controller, if enabled. The caller must start it.
     pub fn seats(&self) -> Option<&Arc<Seats>> {
         match &self.gate {
             Gate::Fair(seats) => Some(seats),
@@ -202,12 +200,12 @@ impl FilterChain {
         }
     }
 
-    /// Answers a request, whatever happens inside.
+    /// Serves a request. Errors and panics become Status responses.
     pub async fn handle(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
         let mut record = RequestRecord::of(&request);
         let head_only = request.method() == Method::HEAD;
         let unread_body = UnreadBody::default();
-        // Streams and gRPC have ends of their own.
+        // Bodies of streams and gRPC calls are not drained.
         let request = match record.is_long_running() || record.grpc {
             true => request,
             false => request.map(|body| unread_body.watch(body)),
@@ -218,7 +216,7 @@ impl FilterChain {
             &record.info.path,
             request.headers(),
         );
-        // A panic costs its request a 500, not the connection's other streams their lives.
+        // A panic fails this request with 500 and leaves the connection's other streams intact.
         let outcome = AssertUnwindSafe(self.run_filters(peer, request, &mut record))
             .catch_unwind()
             .instrument(span.clone())
@@ -242,7 +240,7 @@ impl FilterChain {
             response.headers_mut().insert(AUDIT_ID, id);
         }
         if !record.grpc {
-            // What one user may see is not to be kept for others.
+            // Shared caches must not serve one user's response to another.
             let headers = response.headers_mut();
             headers
                 .entry(CACHE_CONTROL)
@@ -265,7 +263,7 @@ impl FilterChain {
         let info = Arc::clone(&record.info);
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
 
-        // Identity first: every later step, the refusals included, belongs to somebody.
+        // Authentication first: every later step needs the user.
         let authenticated = self
             .authenticator
             .authenticate(peer, request.headers(), &info.path)
@@ -276,18 +274,18 @@ impl FilterChain {
             Status::unauthorized()
         })?;
         record.user = Some(Arc::clone(&user));
-        // Nothing behind this line may see the secret, a node agent that a stream goes to least of all.
+        // Strip the credentials, so that no handler or node agent sees them.
         request.headers_mut().remove(AUTHORIZATION);
         bearer::strip(request.headers_mut());
 
-        // Impersonation before authorization, so that the request is judged as the user it acts for.
+        // Impersonation precedes authorization, which must check the impersonated user.
         let acting =
             impersonation::resolve(request.headers(), &user, &*self.authorizer)?.map(Arc::new);
         impersonation::strip(request.headers_mut());
         record.impersonated.clone_from(&acting);
         let user = acting.unwrap_or(user);
 
-        // Load before authorization and work, after identity, which decides how much of the server somebody may have.
+        // Flow control needs the user for classification, and precedes authorization and all other work.
         let _slot = self.admit(&user, &mut request, record).await?;
 
         // Health stays open even while the rules are still being loaded.
@@ -306,7 +304,7 @@ impl FilterChain {
         if record.is_long_running() {
             return result.await;
         }
-        // gRPC clients may send deadlines of their own, but need not: this one ends what holds seats.
+        // gRPC deadlines are optional, so this timeout keeps a hung call from holding its seats.
         let timed = tokio::time::timeout_at(deadline, result).await;
         timed.unwrap_or_else(|_| {
             Err(Status::timeout(
@@ -316,7 +314,7 @@ impl FilterChain {
         })
     }
 
-    /// Waits until there is room, or refuses.
+    /// Waits for seats or an in-flight slot, or fails with 429.
     async fn admit(
         &self,
         user: &Arc<User>,
@@ -340,7 +338,7 @@ impl FilterChain {
         let permit = RequestPermit::new(seats, user);
         record.permit = Some(permit.clone());
         if record.grpc {
-            // Only the method knows what it is about, and so which level it belongs to: it enters by itself.
+            // Classification needs the target in the message, so the gRPC method acquires the seats.
             request.extensions_mut().insert(permit);
         } else if !record.is_stream() {
             let work = WorkEstimate::of_query(info, request.uri().query().unwrap_or_default());
@@ -374,13 +372,13 @@ fn is_grpc(request: &Request<Body>) -> bool {
     has_type(request, "application/grpc")
 }
 
-/// Whether the body's type begins so.
+/// Whether `Content-Type` starts with `kind`.
 fn has_type(request: &Request<Body>, kind: &str) -> bool {
     let found = request.headers().get(CONTENT_TYPE);
     found.is_some_and(|found| found.as_bytes().starts_with(kind.as_bytes()))
 }
 
-/// Paths that answer without authorization.
+/// Health endpoints, which need no authorization.
 fn is_health(path: &str) -> bool {
     ["/livez", "/readyz", "/healthz"].iter().any(|health| {
         path.strip_prefix(health)

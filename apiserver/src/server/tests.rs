@@ -1,4 +1,4 @@
-//! The socket: TLS with and without a client certificate, HTTP/1.1 and HTTP/2, and the end of it all.
+//! Tests of the listener: TLS client certificates, both HTTP versions, timeouts and shutdown.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -63,7 +63,7 @@ fn pki(dir: &Path) -> (TlsFiles, TlsFiles) {
 }
 
 #[tokio::test]
-async fn certificates_name_users_over_both_protocols_and_shutdown_ends_it() {
+async fn client_certificates_work_over_both_protocols_until_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");
     let (server_files, admin_files) = pki(dir.path());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
@@ -142,7 +142,7 @@ async fn ask(
 }
 
 #[tokio::test]
-async fn a_connection_took_400_kib_of_each_response_before_it_had_sent_any() {
+async fn the_send_buffer_per_response_is_small() {
     const CHUNK: &[u8] = &[0; 1 << 10];
     let made = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&made);
@@ -156,7 +156,7 @@ async fn a_connection_took_400_kib_of_each_response_before_it_had_sent_any() {
     });
     let chain = FilterChain::new(fixture::parts(ClusterAuthorizer::new(), endless));
     let shutdown = Shutdown::new();
-    // Connections end with what opened them.
+    // Dropping this closes its connections.
     let local = Local::new(&chain, User::apiserver(), &shutdown);
     let server = local.connect();
     let (client, wire) = tokio::io::duplex(DUPLEX_BYTES);
@@ -166,7 +166,7 @@ async fn a_connection_took_400_kib_of_each_response_before_it_had_sent_any() {
         tokio::io::copy(&mut from_client, &mut to_server).await
     });
     spawn("test-answers", TaskKind::Background, async move {
-        // Enough for the response's head. Then the client reads no more, but does not go either.
+        // Read the response headers, then stall without disconnecting.
         let head = tokio::io::copy(&mut (&mut from_server).take(8 << 10), &mut to_client).await;
         std::future::pending::<()>().await;
         head
@@ -197,7 +197,7 @@ async fn a_connection_took_400_kib_of_each_response_before_it_had_sent_any() {
 }
 
 #[tokio::test]
-async fn an_answer_to_head_had_a_body_and_broke_the_stream() {
+async fn a_head_response_has_no_body() {
     let shutdown = Shutdown::new();
     let local = Local::new(&chain(), User::apiserver(), &shutdown);
     let stream = TokioIo::new(local.connect());
@@ -214,7 +214,7 @@ async fn an_answer_to_head_had_a_body_and_broke_the_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_clients_were_cut_long_before_their_pools_let_go() {
+async fn idle_connections_stay_open_until_the_idle_timeout() {
     let shutdown = Shutdown::new();
     let local = Local::new(&chain(), User::apiserver(), &shutdown);
     let stream = TokioIo::new(local.connect());

@@ -1,17 +1,14 @@
-//! The watch cache: every object of every stored kind as its encoded bytes, with a small index, kept current by one watch
-//! over the store's `/registry/`.
+//! The watch cache: all stored objects as encoded JSON with a small index, fed by one watch on `/registry/`.
 //!
-//! It never writes and never decodes an object twice: what is kept is the JSON that clients receive, `resourceVersion`
-//! included. One watch serves all kinds, because then every write of ours moves the observed revision by itself and a
-//! consistent read rarely has to ask the store for progress; the price, one decoding task, is paid once per event
-//! however many watchers there are. Invariant: when [`Caches::observed`] says N, every cache holds the state at N or later, and every watcher has
-//! been sent all events up to N.
+//! With a single watch every write advances the observed revision, so consistent reads rarely need a progress request.
+//! Each event is decoded once, regardless of the number of watchers. Invariant: when [`Caches::observed`] returns N,
+//! every cache is at N or later and all events up to N are queued for their watchers.
 //!
-//! What is remembered of the past has a budget in bytes ([`Limits`]): the oldest history goes first, then the watchers that are
-//! furthest behind have to list again. Copies in protobuf and gzip have their own (`spares`).
+//! History has a byte budget ([`Limits`]): the oldest events are dropped first, then the slowest watchers are
+//! terminated. Protobuf and gzip encodings have a separate limit (`encodings`).
 //!
 //! ```text
-//!  store ── watch ──▶ feeder ──▶ ResourceCache ──▶ ring of events ──▶ watchers (bounded queues, cut when full)
+//!  store ── watch ──▶ feeder ──▶ ResourceCache ──▶ ring of events ──▶ watchers (bounded queues, closed when full)
 //!                        │            └──▶ snapshot (persistent map) ──▶ lists, gets, authorizers
 //!                        └──▶ observed revision ──▶ consistent reads wait here
 //! ```
@@ -73,30 +70,30 @@ pub enum Error {
     TooOld { wanted: Revision, floor: Revision },
 }
 
-/// All resource caches and how far they have come.
+/// The caches of all resources and their observed revision.
 pub struct Caches {
     store: Store,
     budget: Arc<Budget>,
     by_prefix: BTreeMap<String, Arc<ResourceCache>>,
     observed: latest::Sender<Revision>,
     progress: ArcSwapOption<ProgressRequests>,
-    /// How following the store goes.
+    /// Status of the feeder loop, for the admin endpoint.
     log: LoopLog,
 }
 
 impl Caches {
-    /// Empty caches for every stored kind; [`Caches::run`] fills them.
+    /// Empty caches forevery stored kind; [`Caches::run`] fills them.
     pub fn new(store: Store) -> Arc<Self> {
         Self::with_limits(store, Limits::default())
     }
 
-    /// The same with other bounds on what is remembered.
+    /// Like [`Caches::new`], with explicit memory limits.
     pub fn with_limits(store: Store, limits: Limits) -> Arc<Self> {
         let budget = Arc::new(Budget::new(limits));
         let mut by_prefix = BTreeMap::new();
         for descriptor in kinds::registry().all().filter(|kind| !kind.is_virtual()) {
             let prefix = format!("{ROOT}{}/", descriptor.storage_prefix);
-            // The first view of shared storage is the one whose form is stored.
+            // Of API versions that share a prefix, the first is the storage version.
             by_prefix.entry(prefix.clone()).or_insert_with(|| {
                 Arc::new(ResourceCache::new(prefix, descriptor, Arc::clone(&budget)))
             });
@@ -116,7 +113,7 @@ impl Caches {
         feeder::run(self, shutdown).await;
     }
 
-    /// The cache that holds a resource's objects; none for virtual kinds.
+    /// The cache that holds a resource's objects; `None` for virtual kinds.
     pub fn of(&self, descriptor: &ResourceDescriptor) -> Option<&Arc<ResourceCache>> {
         if descriptor.is_virtual() {
             return None;
@@ -138,12 +135,12 @@ impl Caches {
             .expect("every built-in stored resource has a cache")
     }
 
-    /// Shows what the caches hold among a server's metrics.
+    /// Registers the cache metrics.
     pub fn register(self: &Arc<Self>, admin: &AdminServer) {
         metrics::register(self, admin);
     }
 
-    /// Keeps what is remembered within its bounds. The feeder calls it after each batch, being the only one that adds.
+    /// Enforces the memory limits. The feeder calls it after each batch.
     fn trim(&self) {
         let limits = self.budget.limits;
         loop {

@@ -1,7 +1,7 @@
-//! Regular compaction: history older than five to ten minutes is forgotten.
+//! Periodic compaction of history older than five to ten minutes.
 //!
-//! Several servers share the work through one key; the one whose guarded write succeeds compacts. Invariant: a revision is
-//! compacted only a whole interval after it was current, so that watches and pages have that long to come back.
+//! Several servers share the work through one key; the one whose guarded write succeeds compacts. Invariant: a revision
+//! is compacted only a whole interval after it was current, so that watches and pages have that long to come back.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub async fn compact_regularly(store: Store, shutdown: Shutdown) {
     }
 }
 
-/// Answers with the key's revision as it is now, to be compared in the next round.
+/// Compacts if no other server has. Returns the coordination key's revision for the next round.
 async fn round(
     store: &Store,
     key: &str,

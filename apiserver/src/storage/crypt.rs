@@ -1,13 +1,13 @@
-//! Encryption of values at rest: AES-256-GCM with a random nonce, bound to the key under which the value lies.
+//! Encryption at rest: AES-256-GCM with a random nonce, and the store key as associated data.
 //!
-//! It does not rotate keys yet; the prefix leaves the place for another. Invariant: a value below an encrypted prefix is
-//! never written in the clear when a key is configured, and a sealed value moved to another key does not open.
+//! Key rotation is not implemented; the prefix is versioned to allow it. Invariant: with a key configured, values under
+//! an encrypted prefix are never stored in plaintext and cannot be decrypted under another store key.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use base64::Engine;
 use bytes::{Bytes, BytesMut};
 
-/// In front of every sealed value: who sealed it, and in which layout.
+/// Prefix of every encrypted value: provider and format version.
 const SEAL: &[u8] = b"k8s:enc:corten:v1:";
 /// Where values are encrypted: Secrets.
 pub const ENCRYPTED_PREFIXES: [&str; 1] = ["/registry/secrets/"];
@@ -23,7 +23,7 @@ pub enum CryptError {
     NoKey,
 }
 
-/// The key that seals values.
+/// The encryption key.
 pub struct Crypt {
     key: RandomizedNonceKey,
 }
@@ -38,7 +38,7 @@ impl Crypt {
         Ok(Self { key })
     }
 
-    /// Seals a value if its key asks for it.
+    /// Encrypts the value if `key` is under an encrypted prefix.
     pub fn seal(&self, key: &str, value: &Bytes) -> Result<Bytes, CryptError> {
         if !ENCRYPTED_PREFIXES
             .iter()
@@ -58,7 +58,7 @@ impl Crypt {
         Ok(out.freeze())
     }
 
-    /// Opens a sealed value; others pass, so that a key may be introduced later.
+    /// Decrypts a value. Plaintext passes through, so that encryption can be enabled later.
     pub fn open(&self, key: &str, value: Bytes) -> Result<Bytes, CryptError> {
         let Some(sealed) = value.strip_prefix(SEAL) else {
             return Ok(value);
@@ -78,7 +78,7 @@ impl Crypt {
         Ok(plain.into())
     }
 
-    /// Without a key, a sealed value must not be taken for an object.
+    /// Rejects an encrypted value when no key is configured.
     pub fn refuse_sealed(value: Bytes) -> Result<Bytes, CryptError> {
         if value.starts_with(SEAL) {
             return Err(CryptError::NoKey);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn seals_secrets_only_and_opens_them() {
+    fn only_secrets_are_encrypted_and_they_round_trip() {
         let value = Bytes::from_static(b"{\"kind\":\"Secret\"}");
         let key = "/registry/secrets/a/b";
         let sealed = crypt(1).seal(key, &value).unwrap();

@@ -1,8 +1,7 @@
-//! Connections to the store's members: round robin over lazily connected channels, and patience while a leader is
-//! elected.
+//! Connections to the store's members: round-robin over lazy channels, with retries during leader elections.
 //!
-//! It does not judge outcomes: who repeats a request must be sure that repeating is harmless. Invariant: a request is
-//! repeated only on errors that another member or a moment later may cure, and never beyond [`PATIENCE`].
+//! Callers must ensure that a retry is safe. Invariant: only transient errors are retried, for at most
+//! [`RETRY_TIMEOUT`].
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -25,9 +24,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
-/// How long a request may look for a member that answers: several elections, and below the usual client's minute.
+/// Total time for retries: several elections, but less than the usual client timeout of a minute.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// One attempt; a cut member must not eat the whole patience.
+/// Timeout of one attempt, so that a partitioned member cannot use up the total.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Above the store's own limit for values, with room for a page of large objects.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
@@ -61,14 +60,13 @@ pub struct Endpoints {
     watches: Arc<Rotation>,
 }
 
-/// Whose turn it is to be asked first. Each kind of request has its own, and each request goes on from its own first
-/// member: where all share one counter, requests that end with the one member that works leave it just behind that member
-/// for whoever comes next.
+/// Picks the member to try first. Requests and watches have separate counters, and retries do not advance them:
+/// otherwise each new request would start just after the only healthy member.
 #[derive(Debug, Default)]
 struct Rotation(AtomicUsize);
 
 impl Rotation {
-    /// The members to ask, by position, in turn and without end.
+    /// An endless round-robin sequence of member indexes.
     fn order(&self, members: usize) -> impl Iterator<Item = usize> + use<> {
         let first = self.0.fetch_add(1, Ordering::Relaxed) % members.max(1);
         (0..members).cycle().skip(first)
@@ -81,7 +79,7 @@ pub(super) struct Member {
     channel: Channel,
 }
 
-/// A channel whose requests name the trace that they belong to.
+/// A channel that adds `traceparent` to its requests.
 pub(super) type Traced = InterceptedService<Channel, Stamp>;
 type Stamp = fn(Request<()>) -> Result<Request<()>, Status>;
 
@@ -154,7 +152,7 @@ impl Endpoints {
         futures::future::join_all(self.members.iter().map(ask)).await
     }
 
-    /// Runs a harmlessly repeatable request on one member after the other.
+    /// Runs an idempotent request, retrying on one member after another.
     pub(super) async fn retrying<T, F, Fut>(&self, request: F) -> Result<T, Status>
     where
         F: FnMut(Member) -> Fut,
@@ -163,8 +161,8 @@ impl Endpoints {
         self.round_robin(&self.requests, request).await
     }
 
-    /// The same for the opening of a watch. The next watch begins with the next member, since one that opens watches may
-    /// still know nothing new.
+    /// Opens a watch with retries. Each watch starts at the next member, because a member can accept watches while it
+    /// is stale.
     pub(super) async fn opening<T, F, Fut>(&self, request: F) -> Result<T, Status>
     where
         F: FnMut(Member) -> Fut,
@@ -199,7 +197,7 @@ impl Endpoints {
     }
 }
 
-/// Whether another member, or the same a moment later, may answer.
+/// Whether a retry may succeed.
 pub(super) fn is_transient(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -298,8 +296,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_always_met_the_members_that_were_gone() {
-        // One of three works. Every request ends with it, and a watch is opened after each.
+    fn watches_reach_a_healthy_member() {
+        // One of three members is healthy. Requests and watches alternate.
         let (requests, watches) = (Rotation::default(), Rotation::default());
         for works in 0..3 {
             for _ in 0..10 {
@@ -307,7 +305,7 @@ mod tests {
                 assert!(watches.order(3).take(3).any(|member| member == works));
             }
         }
-        // And one that takes watches but tells nothing is not asked first again.
+        // A member that accepts watches but stalls is not tried first again.
         let first = || watches.order(3).next();
         let (one, two, three) = (first(), first(), first());
         assert!(one != two && two != three && one != three);

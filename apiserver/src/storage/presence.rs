@@ -1,8 +1,7 @@
-//! Which API servers live, told by keys that expire with a lease of the store.
+//! Tracks live API servers through store keys with a lease.
 //!
-//! The store's leader measures the time, on a clock of its own; no two hosts' clocks are ever compared. Upstream's key, so that
-//! its servers and ours see each other. Invariant: a server that stops announcing itself is gone from here within its time to
-//! live and a second.
+//! Only the store's leader measures time. The keys are upstream's, so both kinds of server see each other. Invariant: a
+//! server that stops renewing disappears within its TTL plus one second.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,7 +18,7 @@ fn key(ip: IpAddr) -> String {
 }
 
 impl Store {
-    /// Says that the server at this address lives, for `ttl`.
+    /// Registers the server at this address until its lease expires.
     pub async fn announce(&self, ip: IpAddr, value: Bytes, ttl: Duration) -> Result<(), Error> {
         let put = Op::Put {
             key: key(ip),
@@ -29,12 +28,12 @@ impl Store {
         self.presence(put).await
     }
 
-    /// Takes an address back before its time is over.
+    /// Deregisters the server at this address.
     pub async fn withdraw(&self, ip: IpAddr) -> Result<(), Error> {
         self.presence(Op::Delete { key: key(ip) }).await
     }
 
-    /// The addresses of all servers that live.
+    /// The addresses of all live servers.
     pub async fn announced(&self) -> Result<BTreeSet<IpAddr>, Error> {
         let range = self.range(&RangeQuery::prefix(PREFIX)).await?;
         let ips = range.items.iter();

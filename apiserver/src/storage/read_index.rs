@@ -1,9 +1,8 @@
-//! The store's current revision for consistent reads: readers that arrive while a request is under way share the next one.
+//! Batches requests for the store's current revision: readers that arrive during one request share the next.
 //!
-//! It never answers from a request that started before the reader arrived: that answer could miss a write that the
-//! reader has already seen acknowledged. Invariant: a revision handed out was current at some moment after the call began, and
-//! a failure is shared like an answer: readers that waited for one failed request do not each try in turn, which without a
-//! quorum would take the patience of all of them together.
+//! A request that started earlier could miss a write that the reader has seen acknowledged. Invariant: the returned
+//! revision was current at some time after the call began. Failures are shared too, so that timeouts do not add up
+//! during quorum loss.
 
 use std::sync::Arc;
 
@@ -14,12 +13,12 @@ use tokio::sync::OnceCell;
 use super::endpoints::RETRY_TIMEOUT;
 use super::{Endpoints, Error, Revision};
 
-/// A key that never exists: only the answer's header is of interest.
+/// A key that never exists; only the response header matters.
 const PROBE: &str = "/corten/read-index";
 
 type SharedRequest = Arc<OnceCell<Result<Revision, Failure>>>;
 
-/// Why a shared request failed: as [`Error`], which cannot be shared.
+/// A cloneable form of [`Error`].
 #[derive(Debug, Clone)]
 enum Failure {
     Status(tonic::Status),
@@ -38,9 +37,9 @@ impl From<Failure> for Error {
 /// Collects readers into shared requests.
 #[derive(Default)]
 pub(super) struct ReadIndex {
-    /// Readers wait here until the request before theirs has been answered; then all of them share one.
+    /// The next request, which arriving readers join.
     waiting: Mutex<Option<SharedRequest>>,
-    /// Held by the request that is under way.
+    /// Held by the request in flight.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -53,7 +52,7 @@ impl ReadIndex {
             self.close_batch(&shared);
             request(endpoints).await
         });
-        // The turn before may take all of its patience: nobody waits for two.
+        // The previous request may use its whole timeout; a reader must not wait for two.
         match tokio::time::timeout(RETRY_TIMEOUT, answered).await {
             Ok(answer) => Ok(answer.clone()?),
             Err(_) => Err(Error::Unavailable {
@@ -62,7 +61,7 @@ impl ReadIndex {
         }
     }
 
-    /// From here on newcomers need a request of their own: this one is about to be sent.
+    /// Closes the batch before it is sent, so that later readers start a new one.
     fn close_batch(&self, shared: &SharedRequest) {
         let mut waiting = self.waiting.lock();
         if waiting

@@ -1,8 +1,7 @@
-//! Guarded transactions: all guards hold and all operations are applied, or the state of the guarded keys comes back.
+//! Conditional transactions: either all guards hold and all operations apply, or the guarded keys' values are returned.
 //!
-//! It does not merge or decide; the registry recomputes and tries again. Invariant: an answer of `Applied` means that
-//! this transaction, and not a lookalike of another writer, changed the store: after a lost answer the repeated
-//! transaction is refused by its own first run, and is recognised by the bytes it wrote.
+//! Invariant: `Applied` means that this transaction changed the store. A retry after a lost response fails its guard,
+//! and is recognized as applied by the bytes it wrote.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use corten_proto::etcd::etcdserverpb::{self as pb, compare, request_op, response
 
 use super::{Error, Revision, Store, Stored, number_of, revision_of};
 
-/// What must be true for the transaction to be applied.
+/// A precondition of a transaction.
 #[derive(Debug, Clone)]
 pub enum Guard {
     /// The key does not exist.
@@ -28,7 +27,7 @@ impl Guard {
     }
 }
 
-/// What the transaction does.
+/// An operation of a transaction.
 #[derive(Debug, Clone)]
 pub enum Op {
     /// Writes a key; with a time to live it expires.
@@ -41,7 +40,7 @@ pub enum Op {
     Delete { key: String },
 }
 
-/// Guards and operations. The first guard and the first operation speak of the object that the transaction is about.
+/// Guards and operations. The first of each concerns the primary object.
 #[derive(Debug, Clone, Default)]
 pub struct Txn {
     pub guards: Vec<Guard>,
@@ -83,7 +82,7 @@ impl Txn {
         }
     }
 
-    /// Adds the guards and operations of another transaction behind this one's.
+    /// Appends another transaction's guards and operations.
     pub fn and(mut self, other: Self) -> Self {
         self.guards.extend(other.guards);
         self.ops.extend(other.ops);
@@ -91,12 +90,12 @@ impl Txn {
     }
 }
 
-/// How a transaction ended.
+/// The result of a transaction.
 #[derive(Debug, Clone)]
 pub enum Committed {
     /// Everything was applied, at this revision.
     Applied(Revision),
-    /// Nothing was: the present state of each guarded key, in the order of the guards.
+    /// A guard failed. Has the current value of each guarded key, in guard order.
     Refused(Vec<Option<Stored>>),
 }
 
@@ -154,8 +153,8 @@ async fn send(
         .await
 }
 
-/// Whether the refusal is the echo of an earlier attempt of the same transaction. Values carry a fresh uid or a
-/// revision-guarded change, and encrypted ones a random nonce: equal bytes under a newer revision are this write.
+/// Whether the guard failed because an earlier attempt of this transaction succeeded. Values have a fresh UID, a
+/// revision-guarded change or a random nonce, so equal bytes identify the write.
 fn was_mine(
     request: &pb::TxnRequest,
     current: Option<&corten_proto::etcd::mvccpb::KeyValue>,

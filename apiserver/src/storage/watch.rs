@@ -13,9 +13,9 @@ use tonic::Streaming;
 use super::{Error, Revision, Store, number_of, prefix_end, revision_of};
 use crate::storage::crypt::CryptError;
 
-/// Progress requests in flight; more would tell nothing new.
+/// Maximum number of queued progress requests; more would be redundant.
 const REQUESTS_MAX: usize = 8;
-/// Metadata by which the store ends the watch of a member that has lost its leader: such a member tells nothing new.
+/// gRPC metadata that makes a member close the watch when it loses its leader.
 const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
 
 /// One changed key.
@@ -23,11 +23,11 @@ const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
 pub struct Change {
     pub key: String,
     pub revision: Revision,
-    /// None: the key was deleted. A value that cannot be decrypted is the reader's to skip: it must not end the watch.
+    /// `None` if the key was deleted. The reader skips an undecryptable value, which must not close the watch.
     pub value: Option<Result<Bytes, CryptError>>,
 }
 
-/// What the store reports at once.
+/// One watch response.
 #[derive(Debug)]
 pub enum Batch {
     /// Changes in revision order; never a part of one revision.
@@ -78,7 +78,7 @@ impl Watcher {
         })
     }
 
-    /// Where to ask the store for a progress report; full means that one is under way.
+    /// A handle for requesting progress notifications.
     pub fn progress_requests(&self) -> ProgressRequests {
         ProgressRequests {
             requests: self.requests.clone(),
@@ -111,7 +111,7 @@ impl Watcher {
                 let changes = response.events.into_iter().map(|event| self.change(event));
                 return Ok(Batch::Changes(changes.collect::<Result<_, _>>()?));
             }
-            // The answer to the creation carries the revision of a member that may not have sent older events yet.
+            // The creation response is not progress: older events may still follow it.
             if !response.created {
                 let header = response.header.ok_or(Error::Malformed { what: "header" })?;
                 return Ok(Batch::Progress(revision_of(header.revision)));
@@ -150,19 +150,19 @@ fn leader_required<T>(message: T) -> tonic::Request<T> {
     request
 }
 
-/// Asks the store how far the watch has come.
+/// Requests progress notifications on a watch.
 #[derive(Clone)]
 pub struct ProgressRequests {
     requests: mpsc::Sender<pb::WatchRequest>,
 }
 
 impl ProgressRequests {
-    /// Asks; the answer arrives in the watch as [`Batch::Progress`].
+    /// Sends a request; the notification arrives as [`Batch::Progress`].
     pub fn ask(&self) {
         let request = pb::WatchRequest {
             request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
         };
-        // A full queue already holds the same question.
+        // A full queue already has the same request.
         let _ = self.requests.try_send(request);
     }
 }

@@ -1,4 +1,4 @@
-//! The server on upstream's etcd instead of our store: nobody who has data in one is locked in, or out.
+//! Tests the server against upstream's etcd, so that existing etcd clusters remain usable.
 //!
 //! etcd is found by `CORTEN_ETCD` or as `etcd-3.6` in the PATH; the test fails without one.
 
@@ -19,7 +19,7 @@ struct Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

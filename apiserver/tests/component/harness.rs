@@ -33,7 +33,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Channel;
 
-/// Longer than anything here takes on a loaded machine.
+/// Timeout for any wait, sized for a loaded machine.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 /// Names of the certificate files, of the users, and of their groups.
@@ -59,7 +59,7 @@ impl Drop for Api {
     }
 }
 
-/// What came back.
+/// A buffered HTTP response.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) code: u16,
@@ -139,7 +139,7 @@ impl Api {
         ResourcesClient::new(self.channels[user].clone()).max_decoding_message_size(64 << 20)
     }
 
-    /// A TLS connection that has said nothing yet.
+    /// An open TLS connection with no request sent.
     pub(crate) async fn tls(&self, user: &str, h2: bool) -> TlsStream<TcpStream> {
         let path =
             |name: &str, end: &str| -> PathBuf { self.dir.path().join(format!("{name}.{end}")) };
@@ -159,7 +159,7 @@ impl Api {
             .expect("a handshake")
     }
 
-    /// The same without a client certificate.
+    /// A TLS connection without a client certificate.
     pub(crate) async fn tls_without_certificate(&self) -> TlsStream<TcpStream> {
         let mut roots = rustls::RootCertStore::empty();
         let pem = CertificateDer::from_pem_file(self.dir.path().join("ca.crt"));
@@ -223,7 +223,7 @@ impl Api {
             .expect("an answer in time")
     }
 
-    /// The value of a metric, as it stands in /metrics with its labels; 0 when it is not there.
+    /// The value of a series, named with its labels as in /metrics; 0 if it is absent.
     pub(crate) async fn metric(&self, name: &str) -> f64 {
         let response = self.admin.handle("/metrics", None).expect("known");
         let body = response.into_body().collect().await.expect("a body");
@@ -246,7 +246,7 @@ pub(crate) fn request(method: &str, path: &str, media_type: &str, body: Body) ->
         .expect("a request")
 }
 
-/// Asks until there is an answer.
+/// Polls until the closure returns a value.
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let asked = async {
         loop {
@@ -278,7 +278,7 @@ pub(crate) fn target(
     })
 }
 
-/// A ConfigMap of about so many bytes.
+/// A ConfigMap of about `bytes`.
 pub(crate) fn config_map(name: &str, bytes: usize) -> Value {
     json!({"metadata": {"name": name}, "data": {"x": "y".repeat(bytes)}})
 }

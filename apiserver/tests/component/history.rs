@@ -1,4 +1,4 @@
-//! What the watch cache remembers stays within its budget, and a watcher that does not read is cut without harm to others.
+//! Tests that history stays within its budget and a stalled watcher is terminated without affecting others.
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ async fn big_objects_that_change_often_stay_within_the_budget() {
     assert!(live <= 17.0 * MIB, "{live}");
     assert!(api.metric(CUT_SLOW).await + api.metric(CUT_BUDGET).await >= 1.0);
 
-    // The one that did not read hears so, with the code that makes clients list again.
+    // The stalled watcher gets the error that makes clients relist.
     let mut stalled = stalled;
     let ended = async {
         loop {

@@ -1,4 +1,4 @@
-//! The real kubectl against the real server: what people type first.
+//! Tests of common kubectl commands against the server.
 //!
 //! The binary is taken from `CORTEN_KUBECTL` or the PATH; the tests fail without one.
 
@@ -87,7 +87,7 @@ fn write_kubeconfig(api: &Api, user: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_server_is_and_offers() {
+async fn kubectl_shows_server_information_and_resources() {
     let cluster = Cluster::start().await;
     let version = cluster.ok("admin", "version -o json").await;
     assert!(version.contains("v1.35.0+corten."), "{version}");
@@ -153,7 +153,7 @@ async fn what_the_server_is_and_offers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::too_many_lines, reason = "one story, in order")]
-async fn who_may_do_what() {
+async fn kubectl_requests_follow_rbac() {
     let cluster = Cluster::start().await;
     let forbidden = cluster.fails("dev", "get pods").await;
     assert!(
@@ -236,7 +236,7 @@ async fn who_may_do_what() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn applies_on_the_server_know_whose_field_is_whose() {
+async fn server_side_apply_tracks_field_ownership() {
     let cluster = Cluster::start().await;
     let file = cluster.api.dir().join("map.yaml");
     let write = |value: &str| {
@@ -271,7 +271,7 @@ async fn applies_on_the_server_know_whose_field_is_whose() {
         .ok("admin", "get configmap m --show-managed-fields -o jsonpath={.metadata.managedFields[*].manager}")
         .await;
     assert_eq!(managers, "kubectl kubectl-patch");
-    // What was made by the client's own apply moves over without a fight.
+    // An object from client-side apply migrates without conflicts.
     let old = cluster.api.dir().join("old.yaml");
     std::fs::write(
         &old,

@@ -1,6 +1,6 @@
-//! The API server as a whole over an in-memory store, in one process: real sockets, real TLS, the gRPC service.
+//! Component tests: the whole API server over an in-memory store, with real sockets and TLS.
 //!
-//! Nothing imitates the API. Invariant: each test owns its server, its certificates and its folder.
+//! Each test has its own server, certificates and directory.
 
 mod etcd;
 mod harness;

@@ -1,5 +1,4 @@
-//! The store goes away: reads and writes are answered 503 within a bounded time, however many wait, and all is well again when
-//! it comes back.
+//! Tests of a store outage: requests fail with 503 in limited time, and the server recovers afterwards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +13,10 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::harness::{Api, config_map, until};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// The patience of one request with the store, and some seconds for a loaded machine.
+/// The store's retry timeout plus a margin for a loaded machine.
 const DEADLINE: Duration = Duration::from_secs(16);
 
-/// A store on a socket behind a line that can be cut: bytes then go nowhere, as when packets are dropped.
+/// A TCP link to the store that can be partitioned, which silently drops bytes.
 struct Link {
     address: std::net::SocketAddr,
     cut: Arc<AtomicBool>,
@@ -99,7 +98,7 @@ async fn pump(
     cut: Arc<AtomicBool>,
 ) {
     let mut buffer = vec![0; 64 << 10];
-    // What was lost while the line was cut cannot be made up for: the connection is dead from then on.
+    // A connection that has lost bytes stays dead.
     let mut dead = false;
     loop {
         let Ok(count @ 1..) = from.read(&mut buffer).await else {
@@ -113,7 +112,7 @@ async fn pump(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_the_store_every_request_is_answered_in_time() {
+async fn requests_fail_in_time_during_a_store_outage() {
     let line = Link::start().await;
     let url = format!("http://{}", line.address);
     let api = Api::build(|config| config.store_endpoints = vec![url], None).await;
@@ -133,7 +132,7 @@ async fn without_the_store_every_request_is_answered_in_time() {
         2 => api.rest("jane", "POST", MAPS, Some(&map)),
         _ => api.rest("jane", "DELETE", &one, None),
     });
-    // One comes while these wait; it does not wait for two patiences.
+    // A request that arrives during the wait must not wait for two timeouts.
     let late = async {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let begin = Instant::now();
@@ -152,7 +151,7 @@ async fn without_the_store_every_request_is_answered_in_time() {
         assert_eq!(status["reason"], "ServiceUnavailable", "{status}");
         assert_eq!(answer.headers["retry-after"], "1");
     }
-    // What the cache may answer, it still does.
+    // Reads that allow stale data are still served from the cache.
     let cached = format!("{MAPS}?resourceVersion=0");
     assert_eq!(api.rest("jane", "GET", &cached, None).await.code, 200);
 

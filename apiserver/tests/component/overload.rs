@@ -1,5 +1,4 @@
-//! More requests than the server works on at once: 429 with Retry-After for those that do not fit, and nobody else is touched,
-//! by priority and fairness and by the fixed bounds that hold without it.
+//! Overload tests, with priority and fairness and with max-in-flight limits: only excess requests get 429.
 
 use bytes::Bytes;
 use corten_apiserver::config::Config;
@@ -53,7 +52,7 @@ fn creation(object: &Value) -> pb::CreateRequest {
     }
 }
 
-/// Jane's requests get a level of one seat and one place to wait; returns the uid of the schema.
+/// Gives jane a level with one seat and a queue length of one. Returns the schema's UID.
 async fn narrow_for_jane(api: &Api) -> String {
     const GROUP: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
     let level = json!({
@@ -106,7 +105,7 @@ async fn narrow_for_jane(api: &Api) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_level_that_is_full_refuses_its_own_requests_only() {
     let api = Api::start(|config| {
-        // Enough for every level to have one that it does not lend.
+        // Enough forevery level to have a non-lendable seat.
         config.max_requests_inflight = Some(20);
         config.max_mutating_requests_inflight = Some(0);
     })
@@ -118,7 +117,7 @@ async fn a_level_that_is_full_refuses_its_own_requests_only() {
         answer.headers["x-kubernetes-pf-flowschema-uid"],
         uid.as_str()
     );
-    // Many watches, begun one after another, hold nothing.
+    // Established watches hold no seats.
     let mut watches = Vec::new();
     for _ in 0..5 {
         let mut sender = api.h1("jane").await;
@@ -165,23 +164,23 @@ async fn a_level_that_is_full_refuses_its_own_requests_only() {
     }
     assert_eq!(api.rest("nobody", "GET", "/livez", None).await.code, 200);
 
-    // Whoever waits comes to his turn when the slow one goes away.
+    // The queued request runs when the slow one disconnects.
     held.abort();
     drop((holder, parts));
     assert!(waits.await.expect("no panic").is_ok());
     assert_eq!(api.rest("jane", "GET", MAPS, None).await.code, 200);
 }
 
-/// Without priority and fairness, and with one place for writers.
+/// Disables priority and fairness and allows one write in flight.
 fn one_writer(config: &mut Config) {
     config.enable_priority_and_fairness = Some(false);
     config.max_mutating_requests_inflight = Some(1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_does_not_fit_is_told_when_to_come_back() {
+async fn excess_requests_get_retry_after() {
     let api = Api::start(one_writer).await;
-    // One writer that does not come to its end holds the only place.
+    // An unfinished write holds the only slot.
     let (parts, body) = slow_body();
     let mut holder = api.h1("jane").await;
     let held = holder.send_request(request("POST", MAPS, "application/json", body));
@@ -192,7 +191,7 @@ async fn whoever_does_not_fit_is_told_when_to_come_back() {
     })
     .await;
 
-    // Four may wait for a moment, the others are refused at once; in the end all are.
+    // Four requests wait briefly and the others fail at once; all are rejected eventually.
     let map = config_map("refused", 1);
     let more = (0..12).map(|_| api.rest("jane", "POST", MAPS, Some(&map)));
     for answer in join_all(more).await {
@@ -206,7 +205,7 @@ async fn whoever_does_not_fit_is_told_when_to_come_back() {
         .expect_err("no room");
     assert_refused_by_grpc(&refused);
 
-    // Readers, administrators, watches and health checks have nothing to do with it.
+    // Reads, administrators, watches and health checks are unaffected.
     assert_eq!(api.rest("jane", "GET", MAPS, None).await.code, 200);
     let made = api
         .rest("admin", "POST", MAPS, Some(&config_map("a", 1)))
@@ -214,7 +213,7 @@ async fn whoever_does_not_fit_is_told_when_to_come_back() {
     assert_eq!(made.code, 201);
     assert_eq!(api.rest("nobody", "GET", "/livez", None).await.code, 200);
 
-    // The slow one comes to its end, and there is room again.
+    // The slow write completes and frees the slot.
     let rest = json!({"metadata": {"name": "slow"}}).to_string();
     parts
         .send(Bytes::from(rest[1..].to_owned()))
@@ -231,7 +230,7 @@ async fn whoever_does_not_fit_is_told_when_to_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watches_take_no_place() {
+async fn watches_use_no_in_flight_slot() {
     let api = Api::start(|config| {
         config.enable_priority_and_fairness = Some(false);
         config.max_requests_inflight = Some(1);
@@ -250,7 +249,7 @@ async fn watches_take_no_place() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_goes_away_gives_its_place_back() {
+async fn a_disconnect_frees_the_in_flight_slot() {
     let api = Api::start(one_writer).await;
     for _ in 0..3 {
         let (parts, body) = slow_body();
@@ -269,7 +268,7 @@ async fn a_client_that_goes_away_gives_its_place_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_name_the_schema_and_the_level_that_let_them_in() {
+async fn responses_identify_the_flow_schema_and_priority_level() {
     let api = Api::start(|_| {}).await;
     let flow_control = "/apis/flowcontrol.apiserver.k8s.io/v1";
     for (header, resource) in [

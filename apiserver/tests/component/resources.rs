@@ -1,4 +1,4 @@
-//! The gRPC service `corten.api.v1.Resources`: who may call it, every verb, its errors, and watches to their end.
+//! Tests of the gRPC service: access control, verbs, errors and watches.
 
 use base64::Engine;
 use corten_apiserver::http::request::full;
@@ -42,7 +42,7 @@ fn assert_status(status: &Status, code: Code, http: u16, reason: &str) {
     assert_eq!(api_status["message"], status.message());
 }
 
-/// The head of the answer to a Get on a connection without a client certificate.
+/// The response metadata of a Get without a client certificate.
 async fn get_without_certificate(
     api: &Api,
     message: &pb::GetRequest,
@@ -61,7 +61,7 @@ async fn get_without_certificate(
     let response = sender.send_request(request).await.expect("an answer");
     let (head, body) = response.into_parts();
     let body = body.collect().await.expect("a body");
-    // Refused before the method: in the head. Refused by it: behind the body.
+    // The filter chain reports errors in the headers, a method in the trailers.
     let mut all = head.headers;
     all.extend(body.trailers().cloned().unwrap_or_default());
     all
@@ -87,7 +87,7 @@ async fn get(client: &mut Client, name: &str) -> Result<Value, Status> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_gets_in_without_a_rule() {
+async fn grpc_calls_are_denied_by_default() {
     let api = Api::start(|_| {}).await;
     let mut nobody = api.grpc("nobody");
     let refused = create(&mut nobody, &config_map("a", 1))
@@ -109,7 +109,7 @@ async fn nobody_gets_in_without_a_rule() {
     let refused = nobody.watch(watch).await.expect_err("refused");
     assert_status(&refused, Code::PermissionDenied, 403, "Forbidden");
 
-    // A connection that proves nobody gets nothing but health and version, whatever token it makes up.
+    // Without a certificate the call is rejected, with or without a forged token.
     for token in [None, Some("Bearer forged")] {
         let message = pb::GetRequest {
             target: maps("a"),
@@ -126,7 +126,7 @@ async fn nobody_gets_in_without_a_rule() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::too_many_lines, reason = "one object's life, in order")]
-async fn every_verb() {
+async fn every_verb_works_over_grpc() {
     let api = Api::start(|_| {}).await;
     let mut client = api.grpc("jane");
     let created = create(&mut client, &config_map("a", 1))
@@ -240,7 +240,7 @@ async fn every_verb() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_refusal_carries_its_status() {
+async fn every_error_carries_its_status() {
     let api = Api::start(|_| {}).await;
     let mut client = api.grpc("jane");
     create(&mut client, &config_map("a", 1))
@@ -281,7 +281,7 @@ async fn every_refusal_carries_its_status() {
         matches!(api_status(&large)["code"].as_u64(), Some(413 | 422)),
         "{large}"
     );
-    // Beyond the message limit the transport itself refuses, without a Status.
+    // Beyond the message limit the transport itself rejects, without a Status.
     let huge = create(&mut client, &config_map("huge", 8 << 20)).await;
     assert_eq!(
         huge.expect_err("over the message limit").code(),
@@ -321,7 +321,7 @@ impl Follow {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_begins_with_the_state_and_resumes_behind_a_revision() {
+async fn a_watch_sends_the_initial_state_and_resumes_after_a_revision() {
     let api = Api::start(|_| {}).await;
     let mut client = api.grpc("jane");
     let first = create(&mut client, &config_map("a", 1))
@@ -362,7 +362,7 @@ async fn a_watch_begins_with_the_state_and_resumes_behind_a_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_is_told_how_far_it_is_while_nothing_happens() {
+async fn an_idle_watch_gets_bookmarks() {
     let api = Api::start(|_| {}).await;
     let mut client = api.grpc("jane");
     let mut watch = Follow::from(&mut client, "", "nothing=here")
@@ -374,7 +374,7 @@ async fn a_watch_is_told_how_far_it_is_while_nothing_happens() {
     create(&mut client, &config_map("a", 1))
         .await
         .expect("created");
-    // The change is not selected; the revision moves all the same, within the interval of bookmarks.
+    // The change does not match, but the next bookmark still advances the revision.
     let mark = watch.next().await;
     assert_eq!(mark.r#type(), Type::Bookmark);
     assert!(!mark.initial_events_end && mark.object.is_empty());
@@ -382,7 +382,7 @@ async fn a_watch_is_told_how_far_it_is_while_nothing_happens() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revision_that_is_forgotten_is_410() {
+async fn an_expired_revision_is_410() {
     let api = Api::start(|config| config.watch_cache_budget = Some(16)).await;
     let mut client = api.grpc("jane");
     let first = create(&mut client, &config_map("a", 900 << 10))

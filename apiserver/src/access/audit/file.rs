@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::Settings;
 
-/// Lines that are written at once.
+/// Maximum number of lines per write.
 const BATCH: usize = 256;
 
 /// Writes lines until shutdown, then what is left in the queue.

@@ -1,4 +1,4 @@
-//! What is written down, and the file's rotation.
+//! Tests of audit events and file rotation.
 
 use http::Method;
 
@@ -24,7 +24,7 @@ fn info(method: &Method, uri: &str) -> RequestInfo {
 }
 
 #[test]
-fn one_line_of_audit_v1() {
+fn an_event_is_one_audit_v1_line() {
     let info = info(
         &Method::PUT,
         "/apis/apps/v1/namespaces/n/deployments/d/scale",
@@ -46,7 +46,7 @@ fn one_line_of_audit_v1() {
 }
 
 #[test]
-fn noise() {
+fn routine_requests_are_not_logged() {
     let jane = User::authenticated("jane", ["dev"]);
     let scheduler = User::authenticated("system:kube-scheduler", Vec::<String>::new());
     let account = User::authenticated("system:serviceaccount:a:b", Vec::<String>::new());

@@ -1,7 +1,7 @@
-//! Bearer tokens out of headers, and the few static ones.
+//! Extracts bearer tokens from headers and looks up static tokens.
 //!
-//! What a token means is decided by `tokens`; this only finds it. Invariant: the comparison with static tokens takes the
-//! same time whether they differ early or late, by comparing digests.
+//! Service account tokens are verified in `tokens`. Invariant: static tokens are compared by digest, so timing does not
+//! reveal a matching prefix.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::access::user::User;
 /// Browsers cannot set headers on WebSockets, so a token may come as a subprotocol with this prefix.
 const PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// What the headers say about credentials.
+/// The credentials found in the headers.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found {
-    /// Nothing.
+    /// No credentials.
     Nothing,
     /// A bearer token.
     Token(String),
-    /// An Authorization header of a scheme that is not served.
+    /// An Authorization header with an unsupported scheme.
     Other,
 }
 
@@ -55,13 +55,13 @@ pub fn find(headers: &HeaderMap) -> Found {
     }
 }
 
-/// Takes tokens out of the offered subprotocols: they are for this server, not for whom the stream goes on to.
+/// Removes tokens from the offered WebSocket subprotocols, so that they are not forwarded to a backend.
 pub fn strip(headers: &mut HeaderMap) {
     let name = http::header::SEC_WEBSOCKET_PROTOCOL;
     if !headers.contains_key(&name) {
         return;
     }
-    // What is not text names no protocol, and may hide a token from the comparison.
+    // Non-ASCII values are dropped: they name no protocol and could hide a token.
     let offered: Vec<String> = headers
         .get_all(&name)
         .iter()

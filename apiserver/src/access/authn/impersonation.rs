@@ -1,7 +1,6 @@
-//! Acting as somebody else: `Impersonate-*` headers, each checked by authorization.
+//! Impersonation (`kubectl --as`): each `Impersonate-*` header is authorized separately.
 //!
-//! It is for people and tests (`kubectl --as`), not for components. Invariant: the resulting identity holds only what
-//! headers asked for and rules allowed; nothing of the real user leaks into it.
+//! Invariant: the resulting identity has only attributes that were requested and allowed, and none of the real user's.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +18,7 @@ const HEADER_UID: &str = "impersonate-uid";
 const HEADER_EXTRA: &str = "impersonate-extra-";
 const GROUP_AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// The wanted identity, `None` when no header asks for one.
+/// The impersonated user, or `None` without impersonation headers. Fails with 403 if it is not allowed.
 pub fn resolve(
     headers: &HeaderMap,
     user: &User,
@@ -125,7 +124,7 @@ fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
     }))
 }
 
-/// Takes the headers away, so that nothing behind can read them as facts.
+/// Removes the impersonation headers, so that no handler or backend trusts them.
 pub fn strip(headers: &mut HeaderMap) {
     let found: Vec<_> = headers
         .keys()

@@ -1,4 +1,4 @@
-//! Tables of headers and the identities that they prove.
+//! Table tests of authentication and impersonation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ fn bearer_tokens() {
 }
 
 #[tokio::test]
-async fn who_is_asking() {
+async fn credentials_determine_the_user() {
     let mut static_tokens = StaticTokens::default();
     static_tokens.add(
         "secret",
@@ -112,7 +112,7 @@ async fn who_is_asking() {
 }
 
 #[test]
-fn a_certificate_without_a_name_proves_nothing() {
+fn a_certificate_without_a_common_name_has_no_user() {
     assert!(
         Peer::of_certificate(&PeerIdentity::default(), None)
             .user
@@ -224,7 +224,7 @@ fn impersonation() {
 }
 
 #[test]
-fn a_token_offered_as_a_subprotocol_went_on_to_the_node_agent() {
+fn tokens_are_stripped_from_websocket_subprotocols() {
     let token = "base64url.bearer.authorization.k8s.io.YWJj";
     let both = format!("{token}, v5.channel.k8s.io,v4.channel.k8s.io");
     let rows: &[(&[&str], Option<&str>)] = &[

@@ -1,8 +1,7 @@
-//! Nobody grants what he does not hold: checks on writes of roles and bindings.
+//! Prevents privilege escalation through writes of RBAC roles and bindings.
 //!
-//! Called by admission for the group rbac.authorization.k8s.io, after ordinary authorization. It does not decide who
-//! may write roles at all. Invariant: a user can widen his own or anybody's rights only within his own, or with the
-//! explicit verbs `escalate` (on the role) and `bind` (on the role referred to).
+//! Admission calls it after ordinary authorization. Invariant: users can grant only permissions that they have, unless
+//! they have the verb `escalate` (on the role) or `bind` (on the referenced role).
 
 use serde_json::Value;
 
@@ -10,13 +9,13 @@ use crate::access::authz::policy::{Policy, Rule, rules_of};
 use crate::access::authz::{Attributes, Authorizer, rbac};
 use crate::access::user::User;
 
-/// The API group of the objects in question.
+/// The RBAC API group.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// A write as admission sees it.
 #[derive(Debug, Clone, Copy)]
 pub struct Write<'a> {
-    /// Who writes.
+    /// The requesting user.
     pub user: &'a User,
     /// roles, clusterroles, rolebindings or clusterrolebindings.
     pub resource: &'a str,
@@ -30,7 +29,7 @@ pub struct Write<'a> {
     pub new: &'a Value,
 }
 
-/// `Err` holds the text behind `... is forbidden: `.
+/// Checks a write. The error is the text that follows `... is forbidden: `.
 pub fn check(
     policy: &Policy,
     authorizer: &dyn Authorizer,
@@ -55,10 +54,10 @@ pub fn check(
     }
 }
 
-/// What a role write grants anew: `None` when nothing has to be proved.
+/// The rules that the author of a role must have; `None` if no check is needed.
 fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option<Vec<Rule>> {
     let rules = rules_of(write.new);
-    // Labels count: by them a role is taken up into aggregated ones.
+    // Label changes count, because labels aggregate a role into others.
     let unchanged = write
         .old
         .is_some_and(|old| changes_only_gc_fields(old, write.new));
@@ -69,7 +68,7 @@ fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option
         return None;
     }
     let mut wanted = rules;
-    // An aggregated role can come to hold anything, so its author must hold everything.
+    // An aggregated role can gain any rule, so its author must have all permissions.
     let aggregates = |role: &Value| !role["aggregationRule"].is_null();
     if aggregates(write.new) || write.old.is_some_and(aggregates) {
         let all = || vec!["*".to_owned()];
@@ -88,7 +87,7 @@ fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option
     Some(wanted)
 }
 
-/// Whether only that changes by which the garbage collector does its work; it holds none of the rights in question.
+/// Whether only fields written by the garbage collector change. It does not have the permissions that the role grants.
 fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
@@ -127,7 +126,7 @@ fn binding_rules_to_prove(
     if unchanged || authorizer.authorize(&attributes).is_allowed() {
         return None;
     }
-    // A role that does not exist yet cannot be judged: only the verb `bind` allows to bind it.
+    // A missing role could later grant anything, so binding it requires `bind` or full permissions.
     Some(policy.rules(role_namespace, name).map_or_else(
         || {
             vec![Rule {
@@ -141,7 +140,7 @@ fn binding_rules_to_prove(
     ))
 }
 
-/// A rule is the product of its lists; a union of rules can cover it only permission by permission.
+/// Expands a rule into single permissions, because several rules together may cover it.
 fn single_permissions(rule: &Rule) -> Vec<Rule> {
     let one = |text: &String| vec![text.clone()];
     let mut out = Vec::new();
@@ -208,7 +207,7 @@ fn covers_url(held: &[String], wanted: &str) -> bool {
 }
 
 fn refusal(user: &User, lacking: &[Rule]) -> String {
-    /// A refusal lists the first few; thousands of lines would help nobody.
+    /// Maximum number of missing permissions listed in the error.
     const SHOWN: usize = 20;
     let groups: Vec<String> = user
         .groups

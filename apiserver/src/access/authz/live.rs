@@ -1,8 +1,8 @@
-//! The authorizer of a running server: super users, then nodes, then RBAC, over indexes that follow the registry.
+//! The server's authorizer: `system:masters`, then the node authorizer, then RBAC.
 //!
-//! It decides from memory alone and is told of changes by tasks that follow the watch cache. Invariant: until the first
-//! full state of every followed resource has arrived, [`Live::synced`] is false and only `system:masters` passes; until the
-//! default rules have arrived too, nobody is told 403 for good.
+//! It decides from in-memory indexes that are fed from the watch cache. Invariant: [`ClusterAuthorizer::synced`] is
+//! false until every watched resource has been listed, and denials are not final until the default rules are loaded
+//! too.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::access::authz::{Attributes, Authorizer, Decision, escalation, rbac};
 use crate::access::user::{GROUP_MASTERS, User};
 use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
 
-/// What is followed: RBAC's objects, and the pods for the node authorizer.
+/// The watched resources: RBAC objects, and pods for the node authorizer.
 pub const FOLLOWED: [Resource; 5] = [
     Resource::rbac("clusterroles"),
     Resource::rbac("clusterrolebindings"),
@@ -30,14 +30,14 @@ pub const FOLLOWED: [Resource; 5] = [
     Resource::core("pods"),
 ];
 
-/// See the module's words.
+/// Authorizes requests by the cluster's current RBAC objects and pods.
 pub struct ClusterAuthorizer {
     policy: ArcSwap<Policy>,
-    /// Serialises writers of `policy`; remembers what each resource holds, so that a reset can remove the rest.
+    /// Serializes writers of `policy`. Tracks each resource's keys, so that a reset can remove stale entries.
     writer: Mutex<KeysByResource>,
     graph: RwLock<Graph>,
     synced: watch::Sender<usize>,
-    /// Rules may be missing that will come without anybody's doing.
+    /// True during startup, while default rules may still be missing.
     loading: AtomicBool,
 }
 
@@ -61,7 +61,7 @@ impl ClusterAuthorizer {
         Arc::new(Self::default())
     }
 
-    /// Starts to follow the registry. Refusals are not final until [`Live::loaded`].
+    /// Starts watching the registry. Denials are not final until [`ClusterAuthorizer::loaded`] is called.
     pub fn start(self: &Arc<Self>, objects: &Arc<dyn Objects>, shutdown: &Shutdown) {
         self.loading.store(true, Ordering::Release);
         for resource in FOLLOWED {
@@ -94,7 +94,7 @@ impl ClusterAuthorizer {
         }
     }
 
-    /// Takes over one change of a followed resource.
+    /// Applies one change of a watched resource.
     pub fn apply(&self, resource: &'static str, change: Change) {
         let mut known = self.writer.lock();
         let present = known.entry(resource).or_default();
@@ -124,27 +124,27 @@ impl ClusterAuthorizer {
         }
     }
 
-    /// From here on a refusal is final.
+    /// Marks the rules as loaded, which makes denials final.
     pub fn loaded(&self) {
         self.loading.store(false, Ordering::Release);
     }
 
-    /// Whether an object of a followed resource has arrived.
+    /// Whether the object has been indexed.
     pub fn has(&self, resource: &'static str, namespace: &str, name: &str) -> bool {
         let known = self.writer.lock();
         let key = (namespace.to_owned(), name.to_owned());
         known.get(resource).is_some_and(|held| held.contains(&key))
     }
 
-    /// Whether every followed resource has been seen whole.
+    /// Whether every watched resource has been listed once.
     pub fn synced(&self) -> bool {
         *self.synced.borrow() >= FOLLOWED.len()
     }
 
-    /// Returns when [`Live::synced`] is true.
+    /// Returns when [`ClusterAuthorizer::synced`] is true.
     pub async fn wait_synced(&self) {
         let mut progress = self.synced.subscribe();
-        // The sender lives as long as `self`, so this cannot fail while somebody waits.
+        // Cannot fail: the sender lives as long as `self`.
         drop(progress.wait_for(|count| *count >= FOLLOWED.len()).await);
     }
 
@@ -194,7 +194,7 @@ impl Authorizer for ClusterAuthorizer {
     }
 }
 
-/// What `system:masters` may do, in RBAC's words.
+/// The permissions of `system:masters` as RBAC rules.
 fn everything() -> Vec<Rule> {
     let all = || vec!["*".to_owned()];
     vec![

@@ -1,9 +1,8 @@
-//! The node authorizer: an agent reaches what its own pods refer to, and nothing else.
+//! The node authorizer: a node agent can access only the objects that its pods reference.
 //!
-//! A graph node -> pods -> secrets, config maps, claims, service accounts is kept up from the pods' watch; the rest of
-//! an agent's rights is a fixed list of rules. What an agent writes into objects is checked by `restriction` at
-//! admission. Invariant: an edge exists exactly as long as a pod bound to the node has it, so a stolen node
-//! certificate opens only what was scheduled to that node.
+//! A graph from nodes through pods to Secrets, ConfigMaps, claims and service accounts is built from the pod watch.
+//! Other permissions are a fixed list of rules, and `restriction` checks the content of writes. Invariant: an edge
+//! exists only while a pod bound to the node has the reference, which limits what a stolen node certificate exposes.
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,21 +14,21 @@ use crate::access::authz::policy::Rule;
 use crate::access::authz::{Attributes, Decision, rbac};
 
 type PodKey = (String, String);
-/// What kind, in which namespace, which name.
+/// Kind, namespace and name of a referenced object.
 type Reference = (Referent, String, String);
 
-/// Which node may see what, by way of which pods.
+/// The objects that each node's pods reference.
 #[derive(Debug, Default)]
 pub struct Graph {
     pods: HashMap<PodKey, (String, HashSet<Reference>)>,
     nodes: HashMap<String, HashMap<Reference, usize>>,
 }
 
-/// Mirror pods are written by the agent itself: their references would let it widen its own rights.
+/// References of mirror pods are ignored: the agent writes them and could widen its own permissions.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 impl Graph {
-    /// Takes over the present state of a pod.
+    /// Adds or updates a pod.
     pub fn set_pod(&mut self, pod: &Value) {
         let namespace = text(&pod["metadata"]["namespace"]);
         let name = text(&pod["metadata"]["name"]);
@@ -56,7 +55,7 @@ impl Graph {
         );
     }
 
-    /// Forgets a pod.
+    /// Removes a pod and its edges.
     pub fn remove_pod(&mut self, namespace: &str, name: &str) {
         let Some((node, references)) = self.pods.remove(&(namespace.to_owned(), name.to_owned()))
         else {
@@ -93,7 +92,7 @@ impl Graph {
     }
 }
 
-/// What a pod with this spec in this namespace refers to.
+/// The objects that a pod spec references.
 pub(super) fn references_of(spec: &Value, namespace: &str) -> HashSet<Reference> {
     let found = corten_api::references::references_of(spec).into_iter();
     found
@@ -101,7 +100,7 @@ pub(super) fn references_of(spec: &Value, namespace: &str) -> HashSet<Reference>
         .collect()
 }
 
-/// Decides for members of `system:nodes`; has no opinion on anybody else.
+/// Decides for members of `system:nodes`; has no opinion on other users.
 pub fn authorize(graph: &Graph, attributes: &Attributes<'_>) -> Decision {
     let Some(node) = attributes.user.node_name() else {
         return Decision::NoOpinion(String::new());
@@ -198,9 +197,9 @@ impl NodeRequest<'_> {
     fn node_object(&self) -> Decision {
         let asked = self.attributes;
         match (asked.verb, asked.subresource) {
-            // Whether it is the own node is decided at admission, which sees the name of a new object too.
+            // Admission checks that it is the agent's own Node, because only it sees the name of a new object.
             ("create" | "update" | "patch", "") | ("update" | "patch", "status") => allow(),
-            // All of them: the agent routes to the pods of every other node. Node objects hold nothing secret.
+            // All Nodes are readable: the agent needs routes to their pods, and they contain no secrets.
             ("get" | "list" | "watch", "") => allow(),
             _ => no_opinion(""),
         }
@@ -227,7 +226,7 @@ impl NodeRequest<'_> {
 
     fn selects_own_pods(&self) -> bool {
         let text = self.attributes.field_selector.unwrap_or_default();
-        // Read as the registry reads it: a comma may be escaped and then belongs to a value.
+        // Use the registry's parser: an escaped comma is part of a value.
         FieldSelector::parse(text)
             .is_ok_and(|selector| selector.required_value("spec.nodeName") == Some(self.node))
     }

@@ -1,8 +1,7 @@
-//! The RBAC objects, indexed by the subjects that they bind.
+//! RBAC objects, indexed by subject. `rbac` matches requests against them.
 //!
-//! It holds what Role, ClusterRole, RoleBinding and ClusterRoleBinding say and nothing else; matching a request is
-//! `rbac`'s part. A [`Policy`] is a persistent value: cloning it is cheap, so readers keep a consistent snapshot while
-//! one writer prepares the next. Invariant: the subject index names exactly the bindings that are stored.
+//! A [`Policy`] is a persistent data structure: cloning is cheap, so readers keep a consistent snapshot while one
+//! writer builds the next. Invariant: the subject index lists exactly the stored bindings.
 
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ pub struct Rule {
     pub non_resource_urls: Vec<String>,
 }
 
-/// Whom a binding names, service accounts already turned into their user names.
+/// A subject of a binding. Service accounts are represented by their user names.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Subject {
     /// A user name.
@@ -38,9 +37,9 @@ pub enum Subject {
 pub struct Binding {
     /// Empty for a ClusterRoleBinding.
     pub namespace: String,
-    /// Its name.
+    /// The binding's name.
     pub name: String,
-    /// Whom it binds, with the words that an explanation uses for them.
+    /// The subjects, each with its description for decision reasons.
     pub subjects: Vec<(Subject, String)>,
     /// True when it refers to a ClusterRole.
     pub to_cluster_role: bool,
@@ -51,7 +50,7 @@ pub struct Binding {
 /// Namespace (empty for cluster-wide) and name.
 type Key = (String, String);
 
-/// Everything RBAC knows.
+/// A snapshot of all roles and bindings.
 #[derive(Debug, Clone, Default)]
 pub struct Policy {
     roles: HashMap<Key, Arc<[Rule]>>,
@@ -60,7 +59,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Takes over an object of the group rbac.authorization.k8s.io; other objects are ignored.
+    /// Adds or updates an RBAC object; other resources are ignored.
     pub fn set(&mut self, resource: &str, object: &Value) {
         let key = key_of(object);
         match resource {
@@ -82,7 +81,7 @@ impl Policy {
         }
     }
 
-    /// Forgets an object. Cluster-wide and namespaced ones never collide: only the latter have a namespace.
+    /// Removes an object. Cluster-scoped and namespaced keys cannot collide, as only the latter have a namespace.
     pub fn remove(&mut self, resource: &str, namespace: &str, name: &str) {
         let key = (namespace.to_owned(), name.to_owned());
         match resource {

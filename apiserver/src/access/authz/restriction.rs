@@ -1,8 +1,7 @@
-//! NodeRestriction: what a node agent may write into the objects that the node authorizer lets it write.
+//! The NodeRestriction admission plugin: limits the content of writes by node agents. Other users are not affected.
 //!
-//! Called by admission with the old and the new object. It does not decide about anybody who is not a node agent.
-//! Invariant: an agent changes only its own Node, Lease and pods, and cannot give its node labels that attract
-//! workloads meant for others.
+//! Invariant: an agent changes only its own Node, Lease and pods, and cannot set node labels that attract workloads
+//! meant for other nodes.
 
 use corten_api::references::Referent;
 use serde_json::Value;
@@ -13,7 +12,7 @@ use crate::access::user::User;
 /// A write as admission sees it.
 #[derive(Debug, Clone, Copy)]
 pub struct Write<'a> {
-    /// Who writes.
+    /// The requesting user.
     pub user: &'a User,
     /// create, update or delete (patches are updates).
     pub operation: Operation,
@@ -31,7 +30,7 @@ pub struct Write<'a> {
     pub new: Option<&'a Value>,
 }
 
-/// What is done to the object.
+/// The type of write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     /// A new object, or a posted subresource.
@@ -42,7 +41,7 @@ pub enum Operation {
     Delete,
 }
 
-/// `Err` holds the text behind `... is forbidden: `.
+/// Checks a write. The error is the text that follows `... is forbidden: `.
 pub fn check(write: &Write<'_>) -> Result<(), String> {
     let Some(node) = write.user.node_name() else {
         return Ok(());
@@ -110,7 +109,7 @@ fn new_pod(pod: &Value, node: &str) -> Result<(), String> {
             "node {node:?} can only create pods with spec.nodeName set to itself"
         ));
     }
-    // Whatever the pod names would be within the agent's reach as soon as it runs.
+    // The agent could gain access to any object that the pod references.
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
     let named = references_of(&pod["spec"], namespace);
     let first = named.iter().map(|(referent, ..)| *referent).min();
@@ -207,7 +206,7 @@ fn changed_labels(old: &Value, new: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Labels of Kubernetes' own domains are reserved, but for the ones that an agent is meant to set.
+/// Labels in Kubernetes' domains are reserved, except those that a kubelet normally sets.
 fn may_set(label: &str) -> bool {
     const OWN: [&str; 12] = [
         "kubernetes.io/hostname",
@@ -239,7 +238,7 @@ fn may_set(label: &str) -> bool {
     OWN.contains(&label) || within("kubelet.kubernetes.io") || within("node.kubernetes.io")
 }
 
-/// A token for a pod's account is bound to a pod; that the pod runs here is checked where the token is made.
+/// An agent's token must be bound to a pod. The token issuer checks that the pod runs on this node.
 fn token(write: &Write<'_>) -> Result<(), String> {
     let bound = write
         .new

@@ -1,4 +1,4 @@
-//! Tables of questions over small policies and graphs.
+//! Table tests of RBAC, the node authorizer, escalation checks and NodeRestriction.
 
 mod faults;
 
@@ -122,7 +122,7 @@ fn rbac_rules() {
 }
 
 #[test]
-fn masters_pass_and_bindings_end() {
+fn masters_are_allowed_and_removed_bindings_stop_applying() {
     let live = sample();
     let master = User::authenticated("root", ["system:masters"]);
     assert!(allowed(&live, &master, "delete nodes /x"));
@@ -143,7 +143,7 @@ fn masters_pass_and_bindings_end() {
 }
 
 #[test]
-fn refusals_read_as_clients_expect() {
+fn denial_messages_match_upstream() {
     let live = sample();
     let bob = User::authenticated("bob", Vec::<String>::new());
     let status = require(
@@ -175,7 +175,7 @@ fn refusals_read_as_clients_expect() {
 }
 
 #[test]
-fn nobody_grants_what_he_does_not_hold() {
+fn users_cannot_grant_permissions_they_lack() {
     let live = sample();
     let reader = User::authenticated("r", ["readers"]);
     let role = |resource: &str, verb: &str| json!({"metadata": {"name": "new"}, "rules": [{"apiGroups": [""], "resources": [resource], "verbs": [verb]}]});
@@ -246,7 +246,7 @@ fn node_live() -> std::sync::Arc<ClusterAuthorizer> {
     )])
 }
 
-/// Whose question, which, and whether it is allowed.
+/// Requester, request, and whether it is allowed.
 const NODE_QUESTIONS: &[(&str, &str, bool)] = &[
     ("n1", "get secrets a/pull", true),
     ("n1", "get secrets a/env", true),
@@ -411,8 +411,8 @@ fn agents_change_their_own_pods_only() {
 }
 
 #[test]
-fn while_rules_are_loading_nobody_is_refused_for_good() {
-    /// Refuses everybody.
+fn denials_are_retryable_while_rules_are_loading() {
+    /// Denies every request.
     struct Loading(bool);
     impl Authorizer for Loading {
         fn authorize(&self, _: &Attributes<'_>) -> Decision {

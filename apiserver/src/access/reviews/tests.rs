@@ -1,4 +1,4 @@
-//! Reviews and their answers.
+//! Tests of the review APIs.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn access_reviews_give_the_authorizers_answer() {
+async fn access_reviews_return_the_authorizers_decision() {
     let fixture = Fixture::new();
     let pods = |verb: &str| json!({"resourceAttributes": {"verb": verb, "resource": "pods", "namespace": "ns"}});
     let mine = fixture
@@ -118,7 +118,7 @@ async fn access_reviews_give_the_authorizers_answer() {
 }
 
 #[tokio::test]
-async fn rules_tokens_and_oneself() {
+async fn rules_token_and_self_subject_reviews_are_evaluated() {
     let fixture = Fixture::new();
     let rules = fixture
         .ask("SelfSubjectRulesReview", json!({"namespace": "ns"}))

@@ -1,8 +1,8 @@
-//! Tokens without an end, which Secrets of type `kubernetes.io/service-account-token` hold.
+//! Verifies legacy tokens, which do not expire and are stored in `kubernetes.io/service-account-token` Secrets.
 //!
-//! The Secret is what can be taken back: a token is good only while its Secret holds just these bytes and its account is the
-//! one that it was made for. On which day it was last used is written on the Secret, so that unused ones can be found. Here
-//! nothing is issued. Facts: `pkg/serviceaccount/legacy.go` upstream.
+//! A token is valid only while its Secret contains it and its ServiceAccount has the same UID. The date of last use is
+//! recorded in a label on the Secret, so that unused tokens can be found. Upstream reference:
+//! `pkg/serviceaccount/legacy.go`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::{TokenError, Tokens, Verified, accepted, groups_of};
 use crate::access::user::User;
 use crate::objects::Resource;
 
-/// Uids of the Secrets that are being labelled: while the store is away, each would be tried with every request.
+/// UIDs of Secrets with a label update in flight. Prevents one update per request while the store is unavailable.
 pub(super) type Labelling = Arc<Mutex<HashSet<String>>>;
 
 impl Tokens {
@@ -33,7 +33,7 @@ impl Tokens {
         audiences: &[String],
     ) -> Result<Verified, TokenError> {
         let claims = Claims::of_json(claims).ok_or(TokenError::Signature)?;
-        // They name no audience: they are for this server alone.
+        // Legacy tokens have no audience claim and are valid only for the API server.
         let audiences = accepted(audiences, self.audiences.clone())?;
         let secret = self
             .find("secrets", claims.namespace, claims.secret, |secret| {
@@ -48,7 +48,7 @@ impl Tokens {
             .await?
             .ok_or(TokenError::Revoked)?;
         let refused = meta::label(&secret, INVALID_SINCE).is_some_and(|since| !since.is_empty());
-        // That somebody still wants a refused token is worth knowing, too.
+        // Use of an invalidated token is recorded too.
         self.label(secret);
         if refused {
             let secret = format!("{}/{}", claims.namespace, claims.secret);
@@ -82,7 +82,7 @@ impl Tokens {
             let namespace = meta::namespace(&secret).to_owned();
             let written = objects.update(Resource::core("secrets"), &namespace, secret);
             if let Err(error) = written.await {
-                // A conflict, mostly: the next request tries again.
+                // Usually a conflict; the next request retries.
                 tracing::debug!(%error, "failed to record a legacy token's last use on its Secret");
             }
             labelling.lock().remove(&uid);
@@ -90,7 +90,7 @@ impl Tokens {
     }
 }
 
-/// Whether the Secret holds just this token, in a time that does not depend on how much of it is right.
+/// Whether the Secret contains this token, compared in constant time.
 fn holds(secret: &Value, token: &str) -> bool {
     let held = secret["data"]["token"].as_str().unwrap_or_default();
     let held = BASE64.decode(held).unwrap_or_default();

@@ -13,15 +13,15 @@ use crate::access::authz::restriction;
 use crate::access::user::User;
 use crate::objects::Resource;
 
-/// An hour, when the client does not say.
+/// Default token lifetime, in seconds.
 const EXPIRATION_DEFAULT: i64 = 3600;
-/// Shorter tokens would be renewed all the time.
+/// Minimum lifetime in seconds; shorter tokens would need constant renewal.
 const EXPIRATION_MIN: i64 = 600;
-/// What fits into the field.
+/// Maximum lifetime, in seconds.
 const EXPIRATION_MAX: i64 = 1 << 32;
 
 impl Tokens {
-    /// Answers a TokenRequest with the object, its status filled in.
+    /// Issues a token and returns the TokenRequest with its status filled in.
     pub async fn request(
         &self,
         user: &User,
@@ -32,7 +32,7 @@ impl Tokens {
         let accounts = GroupResource::new("", "serviceaccounts");
         self.check_names(namespace, name, &mut request)?;
         check_node(user, name, &request)?;
-        // As new as what the client has seen: the account and the pod may be a moment old. What is read below is as new.
+        // A consistent read, as the account and the pod may be brand new. It also makes the cached reads below current.
         let account = self
             .objects
             .latest(Resource::core("serviceaccounts"), namespace, name)
@@ -211,7 +211,7 @@ impl Tokens {
     }
 }
 
-/// What NodeRestriction says about the request.
+/// Applies NodeRestriction to the request.
 fn check_node(user: &User, name: &str, request: &Value) -> Result<(), Status> {
     let write = restriction::Write {
         user,

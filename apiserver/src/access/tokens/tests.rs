@@ -1,4 +1,4 @@
-//! Tokens from issue to refusal, over a handful of objects.
+//! Tests of issuing and verifying bound tokens.
 
 mod legacy;
 
@@ -124,7 +124,7 @@ async fn a_pods_token_names_everything_it_is_bound_to() {
 }
 
 #[tokio::test]
-async fn a_token_dies_with_what_it_is_bound_to() {
+async fn a_token_is_invalid_once_its_bound_object_is_gone() {
     let fixture = fixture();
     let token = issue(&fixture, bound_to_pod("pod-uid")).await;
     fixture.objects.put(
@@ -185,7 +185,7 @@ async fn time_audience_issuer_and_signature_are_checked() {
 }
 
 #[tokio::test]
-async fn requests_that_must_not_be_served() {
+async fn invalid_token_requests_are_rejected() {
     let fixture = fixture();
     let admin = User::authenticated("admin", ["system:masters"]);
     let n1 = node("n1");
@@ -262,10 +262,10 @@ async fn the_published_key_is_the_signing_key() {
 }
 
 #[tokio::test]
-async fn a_token_for_what_was_just_created_was_refused() {
+async fn tokens_work_for_objects_that_the_cache_has_not_seen() {
     let fixture = fixture();
     let (accounts, pods) = (Resource::core("serviceaccounts"), Resource::core("pods"));
-    // The cache has not seen the account yet, and of the pod only its forerunner.
+    // The cache lacks the account and still has the pod's predecessor.
     let forerunner = json!({
         "metadata": {"namespace": "a", "name": "p", "uid": "old-uid"},
         "spec": {"serviceAccountName": "sa", "nodeName": "n2"},

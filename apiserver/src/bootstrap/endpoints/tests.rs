@@ -1,4 +1,4 @@
-//! Who stands behind the kubernetes Service, as servers come, stay away and leave.
+//! Tests of the `kubernetes` Service's endpoints as servers start, fail and stop.
 
 use std::net::Ipv4Addr;
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use super::*;
 use crate::objects::fake::Fake;
 
-/// Servers that live, as the test says.
+/// A set of live servers controlled by the test.
 #[derive(Default)]
 struct Living(Mutex<BTreeSet<IpAddr>>);
 
@@ -49,7 +49,7 @@ async fn behind(objects: &Fake) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn servers_come_vanish_and_leave() {
+async fn endpoints_follow_the_live_servers() {
     let (objects, living) = (Fake::with(&[]), Arc::<Living>::default());
     let (one, two) = (
         reconciler(&objects, &living, [10, 0, 0, 1]),
@@ -58,7 +58,7 @@ async fn servers_come_vanish_and_leave() {
     one.renew().await.expect("renewed");
     two.renew().await.expect("renewed");
     assert_eq!(behind(&objects).await, ["10.0.0.1", "10.0.0.2"]);
-    // The store's lease ran out, whatever any clock says.
+    // The server's lease has expired.
     living.0.lock().remove(&IpAddr::from([10, 0, 0, 1]));
     two.renew().await.expect("renewed");
     assert_eq!(behind(&objects).await, ["10.0.0.2"]);
@@ -73,7 +73,7 @@ async fn servers_come_vanish_and_leave() {
 }
 
 #[tokio::test]
-async fn a_loopback_address_stands_behind_no_service() {
+async fn a_loopback_address_is_not_published() {
     let (objects, living) = (Fake::with(&[]), Arc::<Living>::default());
     let local = reconciler(&objects, &living, [127, 0, 0, 1]);
     local.renew().await.expect("renewed");

@@ -1,7 +1,7 @@
-//! The roles that upstream gives to its controllers one by one, each bound to a ServiceAccount in `kube-system`.
+//! Upstream's per-controller roles, each bound to a ServiceAccount in `kube-system`.
 //!
-//! Corten's own controllers run as one user with one role (`corten:controllers`). These are here for who binds them, and for
-//! controllers that run beside ours. Invariant: every role has rules, which a test shows.
+//! Corten's controllers share the role `corten:controllers`. These exist for external controllers and for bindings that
+//! reference them.
 
 /// One controller: the name of its ServiceAccount, then its rules, a line each as in the parent. Its role and its binding have
 /// the prefix [`PREFIX`].
@@ -289,5 +289,5 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
     ),
 ];
 
-/// What the names of these roles begin with.
+/// Name prefix of these roles.
 pub(super) const PREFIX: &str = "system:controller:";

@@ -1,6 +1,6 @@
-//! Which flow a request belongs to: FlowSchemas, parsed and matched.
+//! Parses FlowSchemas and matches requests against them.
 //!
-//! Invariant: every request has a flow. What no schema matches goes the way of the catch-all one.
+//! Invariant: every request has a flow; unmatched requests use the catch-all schema.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use crate::http::request::RequestInfo;
 
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
-/// Which object somebody means: the name for people, the uid for answers to clients, who need not know the name.
+/// Identifies a schema or level: by name in metrics, by UID in response headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Id {
     /// Name of the object.
     pub name: Arc<str>,
-    /// Its uid; empty when the server made it up.
+    /// The UID; empty for a synthesized object.
     pub uid: Arc<str>,
 }
 
@@ -32,14 +32,14 @@ impl Id {
     }
 }
 
-/// Where a request goes.
+/// The classification of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flow {
     /// The schema that matched.
     pub schema: Id,
     /// Name of the level it leads to.
     pub level: Arc<str>,
-    /// Tells the flows of a schema apart.
+    /// Distinguishes the flows of a schema.
     pub hash: u64,
 }
 
@@ -51,7 +51,7 @@ pub struct Classifier {
 }
 
 impl Classifier {
-    /// Parses the schemas; those whose level does not exist are set aside, and absent mandatory ones made up.
+    /// Parses the schemas, sets dangling ones aside and synthesizes missing mandatory ones.
     pub(super) fn new(schemas: &[Value], level_exists: impl Fn(&str) -> bool) -> Self {
         let parsed = schemas.iter().map(Schema::parse);
         let (mut schemas, dangling): (Vec<Schema>, Vec<Schema>) =
@@ -101,7 +101,7 @@ impl Classifier {
     }
 }
 
-/// The condition that a FlowSchema carries in its status, but for the time.
+/// A FlowSchema's `Dangling` condition, without its transition time.
 pub fn dangling_condition(level: &str, exists: bool) -> Value {
     let about =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
@@ -113,10 +113,10 @@ pub fn dangling_condition(level: &str, exists: bool) -> Value {
     json!({"type": "Dangling", "status": status, "reason": reason, "message": format!("{about} {rest}")})
 }
 
-/// What tells the flows of a schema apart.
+/// The schema's distinguisher method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Method {
-    /// Nothing: they are one.
+    /// All requests form one flow.
     None,
     ByUser,
     ByNamespace,
@@ -131,7 +131,7 @@ struct Schema {
     rules: Vec<Rule>,
 }
 
-/// Whom it is for, and for which of their requests.
+/// Matches a request by subject and by resource or path.
 #[derive(Debug)]
 struct Rule {
     subjects: Vec<Subject>,
@@ -161,7 +161,7 @@ struct Paths {
     paths: Vec<String>,
 }
 
-/// Any word, or one of a list.
+/// A wildcard or a list of names.
 #[derive(Debug)]
 enum NameSet {
     Any,
@@ -322,7 +322,7 @@ impl NameSet {
         }
     }
 
-    /// The same for `pods` and `pods/log`, without putting the two parts together.
+    /// Matches `resource` or `resource/subresource` without allocating.
     fn has_resource(&self, info: &RequestInfo) -> bool {
         match self {
             Self::Any => true,

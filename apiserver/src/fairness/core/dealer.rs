@@ -1,11 +1,11 @@
-//! Shuffle sharding: which few of many queues a flow may use.
+//! Shuffle sharding: assigns each flow a small subset (a hand) of a level's queues.
 //!
-//! Two flows seldom get the same hand, so one that fills all of its queues leaves the other at least one free. Invariant:
-//! a hand has no queue twice, and the same hash is always dealt the same hand.
+//! Two flows rarely get the same hand, so one that fills its queues leaves the other at least one. Invariant: a hand
+//! has no duplicates and depends only on the hash.
 
 use sha2::{Digest, Sha256};
 
-/// The hash of a flow: of its schema, and of what tells it from the schema's other flows.
+/// Hashes a flow's schema name and distinguisher.
 pub fn flow_hash(schema: &str, distinguisher: &str) -> u64 {
     let mut hash = Sha256::new();
     hash.update(schema);
@@ -18,10 +18,10 @@ pub fn flow_hash(schema: &str, distinguisher: &str) -> u64 {
     u64::from_le_bytes(first)
 }
 
-/// Deals `hand` of `deck` queues, with the hash for all chance.
+/// Picks `hand` of `deck` queues, using the hash as entropy.
 ///
-/// The hash is read as a number with one digit for each card, the first to the base of the deck, the next to one less: each
-/// digit says which of the cards that are left is the next.
+/// The hash is read as a mixed-radix number with bases `deck`, `deck - 1` and so on. Each digit selects one of the
+/// remaining queues.
 pub fn deal(hash: u64, deck: u32, hand: u32) -> Vec<u32> {
     let mut rest = hash;
     let mut cards: Vec<u32> = Vec::new();

@@ -1,11 +1,11 @@
-//! How many seats a level has wanted, over time.
+//! Tracks a priority level's seat demand over time.
 
 use std::time::Duration;
 
-/// How slowly a wish is forgotten that has passed: half of it in five minutes, at one look in ten seconds.
+/// Exponential decay factor: a half-life of five minutes at one sample per ten seconds.
 const SMOOTHING: f64 = 0.977;
 
-/// The seats that a level wants at a time, summed up since the last look.
+/// Seat demand, integrated over the current period.
 #[derive(Debug)]
 pub(super) struct Demand {
     wanted: u32,
@@ -17,12 +17,12 @@ pub(super) struct Demand {
     smoothed: f64,
 }
 
-/// What a level has wanted.
+/// A level's seat demand in one period.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct DemandStats {
-    /// The most at any time since the last look.
+    /// The peak, in seats.
     pub(super) highest: u32,
-    /// What it usually wants: up at once, down slowly.
+    /// Mean plus standard deviation, in seats; rises immediately and decays slowly.
     pub(super) smoothed: f64,
 }
 
@@ -39,19 +39,19 @@ impl Demand {
         }
     }
 
-    /// From now on it wants so many.
+    /// Sets the current demand, in seats.
     pub(super) fn set(&mut self, wanted: u32, now: Duration) {
         self.advance(now);
         self.wanted = wanted;
         self.highest = self.highest.max(wanted);
     }
 
-    /// Looks, and begins anew.
+    /// Returns the period's statistics and starts a new period.
     pub(super) fn take(&mut self, now: Duration) -> DemandStats {
         self.advance(now);
         if self.seconds > 0.0 {
             let average = self.sum / self.seconds;
-            // Rounding may push what is nearly constant below zero.
+            // Rounding can make a tiny variance negative.
             let variance = (self.sum_of_squares / self.seconds - average * average).max(0.0);
             let envelope = average + variance.sqrt();
             let remembered = SMOOTHING * self.smoothed + (1.0 - SMOOTHING) * envelope;
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wishes_rise_at_once_and_fall_slowly() {
+    fn smoothed_demand_rises_at_once_and_decays_slowly() {
         let at = Duration::from_secs;
         let mut demand = Demand::new(at(0));
         demand.set(10, at(0));

@@ -1,4 +1,4 @@
-//! What a PriorityLevelConfiguration says, parsed.
+//! Parses PriorityLevelConfigurations.
 
 use corten_api::kinds::flowcontrol::{ENTROPY_BITS_MAX, entropy_bits, mandatory};
 use serde_json::Value;
@@ -8,28 +8,28 @@ use super::classify::Id;
 /// One level as its object describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Which object it is.
+    /// Name and UID.
     pub id: Id,
-    /// Its part of the server, beside the shares of the others.
+    /// `nominalConcurrencyShares`.
     pub shares: u32,
     /// How much of its seats others may borrow, in percent.
     pub lendable_percent: u32,
-    /// How much it may borrow, in percent of its own seats; `None`: as much as there is.
+    /// Borrowing limit in percent of its own seats; `None` for no limit.
     pub borrowing_percent: Option<u32>,
-    /// What becomes of requests beyond its seats.
+    /// How requests are handled when no seat is free.
     pub discipline: Discipline,
 }
 
-/// What becomes of requests for which there is no seat.
+/// How requests are handled when no seat is free.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Discipline {
-    /// There is always one.
+    /// Requests are never limited.
     Exempt,
-    /// They are refused.
+    /// Requests are rejected.
     Reject,
-    /// They wait.
+    /// Requests are queued.
     Queue {
-        /// How many queues there are.
+        /// The number of queues.
         queues: u32,
         /// How many of them one flow may use.
         hand: u32,
@@ -39,7 +39,7 @@ pub enum Discipline {
 }
 
 impl Config {
-    /// `None` when the object contradicts itself; validation would not have let it in.
+    /// Returns `None` for an inconsistent object, which validation would have rejected.
     pub(super) fn parse(object: &Value) -> Option<Self> {
         let id = Id::of(object);
         let spec = &object["spec"];
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_count_as_absent() {
+    fn inconsistent_levels_are_ignored() {
         let reject = json!({"limitResponse": {"type": "Reject"}});
         let bad = [
             ("a", json!({"type": "Exempt"})),

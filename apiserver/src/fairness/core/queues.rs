@@ -1,11 +1,11 @@
-//! The queues of one level, and whose turn it is.
+//! Fair queuing within one priority level.
 //!
-//! Fair queuing for requests: progress is what every busy queue would have been given by now if all were served at the same
-//! rate, in seconds of a seat. Each queue remembers where on that scale its next request would begin; the one whose request
-//! would be done first is next. How long a request takes is guessed when it starts and put right when it leaves.
+//! `progress` is virtual time: the seat-seconds that each active queue would have received under equal service. The
+//! request with the earliest virtual finish time is dispatched next. Its duration is estimated at dispatch and
+//! corrected when it finishes.
 //!
-//! Invariant: the seats of limited levels in use exceed the limit only when a single request asks for more than the limit, or
-//! after the limit was lowered.
+//! Invariant: a limited level exceeds its limit only if a single request is wider than the limit or the limit was
+//! lowered.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -14,26 +14,26 @@ use super::dealer::deal;
 use super::level::Discipline;
 use super::{Rejection, Ticket};
 
-/// How long a request is thought to take before it is known, in seconds.
+/// Initial estimate of a request's duration, in seconds.
 const ESTIMATE: f64 = 0.003;
 
 pub(super) struct QueueSet {
     discipline: Discipline,
     limit: u32,
-    /// There may be more than are wanted, until those at the end are idle.
+    /// After the queue count is reduced, surplus queues remain until they are idle.
     queues: Vec<Queue>,
     running: HashMap<Ticket, Running>,
-    /// Which queue each waits in.
+    /// The queue index of each queued ticket.
     waiting: HashMap<Ticket, usize>,
     seats_running: u32,
     seats_waiting: u32,
-    /// Queues in which something waits or of which something runs. Counted, because every request asks for it.
+    /// Number of queues with queued or executing requests; cached because every request needs it.
     busy: u32,
     progress: f64,
     synced: Duration,
     /// The queue that was last served.
     last_served: usize,
-    /// Requests that have come so far, so that hands are not always looked through from the same end.
+    /// Arrival count, which rotates the position at which a hand is searched.
     arrivals: usize,
 }
 
@@ -46,7 +46,7 @@ struct Running {
 struct Waiting {
     ticket: Ticket,
     seats: u32,
-    /// Progress when it came.
+    /// Virtual time of arrival.
     arrived: f64,
 }
 
@@ -55,7 +55,7 @@ struct Queue {
     waiting: VecDeque<Waiting>,
     seats_waiting: u32,
     running: u32,
-    /// Progress at which its next request begins.
+    /// Virtual start time of the next request.
     start: f64,
 }
 
@@ -64,14 +64,14 @@ impl Queue {
         self.waiting.is_empty() && self.running == 0
     }
 
-    /// No request begins before it has come: a queue saves nothing up for later.
+    /// Advances the virtual start time to the next request's arrival, so that an idle queue earns no credit.
     fn bound(&mut self) {
         if let Some(first) = self.waiting.front() {
             self.start = self.start.max(first.arrived);
         }
     }
 
-    /// Progress at which its next request is done.
+    /// Virtual finish time of the next request.
     fn finish(&self) -> Option<f64> {
         let first = self.waiting.front()?;
         Some(self.start + work(first.seats))
@@ -127,14 +127,14 @@ impl QueueSet {
         self.drop_idle();
     }
 
-    /// Changes the seats; tells who starts.
+    /// Sets the seat limit and returns the tickets dispatched as a result.
     pub(super) fn set_limit(&mut self, limit: u32, now: Duration) -> Vec<Ticket> {
         self.sync(now);
         self.limit = limit;
         self.dispatch(now)
     }
 
-    /// Takes a request in; tells who starts, it included.
+    /// Adds a request and returns the dispatched tickets, which may include its own.
     pub(super) fn arrive(
         &mut self,
         ticket: Ticket,
@@ -180,7 +180,7 @@ impl QueueSet {
         Ok(self.dispatch(now))
     }
 
-    /// A request is done; tells who starts.
+    /// Releases a finished request's seats and returns the tickets dispatched as a result.
     pub(super) fn leave(&mut self, ticket: Ticket, now: Duration) -> Vec<Ticket> {
         self.sync(now);
         let Some(done) = self.running.remove(&ticket) else {
@@ -198,7 +198,7 @@ impl QueueSet {
         self.dispatch(now)
     }
 
-    /// A request does not want to wait any longer; `None` when it does not wait.
+    /// Dequeues a request and returns the dispatched tickets; `None` if it is not queued.
     pub(super) fn cancel(&mut self, ticket: Ticket, now: Duration) -> Option<Vec<Ticket>> {
         self.sync(now);
         let queue = self.queues.get_mut(self.waiting.remove(&ticket)?)?;
@@ -209,7 +209,7 @@ impl QueueSet {
         self.busy -= u32::from(queue.is_idle());
         self.seats_waiting -= gone.seats;
         self.drop_idle();
-        // It may have been a wide one that kept a smaller one waiting.
+        // A wide request may have blocked a narrower one.
         Some(self.dispatch(now))
     }
 
@@ -227,7 +227,7 @@ impl QueueSet {
         }
     }
 
-    /// Moves progress on, by the state that has held since the last time.
+    /// Advances virtual time to `now`.
     fn sync(&mut self, now: Duration) {
         let seconds = now.saturating_sub(self.synced).as_secs_f64();
         self.synced = self.synced.max(now);
@@ -270,7 +270,7 @@ impl QueueSet {
         );
     }
 
-    /// Starts whatever there is room for.
+    /// Dispatches queued requests while seats are free.
     fn dispatch(&mut self, now: Duration) -> Vec<Ticket> {
         let mut started = Vec::new();
         while !self.waiting.is_empty() && self.seats_running < self.limit {
@@ -282,8 +282,7 @@ impl QueueSet {
         started
     }
 
-    /// Starts the request whose turn it is. When there is no room for it nobody else starts either, or wide requests would
-    /// never come to their turn.
+    /// Dispatches the next request. If it does not fit, no other may overtake it, or wide requests would starve.
     fn dispatch_one(&mut self, now: Duration) -> Option<Ticket> {
         let index = self.next_queue()?;
         let seats = self.queues[index].waiting.front()?.seats;
@@ -303,10 +302,10 @@ impl QueueSet {
         Some(first.ticket)
     }
 
-    /// The queue whose next request is done first; of equal ones, the first after the one that was last served.
+    /// The queue with the earliest virtual finish time; ties are broken round-robin.
     fn next_queue(&self) -> Option<usize> {
         if self.waiting.len() == 1 {
-            // As good as always, and worth not to look through all queues.
+            // Fast path for the common case.
             return self.waiting.values().next().copied();
         }
         let count = self.queues.len();

@@ -1,16 +1,16 @@
-//! After how long a refused client should come again: longer, the more are refused.
+//! Computes `Retry-After` for rejected requests; it grows with the rejection rate.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 const SECONDS_MAX: u32 = 32;
-/// Refusals in each second of the span that call for a longer one.
+/// Rejections per second at which `Retry-After` is raised.
 const TOO_MANY: u64 = 3;
 
-/// The refused requests of a level.
+/// The rejected requests of a level.
 #[derive(Debug)]
 pub(super) struct RetryAfter {
-    /// Seconds, and how many were refused in each; never more entries than `SECONDS_MAX` and one.
+    /// Pairs of second and rejection count; at most `SECONDS_MAX + 1` entries.
     history: VecDeque<(u64, u64)>,
     retry_after: u32,
     raised: Option<u64>,
@@ -27,13 +27,13 @@ impl Default for RetryAfter {
 }
 
 impl RetryAfter {
-    /// Counts a refusal; tells after how many seconds to come again.
+    /// Counts a rejection and returns the `Retry-After` value in seconds.
     pub(super) fn record(&mut self, now: Duration) -> u32 {
         let second = now.as_secs();
         match self.history.back_mut() {
             Some((last, count)) if *last >= second => *count += 1,
             _ => {
-                // Once in a second, by what has been before it.
+                // Adjust once per second, based on the preceding seconds.
                 self.adjust(second);
                 self.history.push_back((second, 1));
             }

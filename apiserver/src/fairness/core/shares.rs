@@ -1,33 +1,33 @@
-//! How the seats of the server are divided among the levels, and lent from one to another.
+//! Divides the server's seats among priority levels, with lending and borrowing.
 //!
-//! Invariant: a limited level never has less than it may not lend, nor more than it may borrow.
+//! Invariant: a limited level keeps its non-lendable seats and stays within its borrowing limit.
 
 use super::demand::DemandStats;
 use super::level::{Config, Discipline};
 
-/// A request may ask for this part of its level's seats.
+/// Maximum fraction of a level's seats for one request.
 const WIDTH_MAX: f64 = 0.15;
-/// Levels that want nothing get what is left over nevertheless, and this keeps them from dividing by nothing.
+/// A positive minimum target lets idle levels share the surplus and avoids division by zero.
 const TARGET_MIN: f64 = 0.001;
-/// Halvings of the span in which the proportion is looked for; doubles have no more bits.
+/// Bisection steps; more would exceed the precision of `f64`.
 const HALVINGS: u32 = 64;
 
-/// What the shares of a level come to.
+/// A level's nominal, minimum and maximum seats.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Sharing {
-    /// Seats by its shares alone.
+    /// The nominal limit, derived from the level's shares.
     pub(super) nominal: u32,
     min: u32,
     max: u32,
 }
 
-/// Within what a level's seats may be, and what it would like.
+/// A level's seat range and target for one rebalancing.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Bounds {
     exempt: bool,
-    /// What it may not lend.
+    /// Seats that cannot be lent.
     min: f64,
-    /// What it should keep: it uses that much, and it is its own.
+    /// Seats that the level both owns and currently needs.
     low: f64,
     target: f64,
     high: f64,
@@ -54,7 +54,7 @@ impl Sharing {
     }
 
     pub(super) fn bounds(&self, stats: &DemandStats, exempt: bool) -> Bounds {
-        // An exempt level takes what it wants, so what it wants is missing to the others.
+        // An exempt level's whole demand is subtracted from the seats of the others.
         let own = if exempt { u32::MAX } else { self.nominal };
         let low = f64::from(self.min.max(own.min(stats.highest)));
         Bounds {
@@ -111,7 +111,7 @@ impl Bounds {
     }
 }
 
-/// The one proportion of their targets that all levels get, but for their bounds, when so many seats are given out.
+/// Finds the factor by which the targets, clamped to their ranges, add up to `seats`.
 fn proportion(seats: f64, levels: &[Bounds]) -> f64 {
     let given = |proportion: f64| -> f64 { levels.iter().map(|l| l.clamped(proportion)).sum() };
     let ratios = levels.iter().map(|level| level.high / level.target);
@@ -172,13 +172,13 @@ mod tests {
             ..busy
         };
         assert_eq!(lend(200, &[idle, held]), [90, 110]);
-        // All want all: each keeps its own.
+        // When all levels are saturated, each keeps its nominal seats.
         let greedy = bounds(50, 100, 100.0, 300);
         assert_eq!(lend(200, &[greedy, greedy]), [100, 100]);
     }
 
     #[test]
-    fn exempt_requests_are_missing_to_the_others() {
+    fn exempt_demand_reduces_the_seats_of_other_levels() {
         let exempt = Bounds {
             exempt: true,
             ..bounds(0, 60, 60.0, 0)

@@ -1,4 +1,4 @@
-//! Tests of the whole: levels beside one another, borrowing, changes of configuration, and random histories.
+//! Tests across priority levels: isolation, borrowing, reconfiguration and random histories.
 
 use std::collections::BTreeSet;
 
@@ -85,7 +85,7 @@ fn idle_levels_lend_what_they_may() {
     assert_eq!(nominal(&fairness, "catch-all"), Some(20));
     assert_eq!(fairness.seats_max(&flow(&fairness, "ann")), 6);
     let ann = flow(&fairness, "ann");
-    // Nobody has wanted anything yet, so all levels have as much; beside it the flow has two queues of five.
+    // Without demand all levels have equal limits. The flow also has two queues of length five.
     let limit = fairness.usage("busy").expect("there").limit;
     let wanted = limit + 10;
     let mut running = 0;
@@ -131,13 +131,13 @@ fn removed_levels_stay_until_their_last_request_has_left() {
     fairness.leave(late.ticket, ZERO);
     assert!(fairness.usage("busy").is_none());
     assert_eq!(fairness.usage("idle").map(|usage| usage.nominal), Some(67));
-    // And from now on it takes the way of what nothing matches.
+    // From now on it goes to the catch-all level.
     assert_eq!(fairness.arrive(&ann, 1, ZERO).outcome, Outcome::Run);
     assert_eq!(fairness.usage("catch-all").map(|u| u.running), Some(1));
 }
 
 #[test]
-fn whoever_waits_is_started_or_gives_up() {
+fn a_queued_request_is_dispatched_or_cancelled() {
     let mut fairness = fairness();
     let ann = flow(&fairness, "ann");
     let limit = fairness.usage("busy").expect("there").limit;
@@ -160,7 +160,7 @@ fn whoever_waits_is_started_or_gives_up() {
 }
 
 #[test]
-fn waiting_takes_a_part_of_the_time() {
+fn queuing_time_is_a_fraction_of_the_timeout() {
     assert_eq!(wait_max(Duration::from_secs(60)), Duration::from_secs(15));
     assert_eq!(wait_max(Duration::from_secs(600)), WAIT_MAX);
     assert_eq!(Rejection::QueueFull.reason(), "queue-full");
@@ -185,12 +185,12 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The nth of a set, counted around.
+/// The nth element of a set, wrapping around.
 fn pick(of: &BTreeSet<Ticket>, n: usize) -> Option<Ticket> {
     of.iter().nth(n % of.len().max(1)).copied()
 }
 
-/// A history of steps, with what a shell would know of it.
+/// The state that a caller would track over a sequence of steps.
 struct History {
     fairness: Fairness,
     running: BTreeSet<Ticket>,
@@ -251,9 +251,9 @@ impl History {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever happens, tickets are started once, and once all have left nobody waits.
+    /// Each ticket is dispatched at most once, and the queues drain when all requests finish.
     #[test]
-    fn every_ticket_ends(steps in prop::collection::vec((step(), 0..50_u64), 0..200)) {
+    fn every_ticket_completes(steps in prop::collection::vec((step(), 0..50_u64), 0..200)) {
         let mut history = History {
             fairness: Fairness::new(12, ZERO),
             running: BTreeSet::new(),
@@ -264,7 +264,7 @@ proptest! {
             now += Duration::from_millis(*millis);
             history.step(step, now);
         }
-        // Levels with few seats may need one that is lent; then everybody comes to his turn.
+        // A small level may need a borrowed seat before its queue drains.
         while !history.running.is_empty() || !history.waiting.is_empty() {
             let before = history.running.len() + history.waiting.len();
             now += REBALANCE_PERIOD;

@@ -1,7 +1,7 @@
-//! Where the schemas and levels come from, and what is written back: whether a schema's level exists.
+//! Watches FlowSchemas and PriorityLevelConfigurations, and writes each schema's `Dangling` condition.
 //!
-//! Every server does this; the condition depends only on the objects, so that several agree. Invariant: nothing is obeyed
-//! before both kinds have arrived whole, and a condition is written only when it says something else.
+//! All servers compute the same condition. Invariant: no configuration takes effect before both kinds are listed, and a
+//! condition is written only when it changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,9 +28,9 @@ const LEVELS: Resource = Resource {
     group: GROUP,
     name: "prioritylevelconfigurations",
 };
-/// Changes come in bursts, at the first start for example.
+/// Delay that batches a burst of changes.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-/// How often a failed write is tried again.
+/// Retry interval after a failed write.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Keeps the seats configured until shutdown.
@@ -56,7 +56,7 @@ pub(super) fn start(seats: &Arc<Seats>, objects: &Arc<dyn Objects>, shutdown: &S
     spawn("fairness-config", TaskKind::Critical, config_sync.run());
 }
 
-/// What exists of one kind.
+/// The current objects of one kind.
 struct WatchedObjects {
     changes: mpsc::Receiver<Change>,
     objects: BTreeMap<String, Value>,
@@ -100,7 +100,7 @@ impl ConfigSync {
     async fn run(mut self) {
         let mut due: Option<Instant> = None;
         loop {
-            // Both arms are cancel-safe: nothing is taken out of a queue that is not taken in.
+            // Both arms are cancel-safe: a received change is applied before the next await.
             let changed = match due {
                 None => self.next().await,
                 Some(at) => match tokio::time::timeout_at(at, self.next()).await {
@@ -121,7 +121,7 @@ impl ConfigSync {
         }
     }
 
-    /// Takes in the next change; none when there will be no more.
+    /// Applies the next change; `None` when a watch has closed.
     async fn next(&mut self) -> Option<()> {
         tokio::select! {
             biased;
@@ -131,7 +131,7 @@ impl ConfigSync {
         Some(())
     }
 
-    /// Returns when to try again, if something failed.
+    /// Applies the configuration and updates conditions. Returns the retry delay if a write failed.
     async fn sync(&self) -> Option<Duration> {
         let (schemas, levels) = (self.schemas.all(), self.levels.all());
         let classifier = self.seats.configure(&schemas, &levels);
@@ -146,7 +146,7 @@ impl ConfigSync {
     }
 }
 
-/// The schemas whose condition is wrong, with the right one.
+/// The schemas whose condition is stale, with the condition corrected.
 fn stale(schemas: &[Value], classifier: &Classifier, now: Timestamp) -> Vec<Value> {
     let right = schemas.iter().filter_map(|schema| {
         let name = corten_api::meta::name(schema);

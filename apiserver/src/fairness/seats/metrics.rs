@@ -1,7 +1,6 @@
-//! What is counted of the fair queues, under upstream's names, and what one schema's requests have in common.
+//! Flow control metrics under upstream's names, and the per-schema response headers.
 //!
-//! Invariant: labels are the names of schemas and levels that exist; series of what is gone are removed, so their number is
-//! that of the objects.
+//! Invariant: series of deleted schemas and levels are removed, which limits cardinality.
 
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use crate::fairness::core::{Fairness, Rejection};
 const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-/// Upstream's.
+/// Upstream's buckets, in seconds.
 const BUCKETS: [f64; 13] = [
     0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0,
 ];
@@ -60,7 +59,7 @@ pub(super) struct FlowMetrics {
     limit: Family<Level, Gauge>,
 }
 
-/// What all requests of one schema share, looked up once.
+/// The metric series and header values of one schema.
 pub(super) struct Route {
     schema_uid: HeaderValue,
     level_uid: HeaderValue,
@@ -73,7 +72,7 @@ pub(super) struct Route {
 }
 
 impl Default for Route {
-    /// Of requests whose schema nobody knows; nobody sees what is counted of them.
+    /// For an unknown schema; its metrics are not exported.
     fn default() -> Self {
         Self {
             schema_uid: HeaderValue::from_static(""),
@@ -140,7 +139,7 @@ impl FlowMetrics {
         metrics
     }
 
-    /// Shows the seats of all levels as they are now.
+    /// Updates the seat limit gauges of all levels.
     pub(super) fn show_levels(&self, core: &Fairness) {
         self.nominal.clear();
         self.limit.clear();
@@ -206,13 +205,13 @@ impl Labels {
 
 impl Route {
     pub(super) fn new(metrics: &FlowMetrics, schema: &Id, level: &str, level_uid: &str) -> Self {
-        // Clients know levels and schemas by uid only: names may tell how little somebody counts.
+        // Headers carry UIDs, because names could reveal a client's priority.
         let uid = |uid: &str| HeaderValue::from_str(uid).unwrap_or(HeaderValue::from_static(""));
         let labels = Labels {
             priority_level: level.to_owned(),
             flow_schema: (*schema.name).to_owned(),
         };
-        // Each in a statement of its own: a family stays locked for as long as what it gives is borrowed.
+        // Separate statements, because a metric family stays locked while a series is borrowed.
         let waiting = metrics.waiting.get_or_create(&labels).clone();
         let executing = metrics.executing.get_or_create(&labels).clone();
         let dispatched = metrics.dispatched.get_or_create(&labels).clone();
@@ -230,7 +229,7 @@ impl Route {
         }
     }
 
-    /// Tells the client which way its request went.
+    /// Adds the UIDs of the schema and the level to the response headers.
     pub(super) fn label(&self, headers: &mut HeaderMap) {
         headers.insert(SCHEMA_UID, self.schema_uid.clone());
         headers.insert(LEVEL_UID, self.level_uid.clone());

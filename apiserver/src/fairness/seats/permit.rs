@@ -1,9 +1,8 @@
-//! One request's place: its seats from the moment it has them until its answer needs them no more.
+//! The request permit, which holds a request's seats until the response no longer needs them.
 //!
-//! An answer that is whole gives them back at once. A list is made while it is sent, so it keeps them meanwhile; a watch keeps
-//! them until its first state is out, that is, until it has nothing to send for a moment. A client that does not read must
-//! not keep others waiting: an answer that does not move, or takes long, loses its seats and goes on without. Invariant: a
-//! place holds seats no longer than the request or its answer lives.
+//! A buffered response releases them immediately. A streamed list or watch keeps them until its body ends or first has
+//! nothing to send. A stalled or very slow response loses its seats and continues without, so that it blocks no other
+//! client. Invariant: seats never outlive the request and its response.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -26,12 +25,12 @@ use super::{Seat, Seats};
 use crate::access::user::User;
 use crate::http::request::{Body, BoxError, RequestInfo};
 
-/// How often answers are looked at. One that has not moved since the last look is its reader's affair.
+/// A response that makes no progress for this interval loses its seats.
 pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// An answer that takes longer is bound by its reader, not by the server.
+/// Maximum time that a response holds seats; beyond it the client is the bottleneck.
 const HOLD_MAX: Duration = Duration::from_secs(10);
 
-/// See the module's words. Clones are the same place; gRPC methods find it in the request's extensions.
+/// A request's claim on seats. Clones share it; gRPC methods find it in the request's extensions.
 #[derive(Clone)]
 pub(crate) struct RequestPermit(Arc<Inner>);
 
@@ -40,12 +39,12 @@ struct Inner {
     user: Arc<User>,
     route: OnceLock<Arc<Route>>,
     seat: Mutex<Option<Seat>>,
-    /// Whether the answer has moved since the last look.
+    /// Whether the body has produced data since the last stall check.
     progressed: AtomicBool,
 }
 
 impl RequestPermit {
-    /// A place without seats.
+    /// A permit that has no seats yet.
     pub(crate) fn new(seats: &Arc<Seats>, user: &Arc<User>) -> Self {
         Self(Arc::new(Inner {
             seats: Arc::clone(seats),
@@ -56,7 +55,7 @@ impl RequestPermit {
         }))
     }
 
-    /// Waits for seats, or refuses.
+    /// Waits for seats, or fails with 429.
     pub(crate) async fn enter(&self, info: &RequestInfo, work: WorkEstimate) -> Result<(), Status> {
         let Inner { seats, user, .. } = &*self.0;
         let (flow, route) = seats.classify(user, info);
@@ -71,7 +70,7 @@ impl RequestPermit {
         Ok(())
     }
 
-    /// Gives the seats back, at once or while the answer is sent, and tells which way the request went.
+    /// Adds the flow control headers, and releases the seats now or ties them to the streamed body.
     pub(crate) fn attach_to(&self, mut response: Response<Body>) -> Response<Body> {
         if let Some(route) = self.0.route.get() {
             route.label(response.headers_mut());
@@ -93,13 +92,13 @@ impl Inner {
     }
 
     fn release(&self) {
-        // Not under the lock: giving back takes another one.
+        // Drop the seat outside this lock, because releasing takes another one.
         let seat = self.seat.lock().take();
         drop(seat);
     }
 }
 
-/// The body of an answer that is made while it is sent.
+/// A streamed response body that holds a permit.
 struct PermitBody {
     body: Body,
     permit: RequestPermit,
@@ -130,7 +129,7 @@ impl HttpBody for PermitBody {
     }
 }
 
-/// Answers that hold seats while they are sent. Bounded by the seats, but for those that ended since the last look.
+/// Responses that hold seats, plus those that finished since the last stall check.
 #[derive(Default)]
 pub(super) struct OpenResponses(Mutex<VecDeque<OpenResponse>>);
 
@@ -150,12 +149,12 @@ impl OpenResponses {
         });
     }
 
-    /// Takes the seats of those that do not move.
+    /// Releases the seats of responses that have stalled or exceeded [`HOLD_MAX`].
     pub(super) fn release_stalled(&self) {
         let now = Instant::now();
         let due = {
             let mut responses = self.0.lock();
-            // In the order of their times, as each is put at the end.
+            // Entries are appended, so they are sorted by `check_at`.
             let due = responses.partition_point(|response| response.check_at <= now);
             responses.drain(..due).collect::<Vec<_>>()
         };

@@ -1,4 +1,4 @@
-//! Requests through a chain that is short of seats: floods, slow readers, watches, clients that go away, refusals.
+//! Tests of the filter chain with few seats: floods, slow readers, watches, disconnects and rejections.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ use crate::objects::fake::Fake;
 use crate::objects::{Change, Resource};
 use crate::server::chain::{FilterChain, FlowControl, Handler, Parts, fixture};
 
-/// How long the stand-in behind the chain works on a request.
+/// How long the fake handler takes per request.
 const WORK: Duration = Duration::from_millis(100);
 const PODS: &str = "/api/v1/namespaces/a/pods";
 const SCHEMAS: Resource = Resource {
@@ -33,7 +33,7 @@ const LEVELS: Resource = Resource {
     name: "prioritylevelconfigurations",
 };
 
-/// A body whose pieces are ready at once, and which then ends or goes on for ever.
+/// A body whose chunks are ready at once, and which then ends or goes on forever.
 fn chunks(count: usize, ends: bool) -> Response<Body> {
     let chunks = futures::stream::iter(0..count)
         .map(|_| Ok::<_, BoxError>(http_body::Frame::data(bytes::Bytes::from_static(b"piece"))));
@@ -43,7 +43,7 @@ fn chunks(count: usize, ends: bool) -> Response<Body> {
     })
 }
 
-/// Takes its time for everything, for ever for what is called `stuck`.
+/// A handler that takes [`WORK`] per request, and never finishes for the name `stuck`.
 fn worker() -> Handler {
     Arc::new(|caller: Caller, _| {
         Box::pin(async move {
@@ -71,7 +71,7 @@ fn level(length: usize) -> Value {
     })
 }
 
-/// Everybody's requests, one flow for each user.
+/// A schema for all requests, with one flow per user.
 fn schema(name: &str, level: &str) -> Value {
     json!({
         "metadata": {"name": name, "uid": format!("{name}-uid")},
@@ -108,7 +108,7 @@ fn chain(seats: u32) -> Arc<FilterChain> {
     })
 }
 
-/// The same with one level for everybody, whose queues are so long.
+/// A chain with one level for all users, whose queues have this length.
 fn narrow(seats: u32, length: usize) -> Arc<FilterChain> {
     let chain = chain(seats);
     seats_of(&chain).configure(&[schema("all", "narrow")], &[level(length)]);
@@ -129,7 +129,7 @@ fn usage(chain: &FilterChain) -> (u32, u32) {
 
 type PendingResponse = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// A request on its way; dropping it is what happens when its client goes away.
+/// Sends a request. Dropping the future simulates a disconnect.
 fn send(chain: &Arc<FilterChain>, user: User, path: &str) -> PendingResponse {
     let chain = Arc::clone(chain);
     let request = Request::get(path).body(empty()).expect("a request");
@@ -184,7 +184,7 @@ async fn a_flood_of_one_user_leaves_another_fast() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn administrators_and_streams_need_no_room() {
+async fn administrators_and_streams_are_not_queued() {
     let chain = narrow(1, 5);
     let mut holder = stuck(&chain);
     assert!(futures::poll!(&mut holder).is_pending());
@@ -193,14 +193,14 @@ async fn administrators_and_streams_need_no_room() {
     assert_eq!(answer.status(), 200);
     let headers = answer.headers();
     assert!(headers.contains_key("x-kubernetes-pf-prioritylevel-uid"));
-    // No agent is there to stream from; what counts is that nobody waits.
+    // There is no agent to stream from; the point is that the request is not queued.
     let log = send(&chain, user("jane"), &format!("{path}/log")).await;
     assert_ne!(log.status(), 429);
     assert_eq!(usage(&chain), (1, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_gives_its_seat_back_once_its_state_is_out() {
+async fn a_watch_releases_its_seat_after_the_initial_events() {
     let chain = narrow(1, 5);
     let path = format!("{PODS}?watch=true");
     let mut watch = send(&chain, user("jane"), &path).await.into_body();
@@ -216,7 +216,7 @@ async fn a_watch_gives_its_seat_back_once_its_state_is_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_gives_its_seat_back_at_its_end_or_with_its_client() {
+async fn a_list_releases_its_seat_on_completion_or_disconnect() {
     let chain = narrow(1, 5);
     let list = send(&chain, user("jane"), PODS).await;
     assert_eq!(usage(&chain), (1, 0));
@@ -229,7 +229,7 @@ async fn a_list_gives_its_seat_back_at_its_end_or_with_its_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_keeps_nobody_waiting() {
+async fn a_slow_reader_does_not_block_others() {
     let chain = chain(1);
     let fake = Fake::with(&[(SCHEMAS, schema("all", "narrow")), (LEVELS, level(5))]);
     let (objects, shutdown): (Arc<dyn Objects>, _) = (fake, Shutdown::new());
@@ -238,14 +238,14 @@ async fn a_slow_reader_keeps_nobody_waiting() {
     while !seats.is_configured() {
         tokio::time::sleep(WORK).await;
     }
-    // Nobody reads it.
+    // The body is not read.
     let list = send(&chain, user("slow"), PODS).await;
     assert_eq!(usage(&chain), (1, 0));
     let since = Instant::now();
     let other = send(&chain, user("jane"), &format!("{PODS}/p")).await;
     assert_eq!(other.status(), 200);
     assert!(since.elapsed() <= STALL_CHECK_INTERVAL * 2 + WORK);
-    // And the slow one gets the rest all the same.
+    // The slow reader still gets the whole list.
     let list = list.into_body().collect().await.expect("a list");
     assert_eq!(list.to_bytes().len(), 15);
     assert_eq!(usage(&chain), (0, 0));
@@ -253,7 +253,7 @@ async fn a_slow_reader_keeps_nobody_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_was_ready_before_all_default_levels_had_arrived() {
+async fn readiness_requires_all_default_priority_levels() {
     let chain = chain(1);
     let fake = Fake::with(&[(SCHEMAS, schema("all", "narrow")), (LEVELS, level(5))]);
     let objects: Arc<dyn Objects> = Arc::clone(&fake) as Arc<dyn Objects>;
@@ -268,7 +268,7 @@ async fn a_server_was_ready_before_all_default_levels_had_arrived() {
     let services = "10.96.0.0/12".parse().expect("a range");
     let made = bootstrap::reconcile(&*objects, services).await;
     made.expect("the rest is made");
-    // The stand-in tells of changes to nobody who follows already.
+    // The fake does not notify existing watchers, so start a new chain.
     let next = self::chain(1);
     let seats = seats_of(&next);
     seats.start(&objects, &shutdown);
@@ -279,7 +279,7 @@ async fn a_server_was_ready_before_all_default_levels_had_arrived() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_goes_away_frees_its_place() {
+async fn a_disconnect_frees_the_queue_position_and_the_seat() {
     let chain = narrow(1, 5);
     let mut holder = stuck(&chain);
     assert!(futures::poll!(&mut holder).is_pending());
@@ -290,7 +290,7 @@ async fn a_client_that_goes_away_frees_its_place() {
     assert_eq!(usage(&chain), (1, 2));
     drop(first);
     assert_eq!(usage(&chain), (1, 1));
-    // It is told that it may start, and its client goes away before it has heard of it.
+    // The request is dispatched, but its client disconnects before it is polled.
     drop(holder);
     assert_eq!(usage(&chain), (1, 0));
     drop(second);
@@ -300,7 +300,7 @@ async fn a_client_that_goes_away_frees_its_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_does_not_fit_is_told_so() {
+async fn excess_requests_get_429() {
     let chain = narrow(1, 1);
     let mut holder = stuck(&chain);
     assert!(futures::poll!(&mut holder).is_pending());
@@ -352,7 +352,7 @@ async fn whoever_does_not_fit_is_told_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn grpc_calls_enter_by_themselves() {
+async fn grpc_methods_acquire_their_own_seats() {
     let authorizer = ClusterAuthorizer::new();
     let call: Handler = Arc::new(|_, request: Request<Body>| {
         Box::pin(async move {
@@ -402,7 +402,7 @@ async fn grpc_calls_enter_by_themselves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn schemas_are_told_whether_their_levels_exist() {
+async fn schemas_get_the_dangling_condition() {
     let chain = chain(10);
     let mut marked = schema("marked", "narrow");
     marked["status"]["conditions"] = json!([
@@ -454,13 +454,13 @@ async fn schemas_are_told_whether_their_levels_exist() {
             .count(),
         1
     );
-    // Requests of the schema without a level go where nothing else matches.
+    // Requests for a dangling schema go to the catch-all.
     let (flow, _) = seats_of(&chain).classify(&user("jane"), &RequestInfo::default());
     assert_eq!(&*flow.level, "catch-all");
 }
 
 #[tokio::test]
-async fn series_of_what_is_gone_are_removed() {
+async fn series_of_deleted_objects_are_removed() {
     let chain = narrow(10, 5);
     assert!(metrics(&chain).contains("flow_schema=\"all\""));
     seats_of(&chain).configure(&[], &[]);

@@ -1,29 +1,29 @@
-//! How many seats a request takes: one, but for what goes through many objects.
+//! Work estimation: a request takes one seat, or more if it scans many objects.
 //!
-//! Upstream's numbers by count of objects. Invariant: at least one, and never more than [`SEATS_MAX`].
+//! The numbers are upstream's. Invariant: the result is between 1 and [`SEATS_MAX`].
 
 use super::ObjectCounter;
 use crate::http::request::{RequestInfo, query_value};
 
-/// Objects that are gone through for one seat.
+/// Scanned objects per seat.
 const OBJECTS_PER_SEAT: usize = 100;
-/// No request is worth more.
+/// Maximum seats for one request.
 const SEATS_MAX: u32 = 10;
 
-/// How much of a resource a list or a watch goes through.
+/// The request options that determine how many objects a list or watch scans.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct WorkEstimate {
     /// Objects of one page; 0 for all.
     pub(crate) limit: usize,
-    /// Whether a watch begins with all that exists.
+    /// Whether a watch starts with the existing objects.
     pub(crate) initial_events: bool,
 }
 
 impl WorkEstimate {
-    /// What a request's query says. What is wrong with it is told elsewhere.
+    /// Reads the options from a query string. The handler reports invalid values.
     pub(crate) fn of_query(info: &RequestInfo, query: &str) -> Self {
         match info.verb.as_str() {
-            // Any state is given whole, whatever the limit.
+            // With resourceVersion=0 the limit is ignored.
             "list" if query_value(query, "resourceVersion").as_deref() == Some("0") => {
                 Self::default()
             }
@@ -54,7 +54,7 @@ pub(super) fn seats(info: &RequestInfo, work: WorkEstimate, objects: &ObjectCoun
         "watch" => work.initial_events,
         _ => false,
     };
-    // Whoever names one object gets that one.
+    // A request for one name scans nothing.
     if !scans || !info.is_resource_request || !info.name.is_empty() {
         return 1;
     }
@@ -62,7 +62,7 @@ pub(super) fn seats(info: &RequestInfo, work: WorkEstimate, objects: &ObjectCoun
     let selects = info.label_selector.is_some() || info.field_selector.is_some();
     let count = match work.limit {
         0 => all,
-        // A page of what is selected may be looked for among all.
+        // Filling a page with matches may scan all objects.
         _ if selects => all,
         limit => all.min(limit),
     };
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_through_many_objects_takes_many_seats() {
+    fn seats_grow_with_the_number_of_scanned_objects() {
         let objects: ObjectCounter = Arc::new(|_, resource| match resource {
             "pods" => 450,
             "events" => 100_000,

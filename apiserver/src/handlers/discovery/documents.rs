@@ -1,7 +1,6 @@
-//! The discovery documents as values.
+//! Builds the discovery documents from the registry of kinds.
 //!
-//! Pure functions of the registry of kinds. Invariant: resources stand in the registry's order, which is by name within a
-//! version, as clients print them.
+//! Invariant: resources are in the registry's order, by name within a version.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -76,7 +75,7 @@ pub(super) fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Value 
         format!("{group}/{version}")
     };
     let mut document = json!({"kind": "APIResourceList"});
-    // The oldest of these documents has never said its own version.
+    // The core group's document has no `apiVersion`.
     if !group.is_empty() {
         document["apiVersion"] = "v1".into();
     }
@@ -85,8 +84,8 @@ pub(super) fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Value 
     document
 }
 
-/// Tells clients that migrate stored objects when the version changes in which a resource is stored: the first of the
-/// registry's views of what lies under its prefix.
+/// A hash that changes with the resource's storage version, for storage migrators. The storage version is the first one
+/// registered for the storage prefix.
 fn storage_version_hash(kinds: &Kinds, descriptor: &ResourceDescriptor) -> Option<String> {
     if descriptor.is_virtual() {
         return None;
@@ -171,7 +170,7 @@ fn aggregated_resource(descriptor: &ResourceDescriptor) -> Value {
     let kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     let mut fields = Map::new();
     fields.insert("resource".into(), descriptor.resource.into());
-    // A kind of the resource's own version is named alone.
+    // Group and version are omitted when they equal the resource's.
     fields.insert("responseKind".into(), kind("", "", descriptor.kind));
     fields.insert(
         "scope".into(),

@@ -115,7 +115,7 @@ async fn aggregated_documents_by_accept_header() {
 }
 
 #[tokio::test]
-async fn qualities_count() {
+async fn discovery_honors_accept_qualities() {
     let kind = async |accept: &str| match get("/apis", accept) {
         Ok(response) => body(response).await["kind"].to_string(),
         Err(status) => status.code().to_string(),
@@ -132,7 +132,7 @@ async fn qualities_count() {
     }
     let never = format!("{AGGREGATED_V2};q=0,application/json");
     assert_eq!(kind(&never).await, "\"APIGroupList\"");
-    // Whoever takes the aggregated form is given it, as upstream does.
+    // As upstream, the aggregated form wins even with a lower quality.
     let second = format!("application/json,{AGGREGATED_V2};q=0.1");
     assert_eq!(kind(&second).await, "\"APIGroupDiscoveryList\"");
 }

@@ -1,4 +1,4 @@
-//! What gRPC authorises is what it does.
+//! Tests that a gRPC call does only what was authorized.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use crate::access::user::User;
 use crate::objects::Change;
 use crate::testing::{TestApi, config_map};
 
-/// Jane may do all to one config map and read logs in the default namespace, and all to the namespace itself.
+/// Gives jane access to one ConfigMap, pod logs and the default namespace itself.
 fn grant_permissions(live: &ClusterAuthorizer) {
     live.apply(
         "roles",
@@ -61,7 +61,7 @@ impl Jane {
         }
     }
 
-    /// The code of the refusal, or 200.
+    /// The code of the error, or 200.
     async fn enter(&self, verb: &str, target: &pb::Target) -> u16 {
         let request = Self::request(());
         let entered =
@@ -81,7 +81,7 @@ impl Jane {
 }
 
 #[tokio::test]
-async fn a_name_was_authorised_and_then_ignored() {
+async fn collection_verbs_reject_a_name() {
     let jane = Jane::new().await;
     let mine = target("configmaps", "mine", "");
     for (verb, code) in [
@@ -98,7 +98,7 @@ async fn a_name_was_authorised_and_then_ignored() {
 }
 
 #[tokio::test]
-async fn a_log_reader_got_the_pod_over_grpc() {
+async fn log_permission_does_not_expose_the_pod_over_grpc() {
     let jane = Jane::new().await;
     for (subresource, code) in [("log", 405), ("exec", 405), ("", 403)] {
         let message = pb::GetRequest {
@@ -112,7 +112,7 @@ async fn a_log_reader_got_the_pod_over_grpc() {
 }
 
 #[tokio::test]
-async fn a_namespaced_role_reached_cluster_scoped_objects() {
+async fn a_namespaced_role_cannot_reach_cluster_scoped_objects() {
     let jane = Jane::new().await;
     assert_eq!(jane.enter("delete", &target("nodes", "n1", "")).await, 404);
     assert_eq!(jane.enter("list", &target("nodes", "", "")).await, 404);

@@ -1,4 +1,4 @@
-//! What is sent for which Accept header, and that hashes lead to what they name.
+//! Tests of OpenAPI content negotiation and hashed URLs.
 
 use http_body_util::BodyExt;
 
@@ -10,7 +10,7 @@ fn get(path: &str, accept: &str) -> Result<Response<Body>, Status> {
     serve(&request.expect("a request"))
 }
 
-/// The media type of the answer, or the code of the refusal.
+/// The media type of the response, or the code of the error.
 fn kind(path: &str, accept: &str) -> String {
     match get(path, accept) {
         Ok(response) => {
@@ -22,7 +22,7 @@ fn kind(path: &str, accept: &str) -> String {
 }
 
 #[test]
-fn qualities_were_ignored() {
+fn openapi_honors_accept_qualities() {
     const JSON: &str = "application/json";
     let path = "/openapi/v2";
     for (accept, expected) in [

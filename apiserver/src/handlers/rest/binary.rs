@@ -1,4 +1,4 @@
-//! Answers in protobuf: objects in their envelope, lists piece by piece, frames of a watch.
+//! Protobuf responses: enveloped objects, list items and watch frames.
 //!
 //! Invariant: the bytes of a stored object are kept once, with its item, and shared by every list and watch.
 
@@ -42,7 +42,7 @@ pub(super) fn partial_message(metadata: &str) -> Vec<u8> {
     protobuf::metadata_message_of_json(metadata).expect(ENCODED)
 }
 
-/// The same in its envelope.
+/// A `PartialObjectMetadata` in its envelope.
 pub(super) fn partial(metadata: &str) -> Vec<u8> {
     let message = partial_message(metadata);
     protobuf::envelope(table::API_VERSION, "PartialObjectMetadata", &message)
@@ -59,7 +59,7 @@ pub(super) fn item_message(item: &Item, descriptor: &ResourceDescriptor) -> Byte
     item.protobuf(|json| stored_message(json, descriptor))
 }
 
-/// How many these are.
+/// The length of [`item_message`], in bytes.
 pub(super) fn item_length(item: &Item, descriptor: &ResourceDescriptor) -> usize {
     item.protobuf_length(|json| stored_message(json, descriptor))
 }

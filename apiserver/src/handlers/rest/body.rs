@@ -1,6 +1,6 @@
-//! Request bodies: limits, media types, and decoding into checked objects.
+//! Reads and decodes request bodies.
 //!
-//! Invariant: what leaves here has the kind of its path and only fields that the kind knows.
+//! Invariant: a decoded object has the kind of the request path and no unknown fields.
 
 use bytes::{Bytes, BytesMut};
 use corten_api::decode::{self, BODY_BYTES_MAX, Decoded, Encoding};
@@ -18,7 +18,7 @@ use corten_api::protobuf;
 /// The type of a delete's body when its envelope does not say it.
 const DELETE_OPTIONS: GroupVersionKind = GroupVersionKind::from_static("", "v1", "DeleteOptions");
 
-/// How a body is written.
+/// The encoding of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MediaType {
     /// JSON or YAML.
@@ -28,7 +28,7 @@ pub(crate) enum MediaType {
 }
 
 impl MediaType {
-    /// From the request's head; nothing said means JSON.
+    /// Reads `Content-Type`. Defaults to JSON; 415 if unsupported.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Self, Status> {
         let given = headers
             .get(CONTENT_TYPE)
@@ -68,7 +68,7 @@ pub(crate) async fn read(mut body: Body) -> Result<Bytes, Status> {
     Ok(bytes.freeze())
 }
 
-/// The body of a delete. A value of another type than the field's is refused: what is deleted cannot be had back.
+/// Decodes DeleteOptions. A value of the wrong type is rejected, because a deletion cannot be undone.
 pub(crate) fn delete_options(bytes: &[u8], media_type: MediaType) -> Result<Value, Status> {
     let mut options = match media_type {
         MediaType::Text(encoding) => decode::parse(bytes, encoding)?,
@@ -80,7 +80,7 @@ pub(crate) fn delete_options(bytes: &[u8], media_type: MediaType) -> Result<Valu
             "the body of a delete must be DeleteOptions, not {kind}"
         )));
     }
-    // Each group has them, and all are the same.
+    // DeleteOptions is identical in every API group.
     if let Some(fields) = options.as_object_mut() {
         fields.insert("kind".to_owned(), "DeleteOptions".into());
         fields.insert("apiVersion".to_owned(), DELETE_OPTIONS.api_version().into());
@@ -88,7 +88,7 @@ pub(crate) fn delete_options(bytes: &[u8], media_type: MediaType) -> Result<Valu
     Ok(check(options, &DELETE_OPTIONS, FieldValidation::Ignore)?.0)
 }
 
-/// A body as an object of this kind, with what the client should be warned of.
+/// Decodes a body as this kind, and returns the object and warnings.
 pub(crate) fn decode(
     bytes: &[u8],
     media_type: MediaType,
@@ -97,12 +97,12 @@ pub(crate) fn decode(
 ) -> Result<(Value, Vec<String>), Status> {
     match media_type {
         MediaType::Text(encoding) => decode::decode(bytes, encoding, gvk, validation).map(parts),
-        // What a body of this form may hold is fixed by its tags: there are no unknown fields to tell of.
+        // Protobuf decoding yields only known fields, so there is nothing to warn about.
         MediaType::Protobuf => check(protobuf::parse(bytes, gvk)?, gvk, FieldValidation::Ignore),
     }
 }
 
-/// A tree that a patch made, held to the same rules as a body.
+/// Checks a parsed object against its schema.
 pub(crate) fn check(
     object: Value,
     gvk: &GroupVersionKind,

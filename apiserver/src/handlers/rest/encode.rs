@@ -1,6 +1,6 @@
-//! Single objects as HTTP responses, and the headers of all.
+//! Encodes single objects and sets the common response headers.
 //!
-//! Invariant: an object that is wanted as it is stored goes out as the cache's own bytes.
+//! Invariant: an object requested in its stored version and encoding is sent from the cache without re-encoding.
 
 use bytes::Bytes;
 use corten_api::status::Status;
@@ -39,20 +39,20 @@ pub(super) fn reply(call: &Call<'_>, reply: Reply) -> Result<Response<Body>, Sta
     Ok(response)
 }
 
-/// Whether items go out in protobuf as they are stored.
+/// Whether items are sent in protobuf as they are stored.
 fn is_plain_protobuf(call: &Call<'_>) -> bool {
     call.accepted.format == Format::Protobuf
         && call.accepted.view == View::Object
         && !converts(&call.target, call)
 }
 
-/// Whether the requested view of the kind differs from the stored one.
+/// Whether the requested API version differs from the storage version.
 pub(super) fn converts(target: &Target, call: &Call<'_>) -> bool {
     let cache = call.api.registry.caches().of(target.descriptor);
     cache.is_some_and(|cache| !std::ptr::eq(cache.descriptor, target.descriptor))
 }
 
-/// The object as a tree, in the requested version.
+/// The object as a JSON value, in the requested version.
 pub(super) fn object_of(call: &Call<'_>, item: &Item) -> Value {
     let mut object = item.value();
     if converts(&call.target, call) {

@@ -1,4 +1,4 @@
-//! Lists as HTTP responses: what is around the items, and the form in which a client gets them. `pieces` writes them.
+//! List responses: the list envelope and the encoding of items. `chunks` streams them.
 
 mod chunks;
 
@@ -95,13 +95,13 @@ fn open(call: &Call<'_>, head: Value) -> String {
     text
 }
 
-/// What a client gets of an item.
+/// Encodes items in the version and view that the client requested.
 struct ItemEncoder {
     view: View,
     descriptor: &'static ResourceDescriptor,
     /// Whether the requested version is not the stored one.
     converts: bool,
-    /// How stored objects may begin: with what the list's own kind says already.
+    /// The possible `apiVersion` and `kind` prefixes of stored JSON, which list items omit.
     types: [String; 2],
     now: Timestamp,
 }
@@ -122,7 +122,7 @@ impl ItemEncoder {
         }
     }
 
-    /// Whether items go out as the cache has them.
+    /// Whether items are sent as the cache has them.
     fn is_plain(&self) -> bool {
         self.view == View::Object && !self.converts
     }
@@ -144,7 +144,7 @@ impl ItemEncoder {
         }
     }
 
-    /// The item in JSON behind its first brace.
+    /// The item's JSON without the opening brace.
     fn json(&self, item: &Item) -> Bytes {
         if self.is_plain() {
             let is_start = |of_type: &&String| item.json.starts_with(of_type.as_bytes());
@@ -166,7 +166,7 @@ impl ItemEncoder {
         }
     }
 
-    /// The item in protobuf, as long as the list needs it.
+    /// The item's protobuf message, or only its length if the cache can supply it.
     fn message(&self, item: &Item) -> Message {
         if self.is_plain() {
             Message::Stored(binary::item_length(item, self.descriptor))

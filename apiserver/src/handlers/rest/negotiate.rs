@@ -1,4 +1,4 @@
-//! What the client accepts: JSON, YAML or protobuf, and the object itself, a table, or its metadata alone.
+//! Content negotiation: JSON, YAML or protobuf, as an object, a Table or metadata only.
 //!
 //! Invariant: the first acceptable offer wins, in the client's order of preference; nothing acceptable is 406.
 
@@ -11,7 +11,7 @@ use super::query::Query;
 use crate::http::accept::{Accept, Range};
 use crate::registry::Target;
 
-/// How the bytes are written.
+/// The response encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
     Json,
@@ -19,7 +19,7 @@ pub(super) enum Format {
     Protobuf,
 }
 
-/// What is written.
+/// The representation of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum View {
     /// The object or list as it is.
@@ -38,7 +38,7 @@ pub(super) enum Include {
     Object,
 }
 
-/// The outcome.
+/// The result of content negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Negotiated {
     pub(super) format: Format,
@@ -46,7 +46,7 @@ pub(super) struct Negotiated {
 }
 
 impl Negotiated {
-    /// The media type of the answer, with the parameters that say what it is.
+    /// The response's `Content-Type`.
     pub(super) fn content_type(self) -> &'static str {
         match self.format {
             Format::Json => "application/json",
@@ -55,7 +55,7 @@ impl Negotiated {
         }
     }
 
-    /// The same for a watch.
+    /// The `Content-Type` of a watch response.
     pub(super) fn stream_content_type(self) -> &'static str {
         match self.format {
             Format::Protobuf => protobuf::STREAM_MEDIA_TYPE,
@@ -64,13 +64,13 @@ impl Negotiated {
     }
 }
 
-/// In the server's order, which counts where the client has none.
+/// Supported media types in the server's order of preference.
 const OFFERED: [(&str, Format); 3] = [
     ("application/json", Format::Json),
     ("application/yaml", Format::Yaml),
     (protobuf::MEDIA_TYPE, Format::Protobuf),
 ];
-/// What a watch can be answered in.
+/// Supported media types for watches.
 const OFFERED_STREAMS: [&str; 2] = ["application/json;stream=watch", protobuf::STREAM_MEDIA_TYPE];
 
 pub(super) fn negotiate(
@@ -100,7 +100,7 @@ pub(super) fn negotiate(
     })
 }
 
-/// What the parameters ask for; none when it cannot be had.
+/// The view that the media range requests; `None` if it is unavailable.
 fn view(
     range: &Range<'_>,
     format: Format,
@@ -109,13 +109,13 @@ fn view(
 ) -> Result<Option<View>, Status> {
     let version = range.parameter("v");
     let ours = range.parameter("g") == "meta.k8s.io" && version == "v1";
-    // Reviews and other answers that are not stored have neither columns nor metadata of interest.
+    // Virtual resources such as reviews have no Table or metadata view.
     let own = |kind: &str| kind == target.descriptor.kind || kind == "Scale";
     let convertible =
         target.descriptor.has_verb("get") && target.sub().is_none_or(|sub| own(sub.kind));
     Ok(match range.parameter("as") {
         "" => Some(View::Object),
-        // Tables are for people: they have no form in protobuf.
+        // Tables have no protobuf encoding.
         "Table" if ours && convertible && format != Format::Protobuf => {
             Some(View::Table(include(query)?))
         }

@@ -1,6 +1,4 @@
-//! Whole answers as bytes: JSON, for people indented, YAML and protobuf.
-//!
-//! Invariant: the same tree, only laid out differently.
+//! Serializes a whole response as compact or indented JSON, YAML or protobuf.
 
 use bytes::Bytes;
 use corten_api::status::Status;
@@ -9,7 +7,7 @@ use serde_json::Value;
 use super::binary;
 use super::negotiate::Format;
 
-/// Lays a tree out.
+/// Serializes a value in the given format.
 pub(super) fn write(value: &Value, format: Format, pretty: bool) -> Result<Bytes, Status> {
     let bytes = match (format, pretty) {
         (Format::Json, false) => serde_json::to_vec(value).map_err(Status::internal)?,

@@ -1,7 +1,7 @@
-//! Query parameters: the options that travel in the URL.
+//! Parses the query parameters of resource requests.
 //!
-//! Invariant: a parameter with a value that makes no sense is refused, never ignored; unknown parameters are ignored, as
-//! clients of other versions send them. Of a repeated parameter the first counts, as it does for authorization.
+//! Invariant: an invalid value is rejected. Unknown parameters are ignored, as other client versions send them. The
+//! first occurrence of a repeated parameter wins, as it does for authorization.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::registry::{
     Context, DeleteOptions, FieldValidation, ListOptions, PatchKind, RevisionMatch, WatchOptions,
 };
 
-/// Names of field managers are printable and short, so that they fit into every object.
+/// Maximum length of a field manager's name.
 const MANAGER_MAX: usize = 128;
 /// Watches without a timeout end after this long, or up to twice that, so that clients spread over the servers.
 const WATCH_MIN: Duration = Duration::from_secs(1800);
@@ -50,7 +50,7 @@ pub(super) struct Query {
 
 impl Query {
     pub(super) fn parse(text: &str, user_agent: &str, verb: &str) -> Result<Self, Status> {
-        // People at a terminal or in a browser read what they get.
+        // Indent the output for interactive clients.
         let by_hand = ["curl", "Wget", "Mozilla/5.0"]
             .iter()
             .any(|name| user_agent.starts_with(name));
@@ -108,7 +108,7 @@ impl Query {
     fn dry_run(&self, value: &str) -> Result<bool, Status> {
         match value {
             "All" => Ok(true),
-            // Nothing said would be no parameter: who says it empty may want a dry run, and must not get a real one.
+            // An empty value is rejected: the client may have meant a dry run and must not get a real write.
             other => Err(unsupported(self.kind, "dryRun", other, &["All"])),
         }
     }
@@ -156,7 +156,7 @@ impl Query {
         }
     }
 
-    /// What only an apply may say, and what it must.
+    /// Apply requires `fieldManager`, and only apply may set `force`.
     pub(super) fn check_patch(&self, kind: PatchKind) -> Result<(), Status> {
         let apply = kind == PatchKind::Apply;
         let error = if apply && self.field_manager.is_empty() {
@@ -179,8 +179,8 @@ impl Query {
             let options = GroupKind::new("meta.k8s.io", "ListOptions");
             return Err(Status::invalid(&options, "", &[error]));
         }
-        // Whoever takes any state is given the whole of it, as by upstream's cache: an informer that is answered in pages
-        // asks for pages ever after.
+        // As upstream, resourceVersion=0 ignores the limit: an informer that gets a paginated response keeps
+        // paginating.
         let whole = self.resource_version.as_deref() == Some("0");
         Ok(ListOptions {
             label_selector: self.label_selector.clone(),

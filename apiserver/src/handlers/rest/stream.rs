@@ -1,7 +1,7 @@
-//! Watches as HTTP bodies: one JSON object per line, or a frame of protobuf, until the client's time is over.
+//! Streams a watch as JSON lines or protobuf frames until its timeout.
 //!
-//! Invariant: an event's line or frame is made once for all watchers of one view; a watcher that cannot keep up is ended, and its
-//! client resumes where it was.
+//! Invariant: an event is encoded once for all watchers with the same view. A watcher that falls behind is closed, and
+//! its client resumes.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ use crate::registry::Target;
 use crate::storage::Revision;
 use crate::storage::cache::{Delivery, Event, EventType, Item, Watch, metadata_of};
 
-/// What is ready is sent together up to this size: objects of the initial state, and events. Those wait where all watchers share them; each
-/// watcher that lags holds a piece of its own besides.
+/// Batch sizes for initial objects and for events. Queued events are shared, but each lagging watcher holds its own
+/// chunk.
 const INITIAL_CHUNK_BYTES: usize = 64 << 10;
 const EVENT_CHUNK_BYTES: usize = 8 << 10;
 
@@ -71,7 +71,7 @@ struct WatchEncoder {
 }
 
 impl WatchEncoder {
-    /// Waits for something to send; none ends the response.
+    /// Waits for something to send; `None` ends the response.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         let mut lines = Vec::new();
         let (mut size, mut has_permit) = (0, false);
@@ -82,7 +82,7 @@ impl WatchEncoder {
             } else if let Some(Some(delivery)) = self.watch.next().now_or_never() {
                 delivery
             } else {
-                // What this client is not told of must not hold back what it is told.
+                // Flush now, so that filtered-out events do not delay the batch.
                 return Some(joined(lines, size));
             };
             if !has_permit {
@@ -153,7 +153,7 @@ impl WatchEncoder {
         })
     }
 
-    /// Whether objects go out in protobuf as they are stored.
+    /// Whether objects are sent in protobuf as they are stored.
     fn is_plain_binary(&self) -> bool {
         self.binary && self.view == View::Object && self.stored
     }
@@ -225,7 +225,7 @@ impl WatchEncoder {
         let object = match self.view {
             View::Object => object,
             View::Metadata => table::partial(&object),
-            // A table's own metadata has no annotations: they are in the row, whatever the client wants there.
+            // Table metadata has no annotations, so the row must carry them regardless of `includeObject`.
             View::Table(Include::Nothing) if initial_end => self.table(object, Include::Metadata),
             View::Table(include) => self.table(object, include),
         };
@@ -233,7 +233,7 @@ impl WatchEncoder {
     }
 }
 
-/// Lines of this size together, in no more room than that. A single one stays shared with other watchers.
+/// Concatenates lines into a buffer of exactly `size` bytes. A single line is shared, not copied.
 pub(super) fn joined(mut lines: Vec<Bytes>, size: usize) -> Bytes {
     if lines.len() == 1 {
         return lines.swap_remove(0);

@@ -11,7 +11,7 @@ use super::negotiate::Include;
 
 pub(super) const API_VERSION: &str = "meta.k8s.io/v1";
 
-/// The object's metadata in an envelope of its own.
+/// Wraps the object's metadata in a `PartialObjectMetadata`.
 pub(super) fn partial(object: &Value) -> Value {
     json!({
         "kind": "PartialObjectMetadata",
@@ -20,7 +20,7 @@ pub(super) fn partial(object: &Value) -> Value {
     })
 }
 
-/// The same in JSON, of the metadata's JSON.
+/// Like [`partial`], on JSON text.
 pub(super) fn partial_json(metadata: &str) -> String {
     format!(
         r#"{{"kind":"PartialObjectMetadata","apiVersion":"{API_VERSION}","metadata":{metadata}}}"#

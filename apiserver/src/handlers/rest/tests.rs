@@ -1,4 +1,4 @@
-//! HTTP in, HTTP out, over a real registry: codes, media types, bodies.
+//! Tests of the REST handler over a real registry.
 
 mod binary;
 mod compressed;
@@ -58,7 +58,7 @@ async fn json_of(response: Response<Body>) -> Value {
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn the_usual_round_over_http() {
+async fn basic_verbs_work_over_http() {
     let api = TestApi::start().await;
     let body = config_map("a", json!({})).to_string();
     let created = send(
@@ -242,7 +242,7 @@ async fn tables_and_metadata_are_negotiated() {
 }
 
 #[tokio::test]
-async fn a_watch_streams_lines_until_its_time_is_over() {
+async fn a_watch_streams_lines_until_its_timeout() {
     let api = TestApi::start().await;
     api.create("", "configmaps", "default", config_map("a", json!({})))
         .await;

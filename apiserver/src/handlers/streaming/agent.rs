@@ -1,7 +1,7 @@
-//! Connections to node agents: address from the Node object, mTLS with our client certificate.
+//! Connects to node agents over mutual TLS, at the address in the Node object.
 //!
-//! One connection serves one stream: an upgrade takes it over whole. Invariant: the agent's certificate chains to the cluster's
-//! authority and names the node or the address that was dialled.
+//! Each stream has its own connection. Invariant: the agent's certificate chains to the cluster CA and names the node
+//! or the dialed address.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use tokio_rustls::client::TlsStream;
 
 use crate::http::request::Body;
 
-/// A dead host must not hold a kubectl for long.
+/// Limits how long a client waits for a dead host.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The kubelet's port, when the Node does not say.
+/// The kubelet port, if the Node reports none.
 const PORT_DEFAULT: u16 = 10250;
 /// Which address of a node is tried first.
 const ADDRESS_TYPES: [&str; 5] = [
@@ -46,7 +46,7 @@ pub(super) struct Connection {
 }
 
 impl Agents {
-    /// With the certificate that agents know us by; the files are followed.
+    /// Uses this client certificate, which is reloaded when its files change.
     pub fn new(files: &TlsFiles) -> Result<Self, TlsError> {
         let mut config = (*client_config(files)?).clone();
         // Upgrades exist in HTTP/1.1 only.

@@ -1,6 +1,6 @@
-//! Which container of a pod is meant.
+//! Selects the container that a log, exec or attach request addresses.
 //!
-//! Invariant: with several containers none is guessed, and the refusal names them all.
+//! Invariant: with several containers none is guessed, and the error names them all.
 
 use corten_api::status::Status;
 use serde_json::Value;

@@ -1,6 +1,6 @@
-//! Where on the node agent a stream begins: path and query in the kubelet's words.
+//! Builds the kubelet API path and query for a stream.
 //!
-//! Pure. Invariant: only known parameters are passed on, checked, so that an agent need not trust a client's query.
+//! Invariant: only known, validated parameters are forwarded.
 
 use corten_api::field::{FieldError, FieldPath};
 use corten_api::meta::GroupKind;
@@ -130,7 +130,7 @@ fn command(subresource: &str, pod: &Value, query: &str) -> Result<Location, Stat
         ("stderr", "error"),
         ("tty", "tty"),
     ] {
-        // A terminal has one output stream: errors come with it.
+        // A TTY merges stderr into stdout.
         if asked(theirs) && !(theirs == "stderr" && asked("tty")) {
             parameters.push((agents, "1".to_owned()));
         }

@@ -1,14 +1,14 @@
-//! Two upgraded connections joined: a client's, and that of a node agent or of whatever is proxied.
+//! Copies bytes between an upgraded client connection and a backend.
 //!
-//! Invariant: what one side sent before its end reaches the other, also when that end is a reset, or TLS without `close_notify`. That
-//! rules out `tokio::io::copy_bidirectional`, which on an error throws away what it has read and not yet written.
+//! Invariant: data sent before a close reaches the other side, even after a reset or a missing TLS `close_notify`.
+//! `tokio::io::copy_bidirectional` would discard its buffer on such errors.
 
 use corten_base::linger::{LINGER, discard};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// A TLS record's worth.
+/// The size of a TLS record.
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Joins the two once both are upgraded.
@@ -19,7 +19,8 @@ pub(super) async fn pipe(client: OnUpgrade, far_side: OnUpgrade) {
     }
 }
 
-/// Copies both ways until both sides have ended, or [`LINGER`] after the far one has: upstream cuts the client off at once.
+/// Copies both ways until both sides close, or until [`LINGER`] after the backend closes. Upstream disconnects the
+/// client immediately.
 async fn join<C, F>(client: C, far_side: F)
 where
     C: AsyncRead + AsyncWrite,
@@ -29,7 +30,7 @@ where
     let (mut from_far_side, mut to_far_side) = tokio::io::split(far_side);
     let inward = async {
         copy(&mut from_client, &mut to_far_side).await;
-        // Read on, or the client's connection would be reset while the last bytes are on their way to it.
+        // Keep reading, or the client's connection would be reset while output is still in flight.
         let _ = discard(&mut from_client).await;
     };
     let outward = copy(&mut from_far_side, &mut to_client);
@@ -45,7 +46,7 @@ where
     }
 }
 
-/// Copies until the reader ends or the writer takes no more, and tells the writer of the end.
+/// Copies until EOF or an error, then shuts the writer down.
 async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) {
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
@@ -81,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    /// Says its piece and is reset.
+    /// A stream that delivers its data and then fails with a reset.
     struct Reset(DuplexStream);
 
     impl AsyncRead for Reset {
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_came_before_a_reset_reaches_a_slow_client() {
+    async fn data_before_a_reset_reaches_a_slow_client() {
         let said: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_le_bytes).collect();
         let (mut program, far_side) = duplex(64 * 1024);
         let (client, mut client_side) = duplex(100);
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_stays_is_cut_off_in_the_end() {
+    async fn a_lingering_client_is_disconnected() {
         let (program, far_side) = duplex(100);
         let (client, client_side) = duplex(100);
         drop(program);
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_has_ended_its_input_gets_the_answer() {
+    async fn a_half_closed_client_gets_the_response() {
         let (mut program, far_side) = duplex(100);
         let (client, mut client_side) = duplex(100);
         let answer = async {

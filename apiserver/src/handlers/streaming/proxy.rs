@@ -1,8 +1,7 @@
-//! pods/proxy, services/proxy and nodes/proxy: any HTTP request, passed on to a pod, an endpoint of a Service or a node.
+//! pods/proxy, services/proxy and nodes/proxy: forwards an authorized HTTP request to a pod, Service endpoint or node.
 //!
-//! The right to do so was judged before. What comes back is passed on as it is, but for links in HTML pages, which would lead
-//! out of the proxy. Over https no certificate is verified: pods have none that could be. Invariant: no credential of the caller
-//! goes along.
+//! Responses are unchanged, except that links in HTML are rewritten to stay in the proxy. HTTPS certificates of pods
+//! cannot be verified and are not. Invariant: the caller's credentials are not forwarded.
 
 mod destination;
 mod html;
@@ -33,11 +32,11 @@ use crate::http::request::{Body, BoxError, RequestInfo, empty, full};
 use crate::objects::Resource;
 use destination::{Destination, Name};
 
-/// A page that is longer is passed on with its links as they are.
+/// Larger pages are forwarded without link rewriting.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
 impl Streaming {
-    /// Passes a request on.
+    /// Forwards a request to its backend.
     pub async fn proxy(
         &self,
         caller: &Caller,
@@ -126,7 +125,7 @@ fn path_suffix<'a>(raw: &'a str, info: &RequestInfo) -> &'a str {
     rest
 }
 
-/// Pages refer to their neighbours: the root needs its slash.
+/// Redirects to the path with a final slash, so that relative links resolve.
 fn redirect_to_root(uri: &Uri) -> Result<Response<Body>, Status> {
     let query = uri
         .query()
@@ -165,7 +164,7 @@ async fn dial(to: &Destination) -> Result<agent::Connection, Status> {
     connection(stream, host).await
 }
 
-/// HTTP over what was dialled.
+/// Performs the HTTP/1.1 handshake on a connected stream.
 async fn connection<S>(stream: S, host: String) -> Result<agent::Connection, Status>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,

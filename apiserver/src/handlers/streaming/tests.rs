@@ -68,7 +68,7 @@ fn paths_and_parameters() {
 }
 
 #[test]
-fn refusals() {
+fn invalid_stream_requests_are_rejected() {
     let two = pod(&["a", "b"]);
     let one = pod(&["a"]);
     let mut done = pod(&["a"]);
@@ -134,7 +134,7 @@ fn refusals() {
 }
 
 #[test]
-fn where_an_agent_listens() {
+fn the_agent_address_comes_from_the_node_status() {
     let node = |addresses: Value, port: Value| json!({"status": {"addresses": addresses, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
     let both = json!([{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.0.1"}]);
     assert_eq!(

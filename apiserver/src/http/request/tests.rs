@@ -195,7 +195,7 @@ fn other_requests() {
 }
 
 #[test]
-fn what_lies_behind_a_proxy_subresource() {
+fn the_path_after_a_proxy_subresource_is_kept() {
     assert_eq!(
         resolve("GET", "/api/v1/namespaces/n/pods/p/proxy/a/b%40c").rest(),
         "a/b@c"

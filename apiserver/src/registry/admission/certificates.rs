@@ -1,7 +1,6 @@
-//! CertificateSigningRequests: who may approve and sign for which signer, and what nobody may ask for.
+//! The CertificateApproval, CertificateSigning and CertificateSubjectRestriction admission plugins.
 //!
-//! Facts: upstream's plugins CertificateApproval, CertificateSigning and CertificateSubjectRestriction. Invariant: the right is
-//! asked for the signer that the stored object names, not the one that the client sent.
+//! Invariant: permissions are checked for the signer in the stored object, not the one that the client sent.
 
 use corten_api::kinds::certificates::certificate_signing_request::organizations;
 use corten_api::status::Status;
@@ -13,12 +12,12 @@ use crate::registry::Registry;
 
 const GROUP: &str = "certificates.k8s.io";
 const RESOURCE: &str = "certificatesigningrequests";
-/// Its certificates are believed by the API server.
+/// The signer whose certificates the API server trusts.
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-/// Whoever is in it may do everything.
+/// The superuser group.
 const MASTERS: &str = "system:masters";
 
-/// Refuses what the requester may not do to a request.
+/// Checks the creation, approval or signing of a CertificateSigningRequest.
 pub(super) fn validate(
     registry: &Registry,
     review: &Review<'_>,
@@ -54,7 +53,7 @@ fn restrict_subject(review: &Review<'_>, new: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// The right to `verb` for a signer, or for all of its domain.
+/// Requires permission for `verb` on the signer or on `<domain>/*`.
 fn require(
     registry: &Registry,
     review: &Review<'_>,
@@ -94,7 +93,7 @@ mod tests {
     const MASTER: &str = include_str!("certificates/masters.b64");
 
     #[tokio::test]
-    async fn nobody_asks_to_be_a_master() {
+    async fn client_certificates_for_system_masters_cannot_be_requested() {
         let api = TestApi::start().await;
         let target = Target::of(GROUP, RESOURCE, "", "").unwrap();
         let request = |signer: &str| {

@@ -1,6 +1,6 @@
-//! LimitRanges of the namespace: defaults for new pods, and bounds for what pods and claims ask for.
+//! The LimitRanger admission plugin: resource defaults for pods, and limits for pods and claims.
 //!
-//! Invariant: defaults come before bounds are looked at, and before anything is charged to a quota.
+//! Invariant: defaults are applied before limits are checked and quota is charged.
 
 use corten_api::limits;
 use corten_api::status::Status;
@@ -17,14 +17,14 @@ fn ranges(registry: &Registry, review: &Review<'_>) -> Vec<Value> {
         .collect()
 }
 
-/// Fills a pod in that is new or changes its size.
+/// Applies default requests and limits to a new or resized pod.
 pub(super) fn admit(registry: &Registry, review: &Review<'_>, pod: &mut Value) {
     for range in ranges(registry, review) {
         limits::fill_in(&range, pod);
     }
 }
 
-/// Refuses what is out of bounds: new pods, pods of a new size, new claims, and claims that grow.
+/// Rejects new or resized pods and claims that violate a LimitRange.
 pub(super) fn validate(
     registry: &Registry,
     review: &Review<'_>,
@@ -60,7 +60,7 @@ mod tests {
     use crate::testing::{TestApi, pod};
 
     #[tokio::test]
-    async fn pods_are_filled_in_and_held_to_the_bounds() {
+    async fn limit_ranges_default_and_constrain_pods() {
         let api = TestApi::start().await;
         let range = json!({
             "apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "r"},

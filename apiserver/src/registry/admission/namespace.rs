@@ -1,6 +1,6 @@
-//! NamespaceLifecycle: nothing is created in a namespace that does not exist or is going away.
+//! The NamespaceLifecycle admission plugin.
 //!
-//! Invariant: "does not exist" is only said after asking the store; the cache may be a moment behind the namespace's creator.
+//! Invariant: a namespace is reported as missing only after a consistent read, because the cache may lag.
 
 use corten_api::meta;
 use corten_api::status::Status;
@@ -8,7 +8,7 @@ use corten_api::status::Status;
 use crate::registry::{Registry, Target};
 use crate::storage::Revision;
 
-/// Refuses objects for namespaces that cannot take them.
+/// Rejects a create in a missing or terminating namespace.
 pub(super) async fn require_active(registry: &Registry, target: &Target) -> Result<(), Status> {
     if target.namespace.is_empty() {
         return Ok(());

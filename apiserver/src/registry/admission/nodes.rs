@@ -1,7 +1,6 @@
-//! TaintNodesByCondition: a new node takes no pods before it has said that it is ready.
+//! The TaintNodesByCondition admission plugin: a new Node gets the not-ready taint.
 //!
-//! The node life-cycle controller takes the taint away. Invariant: there is no moment at which a node that nobody has seen
-//! ready can be scheduled to.
+//! The node lifecycle controller removes it. Invariant: a node is never schedulable before it has been ready.
 
 use serde_json::{Value, json};
 

@@ -1,8 +1,7 @@
-//! Pod Security: what a namespace's labels `pod-security.kubernetes.io/{enforce,warn}` ask of its pods.
+//! Pod Security admission, configured by the namespace labels `pod-security.kubernetes.io/{enforce,warn}`.
 //!
-//! Pods are refused by `enforce` and warned of by `warn`; templates of workloads are warned of only, as their pods are refused
-//! when they come. It keeps no record for `audit`, and judges every version by the rules of the newest (they only grow
-//! stricter). Invariant: a label that cannot be read counts as the strictest level, never as none.
+//! Workload templates only cause warnings; their pods are rejected on creation. `audit` is not recorded, and every
+//! version is checked by the latest, strictest rules. Invariant: an invalid label counts as `restricted`.
 
 mod baseline;
 mod containers;
@@ -20,7 +19,7 @@ use crate::registry::Registry;
 const PREFIX: &str = "pod-security.kubernetes.io/";
 const MODES: [&str; 3] = ["enforce", "audit", "warn"];
 
-/// How much a pod may ask for.
+/// A Pod Security Standards level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Level {
     Privileged,
@@ -47,7 +46,7 @@ impl Level {
     }
 }
 
-/// Something that a level does not allow: what, and where.
+/// A failed check and the offending fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Violation {
     reason: String,
@@ -70,7 +69,7 @@ struct PodView<'a> {
     spec: &'a Value,
 }
 
-/// Refuses pods that the namespace does not allow, and labels that mean nothing.
+/// Rejects pods that violate the enforced level, and invalid namespace labels.
 pub(super) fn validate(
     registry: &Registry,
     review: &Review<'_>,
@@ -92,7 +91,7 @@ pub(super) fn validate(
     }
 }
 
-/// What the client is told about an object that is let through.
+/// Warnings for the client about an admitted object.
 pub(super) fn warnings(
     registry: &Registry,
     review: &Review<'_>,
@@ -176,7 +175,8 @@ fn is_pod(review: &Review<'_>) -> bool {
         && matches!(target.subresource.as_str(), "" | "ephemeralcontainers")
 }
 
-/// A pod from before the label may still be labelled, and end.
+/// Only creates and container changes are checked, so that a pod older than the policy can still be relabeled or
+/// finalized.
 fn is_significant(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
     if review.operation == Operation::Create {
         return true;
@@ -212,7 +212,7 @@ fn check_labels(review: &Review<'_>, new: &Value, old: Option<&Value>) -> Result
                 true => is_version(&text),
                 false => Level::parse(&text).is_some(),
             };
-            // A label from before the check may stay.
+            // An unchanged invalid label is tolerated.
             if !valid && old.and_then(label).as_deref() != Some(text.as_str()) {
                 errors.push(FieldError::invalid(&path.key(&name), text.as_str(), words));
             }

@@ -1,7 +1,6 @@
-//! Priority and default tolerations of new pods, and the labels that say where a pod runs.
+//! Admission of pods: priority, default tolerations and topology labels.
 //!
-//! Invariant: a pod's priority is a number that the scheduler need not look up; who names a class that does not exist is
-//! told so.
+//! Invariant: an admitted pod has a numeric priority; an unknown priority class is rejected.
 
 use corten_api::status::Status;
 use serde_json::{Value, json};
@@ -94,7 +93,7 @@ pub(super) fn set_priority(
     Ok(())
 }
 
-/// Without these, pods would leave a node the moment it stops answering.
+/// Without these tolerations, pods would be evicted as soon as their node is unreachable or not ready.
 pub(super) fn add_default_tolerations(admission: &Admission, pod: &mut Value) {
     let Some(spec) = pod["spec"].as_object_mut() else {
         return;

@@ -1,7 +1,7 @@
-//! ResourceQuota: refuses what a namespace has no room for, and charges what is let in before it is stored.
+//! The ResourceQuota admission plugin: charges usage before an object is stored, and rejects the excess.
 //!
-//! Counting anew is the controller's work: a write that fails after it was charged is taken off again there. Invariant: a charge
-//! is a write under the quota's revision, so that two requests at two servers cannot both take the last of it.
+//! If the write then fails, the quota controller corrects the usage. Invariant: a charge is conditional on the quota's
+//! revision, so concurrent requests cannot overcommit it.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::registry::{Registry, Target};
 /// Kinds whose use can grow by an update.
 const GROWING: [&str; 2] = ["persistentvolumeclaims", "services"];
 
-/// Charges the quotas of the object's namespace, all or none as far as one can see before.
+/// Checks all quotas of the namespace against the cache, then charges each.
 pub(super) async fn charge(
     registry: &Registry,
     review: &Review<'_>,
@@ -51,7 +51,7 @@ pub(super) async fn charge(
             })
             .await;
         match written {
-            // It was deleted meanwhile, and limits nobody any more.
+            // The quota was deleted meanwhile.
             Err(status) if status.code() == 404 => {}
             written => written?,
         }
@@ -59,8 +59,7 @@ pub(super) async fn charge(
     Ok(())
 }
 
-/// Whether the write may take more of a quota than before. What it gives back is the controller's to find: taken off here, it
-/// would be free for others although the write may yet fail.
+/// Whether the write can raise usage. Decreases are left to the controller, because the write may still fail.
 fn is_charged(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
     let ResourceDescriptor {
         group, resource, ..
@@ -71,7 +70,7 @@ fn is_charged(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
     let namespaced = !review.target.namespace.is_empty() && review.target.subresource.is_empty();
     let written = match review.operation {
         Operation::Create => true,
-        // A deadline is all that can bring a pod from one quota to another.
+        // Only `activeDeadlineSeconds` can move a pod between quota scopes.
         Operation::Update if review.is("", "pods") => {
             let has_deadline = |pod: &Value| !pod["spec"]["activeDeadlineSeconds"].is_null();
             old.is_some_and(|old| has_deadline(old) != has_deadline(new))
@@ -79,11 +78,11 @@ fn is_charged(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
         Operation::Update => group.is_empty() && GROWING.contains(&resource),
         Operation::Delete => false,
     };
-    // Events come and go by themselves.
+    // Events expire by themselves and are not charged.
     namespaced && written && resource != "events" && !review.target.descriptor.is_virtual()
 }
 
-/// What was allocated to a claim, and its class of attributes, stand in its status.
+/// A claim's allocated resources and attributes class are in its status.
 fn is_claim_status(review: &Review<'_>) -> bool {
     let descriptor = review.target.descriptor;
     let sub = review.target.subresource.as_str();
@@ -91,7 +90,7 @@ fn is_claim_status(review: &Review<'_>) -> bool {
         && review.operation == Operation::Update
 }
 
-/// The quota as it stands once the object is let in; none when it does not change by it.
+/// The quota with the object's usage added; `None` if it does not change.
 fn charge_of(
     review: &Review<'_>,
     quota: &Value,
@@ -159,7 +158,7 @@ fn charge_of(
     Ok(Some(charged))
 }
 
-/// Of what is requested, what would be more than the quota has, in upstream's words; none when nothing is.
+/// Upstream's message for the exceeded resources; `None` if the request fits.
 fn exceeded_message(
     requested: &Amounts,
     sums: &Amounts,
@@ -262,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_that_come_together_do_not_share_the_last_place() {
+    async fn concurrent_requests_cannot_overcommit_a_quota() {
         let api = with_quota(json!({"configmaps": "5"})).await;
         let internal = Context::internal();
         let names: Vec<String> = (0..20).map(|i| format!("m{i}")).collect();
@@ -280,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_resize_takes_what_is_left_and_no_more() {
+    async fn a_resize_is_limited_to_the_remaining_quota() {
         let api = with_quota(json!({"cpu": "1"})).await;
         let mut small = pod("p");
         small["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
@@ -309,7 +308,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pod_that_gets_a_deadline_is_charged_to_the_quota_of_those_that_have_one() {
+    async fn setting_a_deadline_charges_the_terminating_quota() {
         let api = with_scoped_quota(json!({"pods": "1"}), json!(["Terminating"])).await;
         let context = Context::internal();
         for name in ["a", "b"] {
@@ -332,7 +331,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pods_must_say_what_a_quota_counts() {
+    async fn pods_must_specify_the_resources_that_a_quota_limits() {
         let api = with_quota(json!({"cpu": "1", "limits.memory": "1Gi"})).await;
         let internal = Context::internal();
         let refused = create(&api, &internal, "pods", pod("p")).await.unwrap_err();

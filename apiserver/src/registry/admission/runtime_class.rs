@@ -1,6 +1,7 @@
-//! RuntimeClass: what a class adds to a pod (overhead, where it may run), and no pod of a class that does not exist.
+//! The RuntimeClass admission plugin: applies a class's overhead and scheduling constraints, and rejects unknown
+//! classes.
 //!
-//! Facts and words are those of upstream's RuntimeClass admission plugin.
+//! Behavior and messages follow upstream.
 
 use corten_api::status::Status;
 use serde_json::{Map, Value};
@@ -12,7 +13,7 @@ const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass'
 const WITHOUT: &str =
     "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
 
-/// Completes a new pod.
+/// Applies the RuntimeClass to a new pod.
 pub(super) async fn admit(
     registry: &Registry,
     review: &Review<'_>,
@@ -68,7 +69,7 @@ fn is_empty(map: &Value) -> bool {
     map.as_object().is_none_or(Map::is_empty)
 }
 
-/// Whether both hold the same amounts, however they are written.
+/// Whether two resource lists have equal quantities, regardless of notation.
 fn same_quantities(one: &Value, other: &Value) -> bool {
     let (Some(one), Some(other)) = (one.as_object(), other.as_object()) else {
         return false;
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_compared_and_not_their_spelling() {
+    fn quantities_are_compared_by_value() {
         assert!(same_quantities(
             &json!({"cpu": "1"}),
             &json!({"cpu": "1000m"})
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_adds_where_its_pods_may_run() {
+    fn a_class_adds_its_scheduling_constraints() {
         let mut pod = json!({"spec": {"nodeSelector": {"a": "b"}, "tolerations": [{"key": "x"}]}});
         select(&json!({"kind": "sandboxed", "a": "b"}), &mut pod).expect("no conflict");
         tolerate(&json!([{"key": "x"}, {"key": "y"}]), &mut pod);

@@ -1,4 +1,5 @@
-//! Secrets whose key and certificate are no pair: they are taken, as they may be replaced one by one, and their client is told.
+//! Warns about TLS Secrets whose key and certificate do not match. They are accepted, as the two may be replaced
+//! separately.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use super::Review;
 
-/// What the client is told about a secret that is let through.
+/// Warnings for the client about an admitted object.
 pub(super) fn warnings(review: &Review<'_>, secret: &Value) -> Option<String> {
     if !review.is("", "secrets") || secret["type"] != "kubernetes.io/tls" {
         return None;

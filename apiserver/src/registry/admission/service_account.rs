@@ -1,4 +1,4 @@
-//! ServiceAccount: a new pod runs as an account of its namespace, and finds that account's token where clients look.
+//! The ServiceAccount admission plugin: defaults a pod's account and mounts a projected token.
 //!
 //! It issues no token; the node agent asks for one when the pod starts. Invariant: a pod that is admitted names an
 //! existing account, unless it is a mirror pod.
@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use super::Review;
 use crate::registry::{Registry, Target};
 
-/// Where clients in pods look for their identity.
+/// Where in-cluster clients read their credentials.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Set on pods that a node agent runs from its own files.
 const MIRROR: &str = "kubernetes.io/config.mirror";
-/// Life of a projected token; the seven seconds mark tokens that were asked for by this step, as upstream's do.
+/// Lifetime of a projected token. As upstream, the odd value identifies tokens that this plugin requested.
 const TOKEN_SECONDS: i64 = 3607;
 
 /// Sets account, token volume and pull secrets.

@@ -1,5 +1,4 @@
-//! Storage: what is in use is protected, claims without a class get the default one, and only a class that allows it lets
-//! its claims grow.
+//! Storage admission plugins: in-use protection finalizers, the default StorageClass, and claim expansion.
 
 use corten_api::meta;
 use corten_api::quantity::Quantity;
@@ -9,7 +8,7 @@ use serde_json::Value;
 use super::{Operation, Review};
 use crate::registry::Registry;
 
-/// Marks the class that claims without one get.
+/// Annotations that mark the default StorageClass.
 const DEFAULT: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
@@ -17,7 +16,7 @@ const DEFAULT: [&str; 2] = [
 /// The older way to name a class.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// A controller takes the finalizer off again, once nobody uses the object.
+/// Adds the protection finalizer, which a controller removes once the object is unused.
 pub(super) fn protect(review: &Review<'_>, object: &mut Value) {
     for (group, resource, finalizer) in [
         ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
@@ -69,7 +68,7 @@ pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, claim: &mut
     }
 }
 
-/// Refuses a larger request of a claim whose class does not say that volumes can be expanded.
+/// Rejects growing a claim unless its class has `allowVolumeExpansion`.
 pub(super) fn validate_expansion(
     registry: &Registry,
     review: &Review<'_>,

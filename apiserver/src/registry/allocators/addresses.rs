@@ -1,7 +1,7 @@
-//! Cluster addresses: the ranges that they come from, and the IPAddress that tells who holds one.
+//! Cluster IP ranges and IPAddress objects.
 //!
-//! The IPAddress is the claim itself: it lies where the kind keeps its objects and is written with the Service, so what
-//! people read there is never older or newer than what Services have. Upstream writes it first and the Service after it.
+//! The IPAddress is the allocation record and is written in the Service's transaction, so the two always agree.
+//! Upstream writes them one after the other.
 
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 
 use crate::storage::cache::{Caches, Snapshot};
 
-/// Below it lie the IPAddresses.
+/// Key prefix of IPAddress objects.
 pub(crate) const IP_PREFIX: &str = "/registry/ipaddresses/";
-/// Who made an IPAddress; those of others are not ours to remove.
+/// Label of the IPAddresses that this allocator manages; it never removes others.
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 
@@ -44,7 +44,7 @@ pub(super) fn is_ours(stored: &[u8]) -> bool {
     object["metadata"]["labels"][key] == value
 }
 
-/// All that is known of addresses and ranges at one moment, from the cache.
+/// A cached snapshot of the ranges and allocated addresses.
 pub struct AddressPool {
     /// Ranges that may be taken from, the server's own first.
     ranges: Vec<Ipv4Net>,
@@ -69,7 +69,7 @@ impl AddressPool {
         self.ranges.iter().any(|range| range.contains(&ip))
     }
 
-    /// An address that nobody holds, as far as known.
+    /// An address that is free according to the cache.
     pub(super) fn free(&self) -> Option<Ipv4Addr> {
         let names = self.taken.iter().map(|item| &*item.name);
         let taken: HashSet<Ipv4Addr> = names.filter_map(|name| name.parse().ok()).collect();
@@ -84,7 +84,7 @@ fn ranges_of(object: &Value) -> Vec<Ipv4Net> {
     texts.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// A range that is going, or that nobody has looked at yet, gives no addresses.
+/// Only a ServiceCIDR that is Ready and not terminating is allocated from.
 fn is_ready(object: &Value) -> bool {
     let conditions = object["status"]["conditions"].as_array();
     let mut conditions = conditions.into_iter().flatten();

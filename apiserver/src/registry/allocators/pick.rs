@@ -1,7 +1,6 @@
-//! Choosing a free address or port.
+//! Picks a free address or port.
 //!
-//! Invariant: numbers that nobody asked for come from the upper part of a range first, so that the lower part stays for
-//! people who choose their own.
+//! Invariant: dynamic allocation prefers the upper part of a range, which leaves the lower part for static assignments.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -14,7 +13,7 @@ use serde_json::Value;
 
 use crate::storage::cache::Snapshot;
 
-/// Guesses before the range is searched from one end.
+/// Random attempts before a linear search.
 const GUESSES: usize = 32;
 
 /// An inclusive range of ports.
@@ -39,7 +38,7 @@ impl fmt::Display for PortRange {
     }
 }
 
-/// Text that is no port range.
+/// An invalid port range.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0:?} is not a port range such as 30000-32767")]
 pub struct PortRangeError(String);
@@ -85,7 +84,7 @@ pub(super) fn free_ip(range: Ipv4Net, used: impl Fn(Ipv4Addr) -> bool) -> Option
     pick(choice, reserved(size, 16, 256, 16), free).map(to_ip)
 }
 
-/// How many numbers at the lower end are left for people: the range's sixteenth or so, within bounds.
+/// Size of the lower band for static assignments: `size / step`, clamped.
 fn reserved(size: u64, low: u64, high: u64, step: u64) -> u64 {
     if size <= low {
         return 0;

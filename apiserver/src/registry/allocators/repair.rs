@@ -1,7 +1,7 @@
-//! A net under the allocations: keys without a Service are given back, Services without their keys get them.
+//! Repairs allocations: releases keys without a Service and restores missing keys.
 //!
-//! Normal operation needs neither; restored backups and Services written by other programs do. Invariant: a key is removed
-//! only when the store itself, not the cache, shows no Service that holds it, and only if the key is as old as that look.
+//! This is needed only after a restore or writes by other programs. Invariant: a key is removed only if the store, not
+//! the cache, shows no Service using it and the key has not changed since it was read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::storage::{Committed, Error, Store, Txn};
 const EVERY: Duration = Duration::from_secs(180);
 const SERVICES: &str = "/registry/services/specs/";
 
-/// Repairs now and then until shutdown.
+/// Repairs periodically until shutdown.
 pub async fn repair(store: Store, shutdown: Shutdown) {
     loop {
         if let Err(error) = repair_once(&store).await {
@@ -36,7 +36,7 @@ pub async fn repair(store: Store, shutdown: Shutdown) {
 }
 
 async fn repair_once(store: &Store) -> Result<(), Error> {
-    // Allocations first: what is taken while we read is then missing from this list, and left alone.
+    // Read allocations before Services, so that a concurrent allocation is not mistaken for a leak.
     let mut present = BTreeMap::new();
     for prefix in [IP_PREFIX, PORT_PREFIX] {
         for stored in store.range_all(prefix).await?.items {
@@ -47,7 +47,7 @@ async fn repair_once(store: &Store) -> Result<(), Error> {
     let mut wanted: BTreeMap<String, String> = BTreeMap::new();
     let services = store.range_all(SERVICES).await?;
     if let Some(unreadable) = services.unreadable.into_iter().next() {
-        // It may hold numbers that look free: better none are given back than those.
+        // An unreadable Service may use values that look leaked, so release nothing.
         return Err(unreadable.into());
     }
     for stored in services.items {

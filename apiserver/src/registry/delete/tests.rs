@@ -29,7 +29,7 @@ fn pod(extra: &Value) -> Value {
 }
 
 #[test]
-fn plain_objects_go_at_once_and_finalizers_hold_them() {
+fn deletion_is_immediate_unless_finalizers_remain() {
     let map = json!({"metadata": {"name": "a"}});
     assert_eq!(
         decide(("", "configmaps"), &map, &json!({})),
@@ -51,7 +51,7 @@ fn plain_objects_go_at_once_and_finalizers_hold_them() {
 }
 
 #[test]
-fn kinds_older_than_the_collector_leave_their_pods() {
+fn legacy_kinds_orphan_their_pods_by_default() {
     let controller = json!({"metadata": {"name": "a", "namespace": "b"}});
     let kind = ("", "replicationcontrollers");
     let Deletion::Mark(marked) = decide(kind, &controller, &json!({})) else {
@@ -82,7 +82,7 @@ fn propagation_becomes_finalizers() {
 }
 
 #[test]
-fn pods_go_gracefully_and_can_be_hastened() {
+fn a_pods_grace_period_can_be_shortened() {
     let Deletion::Mark(marked) = decide(("", "pods"), &pod(&json!({})), &json!({})) else {
         panic!()
     };
@@ -129,7 +129,7 @@ fn namespaces_wait_for_their_content() {
 }
 
 #[test]
-fn a_second_delete_could_not_change_the_propagation() {
+fn a_second_delete_can_change_the_propagation_policy() {
     let set = json!({"metadata": {"name": "a", "generation": 1}});
     let foreground = json!({"propagationPolicy": "Foreground"});
     let Deletion::Mark(marked) = decide(("apps", "replicasets"), &set, &foreground) else {

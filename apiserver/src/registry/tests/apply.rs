@@ -1,4 +1,4 @@
-//! Server-side apply through the registry: created, merged, refused, forced, and nothing written for nothing.
+//! Tests of server-side apply: create, merge, conflicts, force and no-op writes.
 
 use super::*;
 
@@ -52,7 +52,7 @@ fn managers(object: &Value) -> Vec<(&str, &str)> {
 }
 
 #[tokio::test]
-async fn an_object_is_created_and_the_same_again_writes_nothing() {
+async fn apply_creates_and_a_repeat_writes_nothing() {
     let api = TestApi::start().await;
     let me = by("me", false);
     let body = deployment(None, "a").to_string();
@@ -74,11 +74,11 @@ async fn an_object_is_created_and_the_same_again_writes_nothing() {
 }
 
 #[tokio::test]
-async fn what_others_own_is_refused_and_force_takes_it() {
+async fn apply_conflicts_with_other_managers_unless_forced() {
     let api = TestApi::start().await;
     let me = by("me", false);
     apply(&api, &me, &deployment(Some(2), "a")).await.unwrap();
-    // Somebody scales it, in the usual way.
+    // Another manager scales it without apply.
     let scaler = by("scaler", false);
     let patch = json!({"spec": {"replicas": 5}}).to_string();
     let scaled = api
@@ -96,7 +96,7 @@ async fn what_others_own_is_refused_and_force_takes_it() {
         refused.message,
         "Apply failed with 1 conflict: conflict with \"scaler\" using apps/v1: .spec.replicas"
     );
-    // Who does not care for the number leaves it to the other.
+    // Omitting `replicas` leaves it to the other manager.
     let left = apply(&api, &me, &deployment(None, "b")).await.unwrap();
     assert_eq!(left["spec"]["replicas"], 5);
     assert_eq!(
@@ -162,7 +162,7 @@ async fn a_scale_is_applied_to_the_object_itself() {
 }
 
 #[tokio::test]
-async fn what_is_not_wished_any_more_goes() {
+async fn fields_dropped_from_the_configuration_are_removed() {
     let api = TestApi::start().await;
     let me = by("me", false);
     let mut object = deployment(None, "a");
@@ -208,7 +208,7 @@ async fn a_status_has_managers_of_its_own() {
 }
 
 #[tokio::test]
-async fn an_apply_must_say_what_it_is_about() {
+async fn an_applied_configuration_must_identify_its_object() {
     let api = TestApi::start().await;
     let me = by("me", false);
     let mut nameless = deployment(None, "a");

@@ -1,4 +1,4 @@
-//! Faults that reviews found in the verbs.
+//! Regression tests for the verbs.
 
 use super::*;
 use crate::access::authz::live::ClusterAuthorizer;
@@ -22,7 +22,7 @@ fn allow_on_leases(live: &ClusterAuthorizer, verb: &str) {
 }
 
 #[tokio::test]
-async fn a_put_to_a_missing_object_created_it_without_the_right_to_create() {
+async fn a_put_that_creates_requires_the_create_permission() {
     for (verb, code) in [("update", 403), ("create", 201)] {
         let api = TestApi::start().await;
         allow_on_leases(api.registry.authorizer(), verb);
@@ -38,11 +38,11 @@ async fn a_put_to_a_missing_object_created_it_without_the_right_to_create() {
 }
 
 #[tokio::test]
-async fn one_secret_that_cannot_be_decrypted_stopped_every_cache() {
+async fn an_undecryptable_secret_does_not_stop_the_caches() {
     let channel = corten_store::memory::channel();
     let endpoints = || crate::storage::Endpoints::in_process(channel.clone());
     let api = TestApi::on(endpoints()).await;
-    // Sealed by a key that is lost. A handle without a key writes it as it is.
+    // A value encrypted with a lost key. A store handle without a key writes it verbatim.
     let sealed =
         bytes::Bytes::from_static(b"k8s:enc:corten:v1:123456789012 and what nobody can open");
     let txn = Txn::create("/registry/secrets/default/lost", sealed, None);
@@ -55,7 +55,7 @@ async fn one_secret_that_cannot_be_decrypted_stopped_every_cache() {
     api.create("", "configmaps", "default", config_map("a", json!({})))
         .await;
     api.get("", "configmaps", "default", "a").await;
-    // A server that starts with it loads the others, and says why it cannot give the one.
+    // A new server loads the other Secrets and reports the error for this one.
     let second = TestApi::on_used(endpoints());
     second.get("", "secrets", "default", "z").await;
     second.get("", "configmaps", "default", "a").await;
@@ -69,7 +69,7 @@ async fn one_secret_that_cannot_be_decrypted_stopped_every_cache() {
 }
 
 #[tokio::test]
-async fn a_gated_pod_was_bound() {
+async fn a_gated_pod_cannot_be_bound() {
     let api = TestApi::start().await;
     let mut gated = pod("a");
     gated["spec"]["schedulingGates"] = json!([{"name": "example.com/wait"}]);
@@ -91,7 +91,7 @@ async fn a_gated_pod_was_bound() {
 }
 
 #[tokio::test]
-async fn an_evicted_pod_did_not_say_so() {
+async fn an_evicted_pod_has_the_disruption_target_condition() {
     let api = TestApi::start().await;
     for (name, dry) in [("a", true), ("b", false)] {
         let mut held = pod(name);
@@ -129,7 +129,7 @@ async fn an_evicted_pod_did_not_say_so() {
 }
 
 #[tokio::test]
-async fn a_new_node_was_schedulable_before_it_was_ready() {
+async fn a_new_node_has_the_not_ready_taint() {
     let api = TestApi::start().await;
     let taint = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
     let own = json!({"key": "a", "effect": "NoExecute"});
@@ -145,7 +145,7 @@ async fn a_new_node_was_schedulable_before_it_was_ready() {
 }
 
 #[tokio::test]
-async fn a_sparse_body_could_not_finalize_a_namespace() {
+async fn a_sparse_body_can_finalize_a_namespace() {
     let api = TestApi::start().await;
     let namespace = Target::of("", "namespaces", "", "gone").unwrap();
     let context = Context::internal();

@@ -1,4 +1,4 @@
-//! Jobs: names that the server finds reach their labels, and who deletes one is told what becomes of its pods.
+//! Tests of Jobs: generated names in labels, and the deletion warning.
 
 use super::*;
 use crate::registry::delete::Propagation;
@@ -25,7 +25,7 @@ async fn generated_names_reach_the_labels() {
 }
 
 #[tokio::test]
-async fn whoever_deletes_one_is_told_of_its_pods() {
+async fn deleting_a_job_warns_about_orphaned_pods() {
     let api = TestApi::start().await;
     for (propagation, warned) in [(None, 1), (Some(Propagation::Background), 0)] {
         let made = api.create("batch", "jobs", "default", job()).await;

@@ -91,13 +91,13 @@ async fn a_pod_has_the_zone_and_region_of_its_node() {
         .unwrap();
     let bound = api.get("", "pods", "default", "a").await;
     assert_eq!(bound["metadata"]["labels"], expected);
-    // Whoever names the node when making the pod; what it says of the zone itself does not count.
+    // A pod created with `nodeName` gets the node's zone, overriding its own label.
     let mut placed = pod("b");
     placed["spec"]["nodeName"] = "n1".into();
     placed["metadata"]["labels"] = json!({"app": "a", "topology.kubernetes.io/zone": "elsewhere"});
     let placed = api.create("", "pods", "default", placed).await;
     assert_eq!(placed["metadata"]["labels"], expected);
-    // A node that is not known says nothing.
+    // An unknown node adds no labels.
     let mut early = pod("c");
     early["spec"]["nodeName"] = "later".into();
     let early = api.create("", "pods", "default", early).await;
@@ -176,7 +176,7 @@ async fn eviction_respects_the_budget() {
 }
 
 #[tokio::test]
-async fn a_pod_that_is_not_ready_goes_without_being_counted() {
+async fn evicting_an_unready_pod_does_not_use_the_budget() {
     let api = TestApi::start().await;
     let context = Context::internal();
     let mut running = api.create("", "pods", "default", pod("a")).await;

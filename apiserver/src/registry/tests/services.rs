@@ -1,4 +1,4 @@
-//! Addresses and ports of Services: unique, kept, given back.
+//! Tests of cluster IP and node port allocation.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn target(name: &str) -> Target {
 }
 
 #[tokio::test]
-async fn addresses_and_ports_are_unique_even_in_a_rush() {
+async fn concurrent_allocations_are_unique() {
     let api = TestApi::start().await;
     let creations = (0..40).map(|number| {
         let api = &api;
@@ -45,7 +45,7 @@ async fn addresses_and_ports_are_unique_even_in_a_rush() {
 }
 
 #[tokio::test]
-async fn what_is_asked_for_is_given_once_and_again_after_release() {
+async fn a_requested_value_is_exclusive_until_released() {
     let api = TestApi::start().await;
     let wanted = json!({"clusterIP": "10.96.0.77"});
     api.create("", "services", "default", service("a", wanted.clone()))
@@ -76,7 +76,7 @@ async fn what_is_asked_for_is_given_once_and_again_after_release() {
 }
 
 #[tokio::test]
-async fn a_change_of_type_takes_and_gives_back() {
+async fn changing_the_type_allocates_and_releases() {
     let api = TestApi::start().await;
     let created = api
         .create("", "services", "default", service("a", json!({})))
@@ -116,9 +116,9 @@ async fn headless_services_get_no_address() {
     assert_eq!(created["spec"]["clusterIPs"], json!(["None"]));
 }
 
-/// A load balancer could not find out which nodes have pods.
+/// Load balancers need this port to find the nodes that have endpoints.
 #[tokio::test]
-async fn a_service_that_keeps_traffic_on_its_node_had_no_port_for_health_checks() {
+async fn local_traffic_policy_allocates_a_health_check_port() {
     let api = TestApi::start().await;
     let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
     let created = api
@@ -141,7 +141,7 @@ async fn a_service_that_keeps_traffic_on_its_node_had_no_port_for_health_checks(
 }
 
 #[tokio::test]
-async fn a_service_for_addresses_of_a_family_that_there_is_not_was_accepted() {
+async fn an_unconfigured_ip_family_is_rejected() {
     let api = TestApi::start().await;
     let context = Context::internal();
     let spec = json!({"ipFamilies": ["IPv6"]});
@@ -188,7 +188,7 @@ async fn an_address_is_an_object_that_names_its_service() {
         .unwrap();
     let gone = api.registry.get(&address, None).await;
     assert_eq!(gone.unwrap_err().code(), 404);
-    // Somebody else's claim of an address holds too.
+    // A manually created IPAddress also reserves its address.
     let theirs = json!({
         "metadata": {"name": "10.96.0.77"},
         "spec": {"parentRef": {"group": "example.org", "resource": "things", "name": "t"}},
@@ -203,7 +203,7 @@ async fn an_address_is_an_object_that_names_its_service() {
 }
 
 #[tokio::test]
-async fn ranges_that_are_ready_give_addresses_and_keep_those_that_are_held() {
+async fn ready_cidrs_are_allocated_from_and_existing_addresses_are_kept() {
     let api = TestApi::start().await;
     let wanted = || service("a", json!({"clusterIP": "203.0.113.10"}));
     let context = Context::internal();

@@ -108,7 +108,7 @@ async fn objects_enter_and_leave_a_selection() {
 }
 
 #[tokio::test]
-async fn a_watch_resumes_where_it_was_or_is_told_that_it_cannot() {
+async fn a_watch_resumes_or_reports_an_expired_revision() {
     let api = TestApi::start().await;
     let first = api
         .create("", "configmaps", "default", config_map("a", json!({})))
@@ -129,7 +129,7 @@ async fn a_watch_resumes_where_it_was_or_is_told_that_it_cannot() {
         (EventType::Added, Some("b"))
     );
 
-    // A server that starts now remembers nothing older than its own first look.
+    // A new server has no history from before its initial list.
     let channel = corten_store::memory::channel();
     let first_server = TestApi::on(crate::storage::Endpoints::in_process(channel.clone())).await;
     let old = first_server

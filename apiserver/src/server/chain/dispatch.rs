@@ -1,7 +1,7 @@
-//! From an authorised request to the part that answers it.
+//! Routes an authorized request to its handler.
 //!
-//! Paths that name no resource are answered here or by `discovery` and `openapi`; resources go to `rest`, except for the
-//! subresources that are streams. Invariant: every path gets an answer, if only a 404 Status.
+//! Resources go to `rest`, or to `streaming` for stream subresources. Other paths go to `discovery`, `openapi` or the
+//! admin endpoints. An unknown path gets a 404 Status.
 
 use corten_api::status::Status;
 use http::{Method, Request, Response};
@@ -123,7 +123,7 @@ impl FilterChain {
     }
 }
 
-/// Counts something while it is being set up.
+/// Increments a gauge until dropped.
 struct Running(prometheus_client::metrics::gauge::Gauge);
 
 impl Running {

@@ -1,4 +1,4 @@
-//! What a chain in a test consists of where the test does not care.
+//! Default parts of a filter chain for tests.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::access::authz::live::ClusterAuthorizer;
 use crate::handlers::streaming::Streaming;
 use crate::objects::fake::Fake;
 
-/// Knows no token, no object and no agent, and has the same handler behind both faces.
+/// Has no tokens, objects or agents, and uses one handler for REST and gRPC.
 pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Parts {
     Parts {
         authenticator: Arc::new(Authenticator {

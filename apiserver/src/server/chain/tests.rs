@@ -1,4 +1,4 @@
-//! Requests through the whole chain, over an in-process connection, with a stand-in for what lies behind it.
+//! Tests of the filter chain over an in-process connection, with fake handlers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ use crate::http::request::{BoxError, empty, full};
 use crate::objects::Change;
 use crate::server::Local;
 
-/// Tells the caller who reached it.
+/// A handler that responds with the caller's name and verb.
 fn echo(label: &'static str) -> Handler {
     Arc::new(move |caller: Caller, request: Request<Body>| {
         Box::pin(async move {
@@ -56,7 +56,7 @@ fn chain_with(grpc: Handler) -> Arc<FilterChain> {
 
 struct Client {
     sender: http1::SendRequest<Body>,
-    /// Connections end with what opened them.
+    /// Dropping this closes its connections.
     _local: Local,
 }
 
@@ -98,7 +98,7 @@ fn jane() -> User {
 }
 
 #[tokio::test]
-async fn allowed_and_forbidden() {
+async fn requests_are_authorized_before_dispatch() {
     let mut client = Client::new(jane()).await;
     let (code, body) = client.get("/api/v1/namespaces/a/pods").await;
     assert_eq!(
@@ -116,7 +116,7 @@ async fn allowed_and_forbidden() {
 }
 
 #[tokio::test]
-async fn administrators_documents() {
+async fn administrators_can_read_non_resource_paths() {
     let mut client = Client::new(User::apiserver()).await;
     let (code, version) = client.get("/version").await;
     assert_eq!(
@@ -151,7 +151,7 @@ async fn administrators_documents() {
 }
 
 #[tokio::test]
-async fn acting_as_somebody_else() {
+async fn impersonation_changes_the_caller() {
     let mut root = Client::new(User::apiserver()).await;
     let as_jane = |path: &str| Request::get(path).header("Impersonate-User", "jane");
     let (code, _, body) = root.send(as_jane("/api/v1/pods")).await;
@@ -187,7 +187,7 @@ fn counted(taken: &Arc<AtomicUsize>) -> Body {
 }
 
 #[tokio::test]
-async fn an_answer_before_the_end_of_the_body_was_lost() {
+async fn an_unread_body_is_drained_before_the_response() {
     let chain = chain();
     for (user, code) in [(jane(), 200), (User::anonymous(), 403)] {
         let taken = Arc::new(AtomicUsize::new(0));
@@ -195,7 +195,7 @@ async fn an_answer_before_the_end_of_the_body_was_lost() {
             user: Some(Arc::new(user)),
             address: None,
         };
-        // Neither the stand-in behind the chain nor the refusal within it reads the body.
+        // The body is read neither by the fake handler nor on a denial.
         let request = Request::put("/api/v1/namespaces/default/pods")
             .body(counted(&taken))
             .expect("a request");
@@ -209,7 +209,7 @@ async fn an_answer_before_the_end_of_the_body_was_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_that_never_ends_does_not_hold_the_answer_for_ever() {
+async fn an_endless_body_does_not_block_the_response() {
     let endless = http_body_util::StreamBody::new(futures::stream::pending::<
         Result<http_body::Frame<bytes::Bytes>, BoxError>,
     >());
@@ -225,7 +225,7 @@ async fn a_body_that_never_ends_does_not_hold_the_answer_for_ever() {
 }
 
 #[tokio::test]
-async fn large_answers_are_compressed_on_demand() {
+async fn large_responses_are_compressed_on_request() {
     let mut client = Client::new(jane()).await;
     let path = "/api/v1/namespaces/a/pods/large";
     let (_, headers, plain) = client.send(Request::get(path)).await;
@@ -241,7 +241,7 @@ async fn large_answers_are_compressed_on_demand() {
 }
 
 #[tokio::test]
-async fn grpc_refusals_are_grpc() {
+async fn grpc_calls_are_rejected_with_a_grpc_status() {
     let chain = chain();
     let request =
         Request::post("/corten.api.v1.Resources/Get").header(CONTENT_TYPE, "application/grpc");
@@ -267,7 +267,7 @@ async fn grpc_refusals_are_grpc() {
 }
 
 #[tokio::test]
-async fn nobody_gets_401_but_health_and_version() {
+async fn anonymous_requests_get_401_except_for_health_and_version() {
     let chain = chain();
     for (path, expected) in [("/livez", 200), ("/api/v1/pods", 401), ("/metrics", 401)] {
         let request = Request::get(path).body(empty()).expect("a request");
@@ -280,7 +280,7 @@ async fn nobody_gets_401_but_health_and_version() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grpc_call_without_a_deadline_held_its_slot_for_ever() {
+async fn a_grpc_call_without_a_deadline_times_out() {
     let stuck: Handler = Arc::new(|_, _| Box::pin(std::future::pending()));
     let chain = chain_with(stuck);
     let peer = Peer {

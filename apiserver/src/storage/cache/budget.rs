@@ -1,8 +1,7 @@
-//! How much the watch cache may remember beyond the present objects, and what becomes of the watchers that are furthest behind
-//! when it is too much.
+//! The watch cache's memory budget for event history and watcher queues. The slowest watchers are terminated when it is
+//! exceeded.
 //!
-//! It holds no events: rings and mailboxes do, and are counted here. Invariant: bytes are counted once however many watchers
-//! wait for them, from the moment an event is made until the last holder lets it go.
+//! Invariant: an event's bytes are counted once, from its creation until its last reference is dropped.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,18 +12,18 @@ use parking_lot::Mutex;
 use super::encodings::EncodingCache;
 use super::mailbox::Mailbox;
 
-/// Bounds in bytes.
+/// Memory limits, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Old states and encodings that all resources together remember.
+    /// Event history (previous states and encodings) of all resources.
     pub history: usize,
-    /// The same for one resource, so that one busy kind does not take the memory of all others.
+    /// Event history of one resource, so that a busy kind cannot displace the others.
     pub history_per_resource: usize,
-    /// What only waiting watchers still hold, all together.
+    /// Events that only watcher queues still reference, in total.
     pub waiting: usize,
-    /// What may wait for one watcher.
+    /// Events queued for one watcher.
     pub waiting_per_watcher: usize,
-    /// Objects that have changed since a page of a list was cut, and are kept for its further pages, per resource.
+    /// Outdated objects pinned by paginated lists, per resource.
     pub pages: usize,
 }
 
@@ -38,7 +37,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Half for history, half for what waits; no resource and no watcher takes more than an eighth of the whole.
+    /// Splits a budget evenly between history and queues. One resource or watcher gets at most an eighth.
     pub fn of_budget(bytes: usize) -> Self {
         Self {
             history: bytes / 2,
@@ -50,23 +49,23 @@ impl Limits {
     }
 }
 
-/// What is held, and by whom.
+/// Tracks memory use and the open watchers.
 #[derive(Debug)]
 pub(super) struct Budget {
     pub(super) limits: Limits,
-    /// Bytes of all events that somebody holds, rings included.
+    /// Bytes of all referenced events, including the history.
     live: AtomicUsize,
-    /// Bytes of objects that left the present state, ever.
+    /// Cumulative bytes of replaced and deleted objects.
     churn: AtomicUsize,
-    /// The same when all watchers were looked at last.
+    /// The value of `churn` when the watchers were last scanned.
     churn_at_last_scan: AtomicUsize,
-    /// Copies of the objects in other forms.
+    /// Cached protobuf and gzip encodings.
     pub(super) encodings: Arc<EncodingCache>,
     watchers: Mutex<HashMap<u64, Weak<Mailbox>>>,
     next: AtomicU64,
-    /// Watchers that were cut because their queue was full.
+    /// Watchers terminated because their queue was full.
     pub(super) terminated_slow: AtomicU64,
-    /// Watchers that were cut because all together held too much.
+    /// Watchers terminated because the total budget was exceeded.
     pub(super) terminated_over_budget: AtomicU64,
 }
 
@@ -93,7 +92,7 @@ impl Budget {
         self.live.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes of events that somebody holds.
+    /// Bytes of all referenced events, including the history.
     pub(super) fn live(&self) -> usize {
         self.live.load(Ordering::Relaxed)
     }
@@ -102,12 +101,12 @@ impl Budget {
         self.churn.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// How many watchers there are.
+    /// The number of watchers.
     pub(super) fn watchers(&self) -> usize {
         self.watchers.lock().len()
     }
 
-    /// A number for a new watcher.
+    /// Allocates a watcher ID.
     pub(super) fn number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
@@ -122,12 +121,13 @@ impl Budget {
         self.watchers.lock().remove(&number);
     }
 
-    /// Cuts the watchers that are furthest behind until what only they hold fits. `history` is what the rings hold.
+    /// Terminates the slowest watchers until the queues fit the budget. `history` is the size of the event rings, in
+    /// bytes.
     pub(super) fn enforce(&self, history: usize) {
         let over = |budget: &Self| budget.live().saturating_sub(history) > budget.limits.waiting;
         let churn = self.churn.load(Ordering::Relaxed);
         let since = churn.saturating_sub(self.churn_at_last_scan.load(Ordering::Relaxed));
-        // Looking at all watchers costs; without pressure nobody is looked at.
+        // Scanning all watchers is expensive, so skip it without memory pressure.
         if !over(self) && since < self.limits.waiting / 4 {
             return;
         }

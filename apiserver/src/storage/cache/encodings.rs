@@ -1,8 +1,7 @@
-//! Copies of objects in other forms than JSON (protobuf, compressed for lists), kept while there is room for them.
+//! A size-limited cache of objects' protobuf and gzip encodings.
 //!
-//! Does not make them, and does not hold the objects. Invariant: all copies of one server's objects together take no more than the
-//! objects themselves, or [`ROOM_MIN`]; one that somebody asked for lately is not given up for another, so that a list too large for the room finds part
-//! of its copies each time instead of none.
+//! Invariant: all encodings together take no more than the objects' JSON or [`CAPACITY_MIN`], whichever is larger.
+//! Recently used entries are never evicted, so a list larger than the cache still gets partial hits.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,18 +13,18 @@ use parking_lot::Mutex;
 
 use crate::http::gzip::Deflated;
 
-/// Room that there always is, in bytes.
+/// Minimum capacity, in bytes.
 const CAPACITY_MIN: usize = 16 << 20;
-/// Nobody asked for it this long: it makes room when another copy needs it.
+/// An entry unused for this long may be evicted for another.
 const IDLE: Duration = Duration::from_secs(3);
-/// Nobody asked for it this long: it goes. Informers ask once, when they begin.
+/// An entry unused for this long expires. Informers list only at startup.
 const EXPIRY: Duration = Duration::from_mins(10);
-/// Copies that are looked at in one go.
+/// Entries examined per eviction pass.
 const EVICTION_BATCH: usize = 8;
 
-/// What can be kept as a copy.
+/// A cacheable encoding.
 pub trait Encoding: Clone + std::fmt::Debug + Send + Sync + 'static {
-    /// Bytes that it takes.
+    /// Size in bytes.
     fn size(&self) -> usize;
 }
 
@@ -41,40 +40,40 @@ impl Encoding for Arc<Deflated> {
     }
 }
 
-/// Where copies are counted.
+/// Accounts for cached encodings and evicts them.
 #[derive(Debug, Default)]
 pub(super) struct EncodingCache {
     /// Bytes of the objects themselves.
     objects: AtomicUsize,
-    /// Bytes of the copies, and how many there are.
+    /// Total bytes and number of cached encodings.
     held: AtomicUsize,
     count: AtomicUsize,
-    /// Those that may have to make room, looked at from the front.
+    /// Eviction candidates, examined from the front.
     eviction_queue: Mutex<VecDeque<Weak<dyn Evictable>>>,
 }
 
 impl EncodingCache {
-    /// Objects of so many bytes are in the caches from now on.
+    /// Accounts for objects added to the watch cache, which raises the capacity.
     pub(super) fn add_object_bytes(&self, bytes: usize) {
         self.objects.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// And so many are not any more.
+    /// Accounts for objects removed from the watch cache.
     pub(super) fn remove_object_bytes(&self, bytes: usize) {
         self.objects.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes of all copies.
+    /// Bytes of all cached encodings.
     pub(super) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Bytes that all copies may take.
+    /// The current capacity, in bytes.
     fn capacity(&self) -> usize {
         CAPACITY_MIN.max(self.objects.load(Ordering::Relaxed))
     }
 
-    /// Counts so many bytes more, if there is or can be made room for them.
+    /// Reserves `bytes`, evicting idle entries if necessary. Returns false if they do not fit.
     fn take(&self, bytes: usize, now: Instant) -> bool {
         let fits = || self.held.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.capacity();
         if fits() {
@@ -93,12 +92,12 @@ impl EncodingCache {
         self.held.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Lets go of what is forgotten among the next few in line. Called now and then.
+    /// Evicts expired entries from the next batch. Called periodically.
     pub(super) fn expire(&self, now: Instant) {
         self.clear(now, EXPIRY);
     }
 
-    /// Lets go of copies that nobody has asked for in this time, among the next few in line.
+    /// Evicts the entries in the next batch that were unused for `idle`.
     fn clear(&self, now: Instant, idle: Duration) {
         let mut eviction_queue = self.eviction_queue.lock();
         for _ in 0..EVICTION_BATCH.min(eviction_queue.len()) {
@@ -116,7 +115,7 @@ impl EncodingCache {
 
     fn enqueue(&self, copy: Weak<dyn Evictable>) {
         let mut eviction_queue = self.eviction_queue.lock();
-        // Objects go without a word to the line.
+        // Dropped objects leave dead references in the queue.
         if eviction_queue.len() > 2 * self.count.load(Ordering::Relaxed) + EVICTION_BATCH {
             eviction_queue.retain(|copy| copy.strong_count() > 0);
         }
@@ -124,13 +123,13 @@ impl EncodingCache {
     }
 }
 
-/// A copy as the shelf sees it.
+/// A type-erased entry of the eviction queue.
 trait Evictable: std::fmt::Debug + Send + Sync {
-    /// Drops it if nobody has asked for it in this time. Whether it is gone, and with it its place in line.
+    /// Drops the encoding if it was unused for `idle`. Returns whether the entry is empty and leaves the queue.
     fn evict_if_idle(&self, now: Instant, idle: Duration) -> bool;
 }
 
-/// An object's copy in one form, if there is one.
+/// A slot for one encoding of an object.
 #[derive(Debug)]
 pub struct CachedEncoding<T: Encoding>(OnceLock<Arc<Entry<T>>>);
 
@@ -143,7 +142,7 @@ struct Entry<T: Encoding> {
 #[derive(Debug)]
 struct State<T> {
     copy: Option<T>,
-    /// When somebody asked for it last.
+    /// Time of the last access.
     last_used: Instant,
     queued: bool,
 }
@@ -155,7 +154,7 @@ impl<T: Encoding> Default for CachedEncoding<T> {
 }
 
 impl<T: Encoding> CachedEncoding<T> {
-    /// The copy, if it is there.
+    /// Returns the cached encoding and marks it as used.
     pub fn get(&self) -> Option<T> {
         let mut state = self.0.get()?.state.lock();
         let copy = state.copy.clone()?;
@@ -163,13 +162,13 @@ impl<T: Encoding> CachedEncoding<T> {
         Some(copy)
     }
 
-    /// Whether it is there.
+    /// Whether the slot is filled.
     pub fn is_cached(&self) -> bool {
         let entry = self.0.get();
         entry.is_some_and(|entry| entry.state.lock().copy.is_some())
     }
 
-    /// Keeps a copy on the shelf if there is room.
+    /// Stores an encoding if the cache has capacity.
     pub(super) fn keep(&self, encodings: &Arc<EncodingCache>, made: &T) {
         let last_used = Instant::now();
         if !encodings.take(made.size(), last_used) {
@@ -188,7 +187,7 @@ impl<T: Encoding> CachedEncoding<T> {
         let mut state = entry.state.lock();
         state.last_used = last_used;
         if let Some(before) = state.copy.replace(made.clone()) {
-            // Another one made it meanwhile.
+            // Another task stored it concurrently.
             encodings.release(before.size());
         } else {
             encodings.count.fetch_add(1, Ordering::Relaxed);
@@ -201,7 +200,7 @@ impl<T: Encoding> CachedEncoding<T> {
         }
     }
 
-    /// Drops the copy.
+    /// Drops the encoding.
     pub(super) fn clear(&self) {
         if let Some(entry) = self.0.get() {
             entry.clear(&mut entry.state.lock());
@@ -255,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_in_other_forms_had_no_bound() {
+    fn cached_encodings_stay_within_the_capacity() {
         let encodings = Arc::default();
         let few = kept(&encodings, 100);
         assert_eq!((made(&few), encodings.held()), (16, CAPACITY_MIN));
@@ -264,7 +263,7 @@ mod tests {
         assert_eq!((made(&more), encodings.held()), (14, 30 * COPY));
         drop(few);
         assert_eq!(encodings.held(), 14 * COPY);
-        // What left without a word does not fill the line, nor does what comes and goes.
+        // Neither dropped nor refilled entries make the queue grow.
         for _ in 0..100 {
             kept(&encodings, 10)[0].clear();
             more[0].clear();
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_nobody_wants_make_room() {
+    fn idle_encodings_are_evicted() {
         let encodings = Arc::default();
         let slots = kept(&encodings, 16);
         let later = Instant::now() + IDLE;
@@ -287,7 +286,7 @@ mod tests {
         assert!(encodings.take(COPY, later));
         assert_eq!(made(&slots), 16 - EVICTION_BATCH + 1);
         assert!(slots[0].is_cached() && !slots[1].is_cached());
-        // What had to go can come back.
+        // An evicted entry can be cached again.
         slots[1].keep(&encodings, &vec![0; COPY].into());
         assert!(slots[1].is_cached());
         for _ in 0..4 {

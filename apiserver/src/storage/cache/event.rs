@@ -1,7 +1,7 @@
-//! One change of one object, and the bytes of its encodings, made once for all watchers.
+//! A watch event and its encodings, which all watchers share.
 //!
-//! It does not know who watches. Invariant: at least one of `new` and `old` is set; an encoding, once made, never changes; and
-//! its bytes are counted in the budget as long as anybody holds it, and in its ring's sum as long as the ring does.
+//! Invariant: `new` or `old` is set, and encodings are immutable. The event's bytes count against the budget while it
+//! is referenced, and against its ring while it is in the history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,11 +23,11 @@ pub enum EventType {
     Deleted,
 }
 
-/// What an event was sent as, and its bytes.
+/// An encoding, keyed by event type and encoding ID.
 type Encoded = ((EventType, u64), Bytes);
 
 impl EventType {
-    /// The word on the wire.
+    /// The `type` field of a watch event.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
@@ -45,20 +45,20 @@ pub struct Event {
     pub new: Option<Arc<Item>>,
     /// The state before it; none: created.
     pub old: Option<Arc<Item>>,
-    /// When it was observed; decides how long it is remembered.
+    /// When the event was observed, for history retention.
     pub(super) seen: Instant,
     made: Mutex<Encodings>,
     budget: Arc<Budget>,
 }
 
-/// What an event costs beside its object, without the old state.
+/// Estimated bytes per event, excluding its objects.
 const OVERHEAD: usize = 256;
 
 #[derive(Debug, Default)]
 struct Encodings {
     encodings: SmallVec<[Encoded; 1]>,
     bytes: usize,
-    /// The sum of the ring that remembers the event.
+    /// The byte counter of the ring that retains the event.
     ring: Option<Arc<AtomicUsize>>,
 }
 
@@ -82,7 +82,7 @@ impl Event {
         event
     }
 
-    /// The item that names and places the object.
+    /// The new state, or the old one for a deletion.
     pub fn subject(&self) -> &Arc<Item> {
         self.new
             .as_ref()
@@ -121,24 +121,24 @@ impl Event {
         bytes
     }
 
-    /// What it costs to keep: the new state is counted by the snapshot, or as the old state of the next event.
+    /// Retained bytes. The new state is counted by the snapshot, or as the next event's old state.
     fn base(&self) -> usize {
         self.old.as_ref().map_or(0, |old| old.json.len()) + OVERHEAD
     }
 
-    /// What it costs one watcher to wait for it: never less than what will be sent.
+    /// Bytes charged to a watcher's queue; at least the size that will be sent.
     pub(super) fn weight(&self) -> usize {
         self.subject().json.len() + OVERHEAD
     }
 
-    /// A ring begins to remember it, and counts it from now on.
+    /// Adds the event's bytes to a ring's counter.
     pub(super) fn remember(&self, ring: &Arc<AtomicUsize>) {
         let mut made = self.made.lock();
         ring.fetch_add(self.base() + made.bytes, Ordering::Relaxed);
         made.ring = Some(Arc::clone(ring));
     }
 
-    /// The ring forgets it; others may hold it still.
+    /// Removes the event's bytes from its ring's counter. Watchers may still reference it.
     pub(super) fn forget(&self) {
         let mut made = self.made.lock();
         if let Some(ring) = made.ring.take() {

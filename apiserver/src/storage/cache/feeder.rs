@@ -1,7 +1,7 @@
-//! The task that keeps all caches current: load everything at one revision, follow the watch, and start over when the
-//! store has compacted what was missed.
+//! The task that feeds the caches: lists everything at one revision, watches from there, and relists after a
+//! compaction.
 //!
-//! It answers no reads. Invariant: the observed revision is published only after every cache has applied it.
+//! Invariant: the observed revision is published only after every cache has applied it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,18 +15,18 @@ use jiff::Timestamp;
 use super::{Caches, Item, ResourceCache};
 use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision};
 
-/// How often watchers hear how far they are, so that they can resume without missing anything.
+/// Interval between bookmarks, from which watchers can resume.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(20);
 /// Resources that are loaded at the same time.
 const LOADS_MAX: usize = 4;
 /// How often the watch is compared with the store's current revision.
 const STALL_CHECK: Duration = Duration::from_secs(5);
-/// How many times the patience of a reader passes before a watch that does not move is given up.
+/// Number of freshness timeouts after which a stalled watch is restarted.
 const STALL_WAITS: usize = 2;
-/// Objects in one answer of the store.
+/// Objects per range request.
 const PAGE: i64 = 500;
 
-/// The key of an object behind its resource's prefix.
+/// The object's key without the resource prefix: `namespace/name` or `name`.
 pub fn object_key(namespace: &str, name: &str) -> String {
     if namespace.is_empty() {
         name.to_owned()
@@ -105,13 +105,13 @@ async fn follow(caches: &Arc<Caches>, backoff: &mut Backoff) -> Result<(), Error
     }
 }
 
-/// Returns when the watch delivers nothing although the store has moved on: its member is cut off from the others, or
-/// stuck, and the next one must be asked.
+/// Returns when the watch makes no progress although the store does. Its member is partitioned or stuck, so another
+/// must be tried.
 async fn stalled(caches: &Caches) -> Error {
     loop {
         tokio::time::sleep(STALL_CHECK).await;
         let before = caches.observed();
-        // When no member answers, another watch would tell no more.
+        // If no member responds, a new watch would not help.
         let Ok(current) = caches.store.current_revision().await else {
             continue;
         };
@@ -128,7 +128,7 @@ async fn stalled(caches: &Caches) -> Error {
     }
 }
 
-/// A watch that is behind but moves is busy, and would lose time by starting again.
+/// A lagging watch that still advances is only busy and is not restarted.
 fn is_stalled(before: Revision, now: Revision, current: Revision) -> bool {
     now == before && now < current
 }
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_on_a_member_that_was_cut_off_fell_silent_for_ever() {
+    fn a_watch_is_stalled_only_if_it_lags_without_progress() {
         let at = Revision::new;
         for (before, now, current, expected) in [
             (5, 5, 9, true),

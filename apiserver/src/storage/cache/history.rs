@@ -1,7 +1,7 @@
-//! Snapshots that paged lists are still reading.
+//! Snapshots pinned by paginated lists.
 //!
-//! It is not a history of the resource: only revisions at which a page was cut are kept. Invariant: bounded in number,
-//! age and bytes; who comes later reads the store at the revision, or gets 410 when that is compacted.
+//! Invariant: they are limited in number, age and bytes. Without a snapshot a page is read from the store, or fails
+//! with 410 after compaction.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use super::Snapshot;
 use crate::storage::Revision;
 
-/// Matches the store's compaction: a token lives between one and two of these.
+/// Equals the compaction interval; a continue token stays valid for one to two intervals.
 const KEEP_FOR: Duration = Duration::from_secs(300);
-/// Each pins at most the objects that changed since.
+/// Maximum number of snapshots. Each pins only the objects that have changed since.
 const SNAPSHOTS_MAX: usize = 64;
 
 /// Snapshots by the revision that their lists show.
@@ -24,7 +24,7 @@ pub(super) struct History {
 struct PinnedSnapshot {
     revision: Revision,
     since: Instant,
-    /// Bytes that had left the resource by then: the snapshot holds at most what has left it since.
+    /// The resource's churn counter at that time. Its growth is an upper limit on the bytes pinned.
     churn: usize,
     snapshot: Arc<Snapshot>,
 }
@@ -66,7 +66,7 @@ impl History {
         }
     }
 
-    /// Drops the oldest until what the rest may hold fits; `churn` is what has left the resource by now.
+    /// Drops the oldest snapshots until at most `bytes_max` are pinned. `churn` is the resource's current counter.
     pub(super) fn shrink(&mut self, churn: usize, bytes_max: usize) {
         while let Some(first) = self.kept.front()
             && churn.saturating_sub(first.churn) > bytes_max

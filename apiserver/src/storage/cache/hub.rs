@@ -1,7 +1,6 @@
-//! One resource's cache: the snapshot, the ring of recent events, and the watchers' queues.
+//! One resource's cache: the snapshot, the ring of recent events and the watchers' queues. The feeder updates it.
 //!
-//! It does not talk to the store; the feeder applies changes to it. Invariant: snapshot, ring and mailboxes change
-//! together under one lock, so that a watcher that starts sees each event exactly once; the ring never holds more than its
+//! Invariant: all three change under one lock, so a new watcher sees each event exactly once. The ring stays within its
 //! share of the budget.
 
 use std::collections::{HashMap, VecDeque};
@@ -22,23 +21,23 @@ use super::selection::{Scope, node_of, scopes_of};
 use super::{Error, Event, Item, Selection};
 use crate::storage::Revision;
 
-/// Events that are always remembered, however old.
+/// Events retained regardless of age.
 const EVENTS_MIN: usize = 1024;
-/// Events that are never exceeded, however young.
+/// Maximum number of retained events.
 const EVENTS_MAX: usize = 100_000;
-/// A client that reconnects within this time finds its place again, as upstream promises.
+/// A watch that reconnects within this time can resume, as upstream.
 const RETENTION: Duration = Duration::from_secs(75);
-/// Watchers of one scope among which the gone ones are looked for when another one comes.
+/// Minimum number of watchers in a scope before closed ones are pruned.
 const PRUNE_MIN: usize = 64;
 
 /// All objects of one resource at one revision.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
-    /// Of the last change of this resource.
+    /// The revision of this resource's last change.
     pub revision: Revision,
     /// By key, in the store's order.
     objects: OrdMap<Arc<str>, Arc<Item>>,
-    /// Those that are bound to a node, by its name: node agents ask for nothing else.
+    /// Pods indexed by node name, for the node agents' lists.
     by_node: OrdMap<Arc<str>, OrdMap<Arc<str>, Arc<Item>>>,
 }
 
@@ -73,7 +72,7 @@ impl Snapshot {
         snapshot
     }
 
-    /// Takes an item in; returns the one before.
+    /// Inserts an item and returns the previous one.
     fn put(&mut self, item: Arc<Item>) -> Option<Arc<Item>> {
         let old = self
             .objects
@@ -89,7 +88,7 @@ impl Snapshot {
         old
     }
 
-    /// Lets an item go.
+    /// Removes an item.
     fn take(&mut self, key: &str) -> Option<Arc<Item>> {
         let old = self.objects.remove(key)?;
         self.leave_node(node_of(&old), key);
@@ -106,7 +105,7 @@ impl Snapshot {
         }
     }
 
-    /// Those of [`Snapshot::range`] that a selection can be about: it need not look at the others.
+    /// Like [`Snapshot::range`], narrowed by the node index if the selection allows it.
     pub fn candidates<'a>(
         &'a self,
         selection: &Selection,
@@ -141,12 +140,12 @@ impl Snapshot {
         part(&self.objects, namespace, start)
     }
 
-    /// How many objects there are.
+    /// The number of objects.
     pub fn len(&self) -> usize {
         self.objects.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no objects.
     pub fn is_empty(&self) -> bool {
         self.objects.is_empty()
     }
@@ -161,8 +160,7 @@ impl Snapshot {
 #[derive(Default)]
 struct Subscribers {
     mailboxes: Vec<Arc<Mailbox>>,
-    /// At this number those that are gone are looked for: amortised, so that opening and dropping watches costs the same
-    /// whatever their number.
+    /// The length at which closed watchers are pruned next, for amortized constant cost.
     prune_at: usize,
 }
 
@@ -179,12 +177,12 @@ impl Subscribers {
 #[derive(Default)]
 struct Hub {
     ring: VecDeque<Arc<Event>>,
-    /// Events up to here are forgotten.
+    /// Events up to this revision have been dropped.
     floor: Revision,
     subscribers: HashMap<Scope, Subscribers>,
 }
 
-/// A watcher's start: the state it comes to, and its mailbox.
+/// A new watcher's initial snapshot and mailbox.
 pub(super) struct Subscription {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) mailbox: Arc<Mailbox>,
@@ -193,7 +191,7 @@ pub(super) struct Subscription {
 /// The cache of one resource.
 pub struct ResourceCache {
     prefix: String,
-    /// The view in whose form objects are stored.
+    /// The descriptor of the storage version.
     pub descriptor: &'static ResourceDescriptor,
     snapshot: ArcSwap<Snapshot>,
     hub: Mutex<Hub>,
@@ -204,7 +202,7 @@ pub struct ResourceCache {
     ring_bytes: Arc<AtomicUsize>,
     /// Bytes of the objects in the snapshot.
     object_bytes: AtomicUsize,
-    /// Bytes of objects that have left the snapshot, ever.
+    /// Cumulative bytes of replaced and deleted objects.
     churn: Arc<AtomicUsize>,
 }
 
@@ -228,17 +226,17 @@ impl ResourceCache {
         }
     }
 
-    /// `/registry/pods/`.
+    /// The key prefix, such as `/registry/pods/`.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// The present state.
+    /// The current state.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
     }
 
-    /// Tells when the snapshot has changed, and to which revision.
+    /// Subscribes to the revisions at which the snapshot changes.
     pub fn changes(&self) -> latest::Receiver<Revision> {
         self.changed.subscribe()
     }
@@ -250,7 +248,7 @@ impl ResourceCache {
         history.keep(revision, snapshot, churn, Instant::now());
     }
 
-    /// How many objects there are.
+    /// The number of objects.
     pub fn objects(&self) -> usize {
         self.snapshot.load().objects.len()
     }
@@ -260,12 +258,12 @@ impl ResourceCache {
         self.object_bytes.load(Ordering::Relaxed)
     }
 
-    /// Events that are remembered.
+    /// Number of events in the history.
     pub fn events(&self) -> usize {
         self.hub.lock().ring.len()
     }
 
-    /// Bytes of old states and encodings that are remembered.
+    /// Bytes of previous states and encodings in the history.
     pub fn history_bytes(&self) -> usize {
         self.ring_bytes.load(Ordering::Relaxed)
     }
@@ -283,12 +281,12 @@ impl ResourceCache {
         &self.budget
     }
 
-    /// The snapshot that an earlier page was cut from.
+    /// The snapshot pinned by an earlier page.
     pub fn page_snapshot(&self, revision: Revision) -> Option<Arc<Snapshot>> {
         self.history.lock().get(revision, Instant::now())
     }
 
-    /// Starts a watcher behind `since`, or at the present state.
+    /// Starts a watcher after revision `since`, or at the current state.
     pub(super) fn subscribe(
         &self,
         selection: &Selection,
@@ -323,8 +321,7 @@ impl ResourceCache {
         Ok(Subscription { snapshot, mailbox })
     }
 
-    /// Replaces everything: the first load, or a new one after the store forgot what lies between. Watchers end and
-    /// have to list again.
+    /// Replaces the contents after a full list. Open watchers are closed and must relist.
     pub(super) fn replace(&self, items: Vec<Item>, revision: Revision) {
         let bytes = items.iter().map(|item| item.json.len()).sum();
         let encodings = &self.budget.encodings;
@@ -350,20 +347,21 @@ impl ResourceCache {
         self.changed.send_replace(revision);
     }
 
-    /// Objects of so many bytes came into the snapshot.
+    /// Accounts for bytes added to the snapshot.
     fn count_added(&self, bytes: usize) {
         self.object_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.budget.encodings.add_object_bytes(bytes);
     }
 
-    /// Objects of so many bytes left the snapshot.
+    /// Accounts for bytes removed from the snapshot.
     fn leave(&self, bytes: usize) {
         self.budget.encodings.remove_object_bytes(bytes);
         self.churn.fetch_add(bytes, Ordering::Relaxed);
         self.budget.churned(bytes);
     }
 
-    /// Applies changes in revision order: key behind the prefix, new state or none, revision.
+    /// Applies changes in revision order. Each has the key without prefix, the new state (`None` if deleted) and the
+    /// revision.
     pub(super) fn apply(&self, changes: Vec<(String, Option<Item>, Revision)>, now: Instant) {
         let mut hub = self.hub.lock();
         let mut next = Snapshot::clone(&self.snapshot.load());
@@ -406,14 +404,14 @@ impl ResourceCache {
         self.changed.send_replace(revision);
     }
 
-    /// Forgets history of at least so many bytes, oldest first.
+    /// Drops at least `bytes` of history, oldest first.
     pub(super) fn forget(&self, bytes: usize) {
         let target = self.history_bytes().saturating_sub(bytes);
         let mut hub = self.hub.lock();
         while self.history_bytes() > target && hub.forget_oldest() {}
     }
 
-    /// Tells all watchers how far the cache is, and forgets those that went away.
+    /// Sends a bookmark to all watchers and removes closed ones.
     pub(super) fn progress(&self, revision: Revision) {
         let mut hub = self.hub.lock();
         hub.subscribers.retain(|_, subscribers| {
@@ -467,7 +465,7 @@ impl Hub {
         count > EVENTS_MAX || (count > EVENTS_MIN && stale)
     }
 
-    /// False when there is nothing to forget.
+    /// Drops the oldest event; false if the ring is empty.
     fn forget_oldest(&mut self) -> bool {
         let Some(first) = self.ring.pop_front() else {
             return false;

@@ -1,4 +1,4 @@
-//! One object in the cache: its bytes as clients receive them, and the few facts that selectors and keys need.
+//! A cached object: its JSON as clients receive it, and an index for keys and selectors.
 //!
 //! It does not keep the decoded tree, which would cost several times the bytes. Invariant: `json` carries `revision` as
 //! its `metadata.resourceVersion`, and the index was taken from the same bytes.
@@ -16,7 +16,7 @@ use super::encodings::{CachedEncoding, Encoding, EncodingCache};
 use crate::http::gzip::Deflated;
 use crate::storage::Revision;
 
-/// A stored value that is no object.
+/// A stored value is not a JSON object.
 #[derive(Debug, thiserror::Error)]
 #[error("the stored value of {key} is not a JSON object")]
 pub struct DecodeError {
@@ -27,7 +27,7 @@ pub struct DecodeError {
 /// One object at one revision.
 #[derive(Debug)]
 pub struct Item {
-    /// `namespace/name`, or the name alone: the key's part behind the resource's prefix.
+    /// The object's key without the resource prefix: `namespace/name` or `name`.
     pub key: Arc<str>,
     /// Empty for cluster-scoped kinds.
     pub namespace: Box<str>,
@@ -38,21 +38,20 @@ pub struct Item {
     /// The object in its stored version, as compact JSON.
     pub json: Bytes,
     pub labels: Box<[(Box<str>, Box<str>)]>,
-    /// What field selectors may ask for.
+    /// The fields available to field selectors.
     pub fields: Box<[(&'static str, Box<str>)]>,
     /// Uids of the owners.
     pub owners: Box<[Box<str>]>,
-    /// The object in protobuf without its envelope, and how long that is, once somebody wanted it.
+    /// The protobuf message without envelope, and its length; both computed on first use.
     protobuf: CachedEncoding<Bytes>,
     protobuf_length: OnceLock<u32>,
-    /// What compressed lists have of it.
+    /// Precompressed entries for gzip lists.
     pub deflated: DeflatedEntries,
-    /// Where copies are kept; nowhere while it is in no cache.
+    /// The encoding cache; `None` for an item outside the watch cache.
     encodings: Option<Arc<EncodingCache>>,
 }
 
-/// An item as it stands in lists behind another one, compressed: only of large ones, as small ones take less room when they are
-/// compressed together.
+/// An item compressed together with its list separator. Only for large items, as small ones compress better together.
 #[derive(Debug, Default)]
 pub struct DeflatedEntries {
     pub json: CachedEncoding<Arc<Deflated>>,
@@ -60,7 +59,7 @@ pub struct DeflatedEntries {
 }
 
 impl Item {
-    /// Takes a stored value in: parses it once, splices the revision in, and keeps bytes and index.
+    /// Parses a stored value, sets its resourceVersion and builds the index.
     pub fn decode(
         descriptor: &ResourceDescriptor,
         key: &str,
@@ -74,7 +73,7 @@ impl Item {
         Self::from_value(descriptor, key, object, revision)
     }
 
-    /// The same for an object that is at hand as a tree.
+    /// Like [`Item::decode`], for an object that is already parsed.
     pub fn from_value(
         descriptor: &ResourceDescriptor,
         key: &str,
@@ -89,7 +88,7 @@ impl Item {
             .get_mut("metadata")
             .and_then(Value::as_object_mut)
             .ok_or_else(not_an_object)?;
-        // What was never stored has none.
+        // Virtual objects have no resourceVersion.
         if revision != Revision::ZERO {
             metadata.insert("resourceVersion".to_owned(), revision.to_string().into());
         }
@@ -134,7 +133,7 @@ impl Item {
             name,
             uid,
             revision,
-            // Not the vector itself: grown by doubling, it has up to as much room again, and giving that back leaves gaps in the heap.
+            // Copy to an exact-size allocation: the vector has excess capacity, and shrinking it fragments the heap.
             json: Bytes::copy_from_slice(&json),
             labels,
             fields,
@@ -146,13 +145,13 @@ impl Item {
         })
     }
 
-    /// The item in a cache, which has room for copies.
+    /// Attaches the item to the encoding cache.
     pub(super) fn on(mut self, encodings: &Arc<EncodingCache>) -> Arc<Self> {
         self.encodings = Some(Arc::clone(encodings));
         Arc::new(self)
     }
 
-    /// The object as a tree, decoded anew.
+    /// Parses the object's JSON.
     pub fn value(&self) -> Value {
         serde_json::from_slice(&self.json).expect("the bytes were encoded by this type")
     }
@@ -170,7 +169,7 @@ impl Item {
         protobuf
     }
 
-    /// How long it is in protobuf.
+    /// The length of the protobuf message, in bytes.
     pub fn protobuf_length(&self, make: impl FnOnce(&[u8]) -> Vec<u8>) -> usize {
         match self.protobuf_length.get() {
             Some(known) => *known as usize,
@@ -178,22 +177,22 @@ impl Item {
         }
     }
 
-    /// Whether that is known.
+    /// Whether the protobuf length is known.
     pub fn knows_protobuf(&self) -> bool {
         self.protobuf_length.get().is_some()
     }
 
-    /// Lets go of the copy in protobuf: another one takes its place.
+    /// Drops the cached protobuf encoding.
     pub fn clear_protobuf(&self) {
         self.protobuf.clear();
     }
 
-    /// One of the copies of this item, which is made if it is not there, and kept if there is room.
+    /// Returns the encoding in `slot`, or computes it and caches it if there is capacity.
     pub fn copy<T: Encoding>(&self, slot: &CachedEncoding<T>, make: impl FnOnce() -> T) -> T {
         if let Some(known) = slot.get() {
             return known;
         }
-        // Others may make it too meanwhile: to wait for them would take longer.
+        // Other tasks may encode it concurrently, which is cheaper than waiting.
         let made = make();
         if let Some(encodings) = &self.encodings {
             slot.keep(encodings, &made);
@@ -201,7 +200,7 @@ impl Item {
         made
     }
 
-    /// Whether it is at hand in protobuf.
+    /// Whether the protobuf encoding is cached.
     pub fn has_protobuf(&self) -> bool {
         self.protobuf.is_cached()
     }

@@ -1,8 +1,7 @@
-//! What waits for one watcher: the initial objects, the history it asked for, then events as they happen.
+//! One watcher's queue: initial objects, replayed history, then live events.
 //!
-//! The hub fills it and never waits; the watcher empties it. Unlike a channel it can be emptied by others: a watcher whose client
-//! has stopped reading must not keep memory until its connection breaks. Invariant: a message is taken in the order in which it
-//! was put, and after a cut nothing is.
+//! The hub fills it without blocking. Unlike a channel it can be cleared from outside, so a stalled client does not pin
+//! memory. Invariant: delivery is in FIFO order and stops on termination.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,31 +13,31 @@ use tokio::sync::Notify;
 use super::{Event, Item};
 use crate::storage::Revision;
 
-/// Events that wait for one watcher; a slower one is cut and has to resume or list again.
+/// Maximum number of queued events. A slower watcher is closed and must resume or relist.
 const QUEUE_MAX: usize = 1024;
 
-/// Room for events that a watcher keeps while none wait.
+/// Capacity that an empty queue may keep, in events.
 const QUEUE_KEPT: usize = 16;
 
-/// What waits after the initial state.
+/// A queued event or bookmark.
 #[derive(Debug)]
 pub(super) enum Message {
     Event(Arc<Event>),
-    /// Everything up to this revision was put before.
+    /// All events up to this revision precede this message.
     Progress(Revision),
 }
 
-/// What became of an event for one watcher.
+/// The result of enqueuing an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Put {
     Waits,
-    /// The watcher was too slow, and is cut.
+    /// The queue overflowed and is now closed.
     Full,
-    /// There is no watcher any more.
+    /// The queue was already closed.
     Gone,
 }
 
-/// What a watcher takes next.
+/// The next item for a watcher.
 #[derive(Debug)]
 pub(super) enum Next {
     Initial(Arc<Item>),
@@ -50,7 +49,7 @@ pub(super) enum Next {
 #[derive(Debug)]
 pub(super) struct Mailbox {
     pub(super) number: u64,
-    /// Bytes of the resource's objects that have left the present state, and how many they were when the watcher came.
+    /// The resource's cumulative bytes of replaced and deleted objects, and that counter's value when the watch opened.
     churn: Arc<AtomicUsize>,
     churn_at_open: usize,
     bytes_max: usize,
@@ -63,12 +62,12 @@ struct Contents {
     initial: VecDeque<Arc<Item>>,
     /// Sent once after the initial objects.
     initial_end: Option<Revision>,
-    /// From the ring; not counted against the queue's bounds.
+    /// Events from the history; they do not count against the queue's limits.
     replay: VecDeque<Arc<Event>>,
     queue: VecDeque<Message>,
-    /// Of the events in the queue.
+    /// Size of the queued events.
     bytes: usize,
-    /// Nothing more comes.
+    /// Whether new messages are rejected.
     closed: bool,
 }
 
@@ -92,7 +91,7 @@ impl Mailbox {
         }
     }
 
-    /// What comes before everything else. Called before the first take.
+    /// Sets the initial objects. Must be called before the first `take`.
     pub(super) fn begin_with(&self, initial: VecDeque<Arc<Item>>, end: Revision) {
         let mut contents = self.contents.lock();
         if !contents.closed {
@@ -101,7 +100,7 @@ impl Mailbox {
         }
     }
 
-    /// Puts an event. A watcher that is too slow gets no more, but keeps what it has.
+    /// Enqueues an event. On overflow the mailbox closes but keeps its contents.
     pub(super) fn put(&self, event: &Arc<Event>) -> Put {
         let mut contents = self.contents.lock();
         if contents.closed {
@@ -121,7 +120,7 @@ impl Mailbox {
         if full { Put::Full } else { Put::Waits }
     }
 
-    /// Tells how far the cache has come; false when the watcher is gone.
+    /// Enqueues a bookmark; false if the mailbox is closed.
     pub(super) fn progress(&self, revision: Revision) -> bool {
         let mut contents = self.contents.lock();
         if contents.closed {
@@ -139,7 +138,7 @@ impl Mailbox {
         true
     }
 
-    /// The next thing; none when nothing more comes. Cancel-safe.
+    /// Waits for the next item; `None` once the mailbox is closed and empty. Cancel-safe.
     pub(super) async fn take(&self) -> Option<Next> {
         loop {
             {
@@ -155,7 +154,7 @@ impl Mailbox {
         }
     }
 
-    /// Bytes that the initial objects may hold beyond the present state: no more than what has left it since.
+    /// An upper limit on the bytes of outdated objects that the unsent initial state pins.
     pub(super) fn initial_holds_at_most(&self) -> usize {
         if self.contents.lock().initial.is_empty() {
             return 0;
@@ -164,12 +163,12 @@ impl Mailbox {
         churn.saturating_sub(self.churn_at_open)
     }
 
-    /// Whether the hub should still put things here.
+    /// Whether the mailbox accepts messages.
     pub(super) fn is_open(&self) -> bool {
         !self.contents.lock().closed
     }
 
-    /// The revision of the oldest event that waits; whoever waits for none comes last.
+    /// The revision of the oldest queued event; the maximum revision if there is none.
     pub(super) fn oldest(&self) -> Revision {
         let contents = self.contents.lock();
         let queued = contents.queue.iter().find_map(|message| match message {
@@ -184,13 +183,13 @@ impl Mailbox {
             .unwrap_or(Revision::new(u64::MAX))
     }
 
-    /// Nothing more comes; what is here stays.
+    /// Closes the mailbox; queued items are still delivered.
     pub(super) fn close(&self) {
         self.contents.lock().closed = true;
         self.wake.notify_one();
     }
 
-    /// Ends it, and lets go of everything at once; whether there was anything.
+    /// Closes the mailbox and drops its contents. Returns whether it was open or not empty.
     pub(super) fn terminate(&self) -> bool {
         let held = std::mem::replace(
             &mut *self.contents.lock(),
@@ -220,7 +219,7 @@ impl Contents {
         }
         let message = self.queue.pop_front()?;
         if self.queue.is_empty() && self.queue.capacity() > QUEUE_KEPT {
-            // Thousands that lagged once would hold the room for it from then on.
+            // Free the capacity, which thousands of watchers would otherwise keep after lagging once.
             self.queue = VecDeque::new();
         }
         if let Message::Event(event) = &message {

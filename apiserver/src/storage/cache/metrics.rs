@@ -1,6 +1,7 @@
-//! What the watch cache holds, read at each scrape.
+//! Watch cache metrics, collected at each scrape.
 //!
-//! Invariant: labels are the names of known resources; scraping takes no lock for longer than it takes to read a number.
+//! Invariant: labels are the names of known resources; scraping takes no lock for longer than it takes to read a
+//! number.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -36,7 +37,7 @@ pub(super) fn register(caches: &Arc<Caches>, admin: &AdminServer) {
     });
 }
 
-/// The caches, as long as they live.
+/// Collects metrics without keeping the caches alive.
 struct CacheCollector(Weak<Caches>);
 
 impl std::fmt::Debug for CacheCollector {
@@ -45,7 +46,7 @@ impl std::fmt::Debug for CacheCollector {
     }
 }
 
-/// Name, explanation and value of what is counted per resource.
+/// Name, help text and getter of a per-resource gauge.
 type PerResource = (&'static str, &'static str, fn(&ResourceCache) -> usize);
 
 const PER_RESOURCE: [PerResource; 4] = [

@@ -1,7 +1,7 @@
-//! Which objects a list or watch is about: namespace, label selector, field selector.
+//! The filter of a list or watch: namespace, label selector and field selector.
 //!
-//! It does not parse; `corten_api::selector` does. Invariant: a selection is decided from the index of an item alone, never from
-//! its bytes.
+//! It does not parse; `corten_api::selector` does. Invariant: a selection is decided from the index of an item alone,
+//! never from its bytes.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub struct Selection {
     pub fields: FieldSelector,
 }
 
-/// How events find the watchers that may be interested: by the most selective simple condition.
+/// The key under which a watcher is indexed: its most selective simple condition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Scope {
     All,

@@ -1,4 +1,4 @@
-//! What is remembered and for whom, when it becomes too much.
+//! Tests of the watch cache's memory limits and indexes.
 
 use std::time::Instant;
 
@@ -26,7 +26,7 @@ fn cache(resource: &str, budget: &Arc<Budget>) -> ResourceCache {
     ResourceCache::new(prefix, descriptor, Arc::clone(budget))
 }
 
-/// Writes an object of about so many bytes at a revision.
+/// Writes an object of about `bytes` at a revision.
 fn write(cache: &ResourceCache, name: &str, bytes: usize, revision: u64) {
     let object =
         json!({"metadata": {"namespace": "n", "name": name}, "data": {"x": "y".repeat(bytes)}});
@@ -40,7 +40,7 @@ fn watch(cache: &ResourceCache, start: WatchStart) -> Watch {
 }
 
 #[test]
-fn one_resource_forgets_its_oldest_history_first() {
+fn the_oldest_history_is_dropped_first() {
     let budget = Arc::new(Budget::new(limits()));
     let cache = cache("configmaps", &budget);
     for revision in 1..=20 {
@@ -100,7 +100,7 @@ fn encodings_count_as_history() {
 }
 
 #[tokio::test]
-async fn a_slow_watcher_is_cut_and_keeps_what_waited() {
+async fn a_slow_watcher_is_closed_but_gets_its_queued_events() {
     let budget = Arc::new(Budget::new(limits()));
     let cache = cache("configmaps", &budget);
     let mut slow = watch(&cache, WatchStart::After(Revision::ZERO));
@@ -124,7 +124,7 @@ async fn a_slow_watcher_is_cut_and_keeps_what_waited() {
 }
 
 #[tokio::test]
-async fn when_all_hold_too_much_the_furthest_behind_goes_first() {
+async fn the_slowest_watcher_is_terminated_first_over_budget() {
     let budget = Arc::new(Budget::new(Limits {
         waiting: 12 * KIB,
         ..limits()
@@ -135,7 +135,7 @@ async fn when_all_hold_too_much_the_furthest_behind_goes_first() {
     write(&cache, "a", 7 * KIB, 2);
     let mut later = watch(&cache, WatchStart::After(Revision::new(2)));
     write(&cache, "a", 10, 3);
-    // The ring forgets; now only the watchers hold the events.
+    // Drop the history, so that only the watchers reference the events.
     cache.forget(usize::MAX);
     write(&cache, "b", 10, 4);
     budget.enforce(cache.history_bytes());
@@ -150,7 +150,7 @@ async fn when_all_hold_too_much_the_furthest_behind_goes_first() {
 }
 
 #[tokio::test]
-async fn initial_objects_that_have_left_the_state_are_not_held_for_ever() {
+async fn outdated_initial_objects_are_not_pinned_indefinitely() {
     let budget = Arc::new(Budget::new(limits()));
     let cache = cache("configmaps", &budget);
     write(&cache, "a", 8 * KIB, 1);
@@ -163,7 +163,7 @@ async fn initial_objects_that_have_left_the_state_are_not_held_for_ever() {
 }
 
 #[test]
-fn pages_are_kept_while_they_cost_little() {
+fn page_snapshots_are_kept_within_their_limit() {
     let budget = Arc::new(Budget::new(limits()));
     let cache = cache("configmaps", &budget);
     write(&cache, "a", 8 * KIB, 1);
@@ -177,7 +177,7 @@ fn pages_are_kept_while_they_cost_little() {
 }
 
 #[test]
-fn watchers_that_come_and_go_leave_nothing_behind() {
+fn closed_watchers_do_not_leak() {
     let budget = Arc::new(Budget::new(limits()));
     let cache = cache("configmaps", &budget);
     for _ in 0..10_000 {
@@ -241,7 +241,7 @@ fn pods_are_found_by_their_node() {
 }
 
 #[test]
-fn an_object_kept_the_room_that_its_buffer_had_grown_to() {
+fn cached_json_has_no_excess_capacity() {
     let descriptor = kinds::registry()
         .preferred("", "configmaps")
         .expect("a kind");

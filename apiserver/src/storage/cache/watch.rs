@@ -1,7 +1,7 @@
-//! What one watcher sees: the initial state if it asks for it, then its selection's view of the events.
+//! A watch on the cache: the initial state if requested, then the events that match its selection.
 //!
-//! It does not encode. Invariant: an object that enters the selection is ADDED, one that leaves it is DELETED with its last
-//! selected state, and a bookmark's revision never lies behind an event that was not delivered.
+//! Invariant: an object that enters the selection is ADDED, and one that leaves it is DELETED with its last matching
+//! state. A bookmark never skips an undelivered event.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub enum WatchStart {
     After(Revision),
 }
 
-/// One thing to tell a watcher.
+/// The next item for a watcher.
 #[derive(Debug, Clone)]
 pub enum Delivery {
     /// An object that existed when the watch began.
@@ -35,7 +35,7 @@ pub enum Delivery {
     },
 }
 
-/// A running watch. Dropping it ends it.
+/// An open watch; dropping it closes it.
 pub struct Watch {
     selection: Selection,
     mailbox: Arc<Mailbox>,
@@ -63,7 +63,7 @@ impl Watch {
             WatchStart::After(revision) => Some(revision),
         };
         let subscription = cache.subscribe(&selection, since)?;
-        // Made first: whatever happens below, the budget forgets the watcher with it.
+        // Constructed first, so that its drop always deregisters the watcher.
         let watch = Self {
             selection,
             mailbox: subscription.mailbox,
@@ -83,7 +83,7 @@ impl Watch {
         Ok(watch)
     }
 
-    /// The next thing to tell; none when the watcher was too slow or the cache had to start over. Cancel-safe.
+    /// The next delivery; `None` if the watcher was too slow or the cache was reloaded. Cancel-safe.
     pub async fn next(&mut self) -> Option<Delivery> {
         loop {
             let event = match self.mailbox.take().await? {

@@ -1,9 +1,9 @@
-//! Faults that reviews found in authorization.
+//! Regression tests for authorization.
 
 use super::*;
 
 #[test]
-fn an_escaped_comma_made_a_selector_look_like_the_nodes_own() {
+fn an_escaped_comma_does_not_satisfy_the_node_name_selector() {
     let live = node_live();
     let n1 = User::authenticated("system:node:n1", ["system:nodes"]);
     for (selector, expected) in [
@@ -21,7 +21,7 @@ fn an_escaped_comma_made_a_selector_look_like_the_nodes_own() {
 }
 
 #[test]
-fn labels_that_aggregate_a_role_got_around_the_escalation_check() {
+fn aggregation_labels_are_checked_for_escalation() {
     let live = sample();
     let reader = User::authenticated("r", ["readers"]);
     let secrets = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);
@@ -46,7 +46,7 @@ fn labels_that_aggregate_a_role_got_around_the_escalation_check() {
     let label = "rbac.authorization.k8s.io/aggregate-to-view";
     let aggregated = role(json!({"name": "wide", "labels": {label: "true"}}));
     assert!(!check("clusterroles", &old, &aggregated));
-    // A role that has or had an aggregation rule takes full rights, to set and to take away.
+    // Setting or removing an aggregation rule requires full permissions.
     let gathers = json!({"metadata": {"name": "wide"}, "rules": [], "aggregationRule": {"clusterRoleSelectors": []}});
     let gathers_no_more = json!({"metadata": {"name": "wide"}, "rules": []});
     assert!(!check("clusterroles", &gathers, &gathers_no_more));
@@ -60,7 +60,7 @@ fn labels_that_aggregate_a_role_got_around_the_escalation_check() {
 }
 
 #[test]
-fn a_mirror_pod_referred_to_secrets_by_env_and_pull_secret() {
+fn mirror_pods_cannot_reference_secrets() {
     let n1 = User::authenticated("system:node:n1", ["system:nodes"]);
     let created = |spec: Value| {
         let mut pod = json!({

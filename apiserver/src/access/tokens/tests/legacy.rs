@@ -1,4 +1,4 @@
-//! Tokens that Secrets hold.
+//! Tests of legacy tokens.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -26,7 +26,7 @@ fn secret(token: &str) -> Value {
     })
 }
 
-/// A bench whose Secret `kept` holds the token.
+/// A fixture whose Secret `kept` contains the token.
 fn holding() -> (Fixture, String) {
     let fixture = fixture();
     let token = fixture.tokens.keys.sign(&claims().to_json());
@@ -34,7 +34,7 @@ fn holding() -> (Fixture, String) {
     (fixture, token)
 }
 
-/// The label with the day of last use, once nobody writes it any more.
+/// The last-used label, after pending updates have finished.
 async fn last_used(fixture: &Fixture) -> Option<String> {
     while !fixture.tokens.labelling.lock().is_empty() {
         tokio::task::yield_now().await;
@@ -48,7 +48,7 @@ async fn last_used(fixture: &Fixture) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_token_that_a_secret_holds_is_good_without_an_end() {
+async fn a_legacy_token_does_not_expire() {
     let (fixture, token) = holding();
     *fixture.clock.0.lock() = "2050-01-01T00:00:00Z".parse().expect("a time");
     let verified = verify(&fixture, &token).await.expect("good");
@@ -64,7 +64,7 @@ async fn a_token_that_a_secret_holds_is_good_without_an_end() {
 }
 
 #[tokio::test]
-async fn a_held_token_is_withdrawn_with_its_secret_or_its_account() {
+async fn a_legacy_token_is_revoked_with_its_secret_or_account() {
     const ACCOUNTS: Resource = Resource::core("serviceaccounts");
     let account = |uid: &str| json!({"metadata": {"namespace": "a", "name": "sa", "uid": uid}});
     let going = |mut object: Value| {
@@ -107,7 +107,7 @@ async fn the_day_of_last_use_is_written_once_a_day() {
 }
 
 #[tokio::test]
-async fn a_token_that_was_marked_as_unused_is_refused_with_the_way_out() {
+async fn an_invalidated_token_is_rejected_with_instructions() {
     let (fixture, token) = holding();
     let mut marked = secret(&token);
     marked["metadata"]["labels"] = json!({INVALID_SINCE: "2023-10-01"});
@@ -123,7 +123,7 @@ async fn a_token_that_was_marked_as_unused_is_refused_with_the_way_out() {
 }
 
 #[tokio::test]
-async fn only_tokens_with_the_issuer_of_held_ones_are_looked_up_in_secrets() {
+async fn only_tokens_of_the_legacy_issuer_are_looked_up_in_secrets() {
     let (fixture, _) = holding();
     let mut claims = claims().to_json();
     claims["iss"] = ISSUER.into();

@@ -155,7 +155,7 @@ fn lower_precedence_goes_first_and_mandatory_ones_are_always_there() {
 }
 
 #[test]
-fn flows_are_told_apart_as_the_schema_says() {
+fn the_distinguisher_method_separates_flows() {
     let rule = json!({
         "subjects": [{"kind": "User", "user": {"name": "*"}}],
         "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}],
@@ -189,7 +189,7 @@ fn flows_are_told_apart_as_the_schema_says() {
 }
 
 #[test]
-fn conditions_have_upstreams_words() {
+fn condition_messages_match_upstream() {
     assert_eq!(
         dangling_condition("x", false),
         json!({

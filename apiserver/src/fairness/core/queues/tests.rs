@@ -1,4 +1,4 @@
-//! Tests of one level's queues: limits, refusals, turns, widths, and changes while requests wait.
+//! Tests of fair queuing: limits, rejection, order, wide requests and reconfiguration.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn tickets(numbers: &[u64]) -> Vec<Ticket> {
 }
 
 #[test]
-fn without_queues_what_does_not_fit_is_refused() {
+fn a_level_without_queues_rejects_excess_requests() {
     let mut set = QueueSet::new(Discipline::Reject, Duration::ZERO);
     set.set_limit(2, Duration::ZERO);
     let now = Duration::ZERO;
@@ -45,7 +45,7 @@ fn without_queues_what_does_not_fit_is_refused() {
 }
 
 #[test]
-fn exempt_levels_know_no_limit() {
+fn exempt_levels_have_no_limit() {
     let mut set = QueueSet::new(Discipline::Exempt, Duration::ZERO);
     for n in 0..100 {
         let started = set.arrive(Ticket(n), 0, 1, Duration::ZERO);
@@ -124,7 +124,7 @@ fn long_requests_count_for_more() {
 }
 
 #[test]
-fn wide_requests_come_to_their_turn() {
+fn wide_requests_do_not_starve() {
     let mut set = queued(2, 1, 100, 4);
     let now = Duration::ZERO;
     for n in 0..4 {
@@ -143,7 +143,7 @@ fn wide_requests_come_to_their_turn() {
 }
 
 #[test]
-fn giving_up_lets_smaller_ones_through() {
+fn cancelling_a_wide_request_unblocks_narrow_ones() {
     let mut set = queued(2, 1, 100, 4);
     let now = Duration::ZERO;
     set.arrive(Ticket(0), FLOWS[0], 3, now).expect("room");
@@ -153,7 +153,7 @@ fn giving_up_lets_smaller_ones_through() {
 }
 
 #[test]
-fn a_hand_leaves_room_beside_a_flood() {
+fn shuffle_sharding_isolates_a_flood() {
     let mut set = queued(64, 6, 10, 1);
     let now = Duration::ZERO;
     let mut refused = false;

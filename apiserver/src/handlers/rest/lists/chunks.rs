@@ -1,7 +1,7 @@
-//! The pieces of a list's body, made item by item in turns with everybody else.
+//! Streams a list body in chunks, under the list throttle.
 //!
-//! Invariant: a list in plain JSON never exists as one buffer, and of what has to be made anew for a client, no more than
-//! [`READ`] is made in a turn: a table of 10,000 pods takes a second, in which writes must go on.
+//! Invariant: a plain JSON list is never buffered whole, and about [`STEP_BYTES`] are converted between yields. A table
+//! of 10,000 pods takes a second, during which writes must proceed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,19 +20,19 @@ use crate::http::gzip::{Deflater, Stream};
 use crate::http::request::{Body, BoxError, full};
 use crate::storage::cache::{CachedEncoding, Item};
 
-/// Items are gathered into pieces of about this size: large enough for TLS and HTTP/2, small enough to start early.
+/// Items are gathered into chunks of about this size: large enough for TLS and HTTP/2, small enough to start early.
 const CHUNK_BYTES: usize = 32 << 10;
-/// Bytes of JSON that are read in a turn, where items have to be made anew: about 0.1 ms.
+/// JSON bytes converted per throttle step: about 0.1 ms.
 const STEP_BYTES: usize = 8 << 10;
-/// What it costs to look at an item that is at hand, in the same unit.
+/// The cost of an already encoded item, in equivalent bytes.
 const CACHED_ITEM_COST: usize = 64;
-/// Items of this size are compressed once for all lists. Smaller ones take a few times less room among others of their kind.
+/// Items of at least this size are compressed once and cached. Smaller ones compress several times better together.
 const PRECOMPRESS_BYTES_MIN: usize = 8 << 10;
 
-/// Lets others go first after some work.
+/// Counts work and yields to the throttle after every [`STEP_BYTES`].
 struct WorkMeter {
     participant: Participant,
-    /// Bytes since the last turn.
+    /// Bytes since the last yield.
     spent: usize,
 }
 
@@ -46,7 +46,7 @@ impl WorkMeter {
     }
 }
 
-/// The items of a list under way.
+/// The items that remain to be sent.
 pub(super) struct Items {
     left: VecDeque<Arc<Item>>,
     encoder: ItemEncoder,
@@ -70,7 +70,7 @@ impl Items {
         }
     }
 
-    /// All items as trees.
+    /// All items as JSON values.
     pub(super) async fn trees(mut self) -> Vec<Value> {
         let mut trees = Vec::with_capacity(self.left.len());
         for item in self.left {
@@ -80,7 +80,7 @@ impl Items {
         trees
     }
 
-    /// All items in protobuf. Lists that begin together begin at different items, so that they do not all make the same ones.
+    /// Encodes all items in protobuf. Concurrent lists start at different offsets to avoid duplicate work.
     async fn messages(&mut self) -> VecDeque<Message> {
         let count = self.left.len();
         let start = count / (1 + self.meter.participant.before);
@@ -103,7 +103,7 @@ impl Items {
 /// An item in protobuf.
 #[derive(Clone)]
 pub(super) enum Message {
-    /// As it is stored, so long: a list does not hold what the cache may have no room for.
+    /// Only the length in bytes: a list must not pin encodings that exceed the cache's capacity.
     Stored(usize),
     /// Made for this list.
     Made(Bytes),
@@ -121,12 +121,12 @@ impl Message {
 /// Where a list is written.
 enum Out {
     Plain(BytesMut),
-    /// With what compresses large items, once there is one.
+    /// The deflater for large items is created on first use.
     Gzip(Box<Stream>, Option<Deflater>),
 }
 
 impl Out {
-    /// Whether a piece should go out before so much is added: one that grows is copied.
+    /// Whether to flush the chunk before adding `next` bytes, to avoid reallocation.
     fn is_full(&self, next: usize) -> bool {
         match self {
             Self::Plain(chunk) => !chunk.is_empty() && chunk.len() + next > CHUNK_BYTES,
@@ -150,14 +150,14 @@ impl Out {
 }
 
 fn chunk() -> BytesMut {
-    // A separator and the end of the list fit in besides.
+    // Extra capacity for a separator and the list's end.
     BytesMut::with_capacity(CHUNK_BYTES + 16)
 }
 
-/// A list as pieces of a body.
+/// A list as chunks of a body.
 pub(super) struct Chunks {
     items: Items,
-    /// The items in protobuf. Their lengths stand in front of the first, so those are known before.
+    /// The items in protobuf, computed first because the total length precedes them.
     messages: Option<VecDeque<Message>>,
     first: bool,
     out: Out,
@@ -165,7 +165,7 @@ pub(super) struct Chunks {
 }
 
 impl Chunks {
-    /// Of a list whose JSON begins like this.
+    /// A JSON list; `start` is the text before the first item.
     pub(super) fn of_json(start: &str, items: Items) -> Self {
         Self::new(start.as_bytes(), items, None)
     }
@@ -192,8 +192,8 @@ impl Chunks {
         }
     }
 
-    /// A small list is sent as it is. A connection would make, encrypt and send pieces of a large one until its client takes no more,
-    /// and what takes no time itself, as a write, would wait behind that of each list under way: so each piece waits for its turn.
+    /// Builds the response. A small list is one buffer. Each chunk of a large list waits for the throttle, so that
+    /// writes do not queue behind encoding and encryption.
     pub(super) async fn body(mut self, gzip: bool) -> Response<Body> {
         let first = self.next().await.unwrap_or_default();
         if self.ended {
@@ -252,13 +252,13 @@ impl Chunks {
         self.items.meter.spend(spent).await;
     }
 
-    /// Writes an item; gives the bytes of work.
+    /// Writes an item and returns its cost in bytes.
     fn write(&mut self, item: &Item, message: Option<Message>) -> usize {
         let first = std::mem::take(&mut self.first);
         let encoder = &self.items.encoder;
         let slot = match &message {
             Some(Message::Stored(_)) => Some(&item.deflated.protobuf),
-            // Only the first one has nothing before it.
+            // The cached entry starts with a comma, so the first item cannot use it.
             None if encoder.is_plain() && !first => Some(&item.deflated.json),
             _ => None,
         };
@@ -281,7 +281,7 @@ impl Chunks {
             (Out::Gzip(stream, deflater), Some(slot)) if bytes.len() >= PRECOMPRESS_BYTES_MIN => {
                 let deflater = deflater.get_or_insert_default();
                 if self.messages.is_some() {
-                    // Go's clients want all lists compressed: this copy serves them instead.
+                    // Go clients request gzip, so the compressed encoding replaces the plain one.
                     item.clear_protobuf();
                 }
                 let part = item.copy(slot, || deflater.deflate(&[&before, &bytes]).into());
@@ -299,7 +299,7 @@ impl Chunks {
         }
     }
 
-    /// The last piece.
+    /// The last chunk.
     fn end(&mut self) -> Bytes {
         self.ended = true;
         let end = match self.messages {

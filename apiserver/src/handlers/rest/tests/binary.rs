@@ -1,4 +1,4 @@
-//! Protobuf answers, read back by the reader of protobuf bodies.
+//! Tests of protobuf responses, decoded with the request decoder.
 
 use bytes::Bytes;
 use corten_api::meta::GroupVersionKind;

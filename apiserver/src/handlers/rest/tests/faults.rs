@@ -1,9 +1,9 @@
-//! Faults that reviews found in what a path or a query is taken for.
+//! Regression tests for the interpretation of paths and queries.
 
 use super::*;
 
 #[tokio::test]
-async fn a_cluster_scoped_object_was_reached_through_a_namespace() {
+async fn cluster_scoped_objects_are_not_served_under_a_namespace() {
     let api = TestApi::start().await;
     api.create("", "nodes", "", json!({"metadata": {"name": "n1"}}))
         .await;
@@ -27,7 +27,7 @@ async fn a_cluster_scoped_object_was_reached_through_a_namespace() {
             "/apis/rbac.authorization.k8s.io/v1/namespaces/default/clusterroles",
             404,
         ),
-        // What a namespace is reached by itself stays.
+        // A Namespace's own paths still work.
         (Method::GET, "/api/v1/namespaces/default", 200),
         (Method::GET, "/api/v1/namespaces/default/status", 200),
         (Method::GET, "/api/v1/namespaces", 200),
@@ -41,7 +41,7 @@ async fn a_cluster_scoped_object_was_reached_through_a_namespace() {
 }
 
 #[tokio::test]
-async fn a_repeated_selector_was_authorised_by_its_first_and_served_by_its_last() {
+async fn the_first_of_repeated_selectors_is_served() {
     let api = TestApi::start().await;
     for name in ["mine", "other"] {
         api.create("", "configmaps", "default", config_map(name, json!({})))
@@ -57,7 +57,7 @@ async fn a_repeated_selector_was_authorised_by_its_first_and_served_by_its_last(
         .map(|item| &item["metadata"]["name"])
         .collect();
     assert_eq!(names, ["mine"]);
-    // An empty first one counts as none, for both.
+    // An empty first value means no selector, for authorization and for the list.
     let path = "/api/v1/namespaces/default/configmaps?labelSelector=&labelSelector=a%3Db";
     let list = json_of(send(&api, call(Method::GET, path)).await).await;
     assert_eq!(list["items"].as_array().unwrap().len(), 2);
@@ -69,7 +69,7 @@ async fn a_repeated_selector_was_authorised_by_its_first_and_served_by_its_last(
             "/api/v1/namespaces/default/configmaps?dryRun=&dryRun=All",
         )
     };
-    // An empty part is no dry run and not the lack of one.
+    // An empty value is ambiguous.
     let code = send(&api, post).await.status();
     assert_eq!(code, StatusCode::UNPROCESSABLE_ENTITY);
     let path = "/api/v1/namespaces/default/configmaps/dry";
@@ -80,7 +80,7 @@ async fn a_repeated_selector_was_authorised_by_its_first_and_served_by_its_last(
 }
 
 #[tokio::test]
-async fn a_watch_of_one_name_lost_the_selector_that_it_was_authorised_by() {
+async fn a_watch_by_name_keeps_its_field_selector() {
     let api = TestApi::start().await;
     for (name, label) in [("mine", "a"), ("other", "b")] {
         let map = config_map(name, json!({"of": label}));
@@ -94,7 +94,7 @@ async fn a_watch_of_one_name_lost_the_selector_that_it_was_authorised_by() {
 }
 
 #[tokio::test]
-async fn reading_the_log_subresource_gave_the_whole_pod() {
+async fn the_log_subresource_does_not_return_the_pod() {
     let api = TestApi::start().await;
     api.create("", "pods", "default", crate::testing::pod("a"))
         .await;

@@ -1,9 +1,9 @@
-//! What a list shows for each resourceVersion, resourceVersionMatch, limit and continue, and what it refuses.
+//! Tests of list semantics for resourceVersion, resourceVersionMatch, limit and continue.
 
 use super::*;
 use crate::storage::Revision;
 
-/// The names in the list, or the code and the message of the refusal.
+/// The names in the list, or the code and the message of the error.
 async fn list(api: &TestApi, query: &str) -> Result<(String, Value), (u16, String)> {
     let path = format!("{MAPS}?{query}");
     let response = send(api, call(Method::GET, &path)).await;
@@ -30,7 +30,7 @@ async fn prepared() -> (TestApi, String) {
     assert_eq!(send(&api, delete).await.status(), StatusCode::OK);
     api.create("", "configmaps", "default", config_map("d", json!({})))
         .await;
-    // From here on the cache knows the present.
+    // After this consistent read the cache is current.
     assert_eq!(list(&api, "").await.unwrap().0, "bcd");
     (api, then)
 }
@@ -110,7 +110,7 @@ async fn every_combination_shows_the_state_it_asks_for() {
         let Some(token) = metadata["continue"].as_str() else {
             continue;
         };
-        // What is done afterwards is not seen by the pages that follow, with and without a limit, and in the cache's words too.
+        // Later writes are not visible in the following pages.
         let last = if exact { "c" } else { "d" };
         for more in ["", "&limit=1", "&limit=0&resourceVersion=0"] {
             let next = format!("continue={token}{more}");
@@ -125,7 +125,7 @@ async fn every_combination_shows_the_state_it_asks_for() {
 }
 
 #[tokio::test]
-async fn contradictions_are_refused() {
+async fn conflicting_list_options_are_rejected() {
     let (api, then) = prepared().await;
     let (_, metadata) = list(&api, "limit=1").await.unwrap();
     let token = metadata["continue"].as_str().unwrap();
@@ -184,7 +184,7 @@ async fn contradictions_are_refused() {
 }
 
 #[tokio::test]
-async fn what_is_gone_or_not_there_yet_is_told() {
+async fn compacted_and_future_revisions_are_reported() {
     let (api, then) = prepared().await;
     let first: Revision = Revision::parse(&then).unwrap();
     let future = first.get() + 1_000;
@@ -213,7 +213,7 @@ async fn what_is_gone_or_not_there_yet_is_told() {
 }
 
 #[tokio::test]
-async fn each_page_tells_how_much_follows() {
+async fn each_page_reports_the_remaining_item_count() {
     let api = TestApi::start().await;
     for name in ["a", "b", "c", "d", "e"] {
         api.create(

@@ -1,4 +1,4 @@
-//! Names that are taken, that are gone, or that nobody can take.
+//! Tests of object names that are taken, deleted or invalid.
 
 use super::*;
 
@@ -14,9 +14,9 @@ async fn post(api: &TestApi, path: &str, body: &Value) -> Response<Body> {
     .await
 }
 
-/// kubectl asks for the definitions before it creates a review, and took the 404 for a fault.
+/// kubectl lists CRDs before it creates a review, and treats a 404 as an error.
 #[tokio::test]
-async fn there_are_no_custom_resource_definitions_and_who_makes_one_is_told_why() {
+async fn crds_list_as_empty_and_creating_one_explains_the_failure() {
     let api = TestApi::start().await;
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let list = json_of(send(&api, call(Method::GET, path)).await).await;
@@ -39,7 +39,7 @@ async fn there_are_no_custom_resource_definitions_and_who_makes_one_is_told_why(
 }
 
 #[tokio::test]
-async fn an_update_of_another_object_that_is_gone_is_a_conflict() {
+async fn an_update_with_the_uid_of_a_deleted_object_conflicts() {
     let api = TestApi::start().await;
     let path = "/apis/coordination.k8s.io/v1/namespaces/default/leases/a";
     let put = |metadata: Value| Call {
@@ -75,7 +75,7 @@ async fn an_update_of_another_object_that_is_gone_is_a_conflict() {
 }
 
 #[tokio::test]
-async fn a_name_whose_object_waits_for_a_finalizer_is_taken_and_the_client_hears_why() {
+async fn creating_over_a_terminating_object_reports_the_deletion() {
     let api = TestApi::start().await;
     let mut object = config_map("a", json!({}));
     let taken = "configmaps \"a\" already exists";
@@ -98,7 +98,7 @@ async fn a_name_whose_object_waits_for_a_finalizer_is_taken_and_the_client_hears
 }
 
 #[tokio::test]
-async fn what_is_applied_may_not_name_a_list_item_twice() {
+async fn apply_rejects_duplicate_list_keys() {
     let api = TestApi::start().await;
     let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "finalizers": ["a/b", "a/b"]}});
     let apply = Call {
@@ -117,7 +117,7 @@ async fn what_is_applied_may_not_name_a_list_item_twice() {
 }
 
 #[tokio::test]
-async fn an_address_with_leading_zeros_is_the_one_without() {
+async fn leading_zeros_do_not_make_an_ip_address_distinct() {
     let api = TestApi::start().await;
     let path = "/api/v1/namespaces/default/services";
     let service = |name: &str, ip: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": ip, "ports": [{"port": 80}]}});

@@ -1,11 +1,11 @@
-//! Which form is sent for which Accept header, and which bodies are taken.
+//! Tests of content negotiation.
 
 use super::*;
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// The media type of the answer with the kind in it, or the code of the refusal.
+/// The media type of the response with the kind in it, or the code of the error.
 async fn form(api: &TestApi, path: &str, accept: &str) -> String {
     let headers = &[("accept", accept)];
     let response = send(
@@ -27,7 +27,7 @@ async fn form(api: &TestApi, path: &str, accept: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_client_is_given_what_it_likes_best() {
+async fn the_clients_preferred_media_type_is_served() {
     let api = TestApi::start().await;
     api.create("", "configmaps", "default", config_map("a", json!({})))
         .await;
@@ -82,11 +82,11 @@ async fn the_client_is_given_what_it_likes_best() {
 }
 
 #[tokio::test]
-async fn tables_of_what_has_none_are_refused() {
+async fn kinds_without_a_table_view_return_406() {
     let api = TestApi::start().await;
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let body = json!({"spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}});
-    // Nobody judges in this test: whoever is let past the header learns that.
+    // No review handler is registered here, so a request that passes negotiation gets 501.
     for (accept, code) in [(TABLE, 406), ("application/json", 501)] {
         let headers = &[("accept", accept)];
         let call = Call {
@@ -100,7 +100,7 @@ async fn tables_of_what_has_none_are_refused() {
 }
 
 #[tokio::test]
-async fn refusals_name_what_goes() {
+async fn media_type_errors_list_the_supported_types() {
     let api = TestApi::start().await;
     let xml = Call {
         headers: &[("accept", "application/xml")],

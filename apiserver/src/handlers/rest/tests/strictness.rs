@@ -1,4 +1,4 @@
-//! fieldValidation: what is refused, what is warned of and what is silent, for every way to write.
+//! Tests of `fieldValidation` forevery kind of write.
 
 use super::*;
 
@@ -7,7 +7,7 @@ const ONE: &str = "/api/v1/namespaces/default/configmaps/a";
 /// An unknown field in the metadata and a duplicate one.
 const BODY: &str = r#"{"metadata": {"name": "a", "nonsense": 1}, "data": {"k": "1", "k": "2"}}"#;
 
-/// The code, the message of a refusal, and the texts of the warnings.
+/// The code, the message of an error, and the texts of the warnings.
 async fn write(
     api: &TestApi,
     (method, path, content_type): (Method, &str, &str),
@@ -34,7 +34,7 @@ async fn write(
 }
 
 #[tokio::test]
-async fn bodies_are_refused_or_warned_of_or_taken() {
+async fn field_validation_rejects_warns_or_ignores() {
     let api = TestApi::start().await;
     let unknown = r#"299 - "unknown field \"metadata.nonsense\"""#;
     let double = r#"299 - "duplicate field \"data.k\"""#;
@@ -76,7 +76,7 @@ async fn bodies_are_refused_or_warned_of_or_taken() {
 }
 
 #[tokio::test]
-async fn faults_of_patches_were_answered_as_those_of_bodies() {
+async fn field_validation_covers_patches() {
     let api = TestApi::start().await;
     api.create("", "configmaps", "default", config_map("a", json!({})))
         .await;
@@ -127,7 +127,7 @@ async fn faults_of_patches_were_answered_as_those_of_bodies() {
 }
 
 #[tokio::test]
-async fn an_applied_field_that_the_kind_does_not_have_was_dropped() {
+async fn apply_rejects_unknown_fields() {
     let api = TestApi::start().await;
     let body = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "nonsense": 1, "data": {"k": "1"}}"#;
     let path = format!("{ONE}?fieldManager=me");

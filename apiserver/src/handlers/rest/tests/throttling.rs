@@ -1,4 +1,4 @@
-//! Lists let others go first while they are made.
+//! Tests that lists yield while they are encoded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,9 +8,9 @@ use tokio::task::yield_now;
 
 use super::*;
 
-/// On one thread: whoever else is ready runs only when the list gives way.
+/// Single-threaded, so other tasks run only when the list yields.
 #[tokio::test]
-async fn a_long_list_was_made_in_one_go() {
+async fn a_long_list_yields_to_other_tasks() {
     const ITEMS: usize = 40;
     let api = TestApi::start().await;
     for number in 0..ITEMS {

@@ -1,4 +1,4 @@
-//! Faults that were found by holding the same talks with upstream's server.
+//! Regression tests for differences found by comparing with upstream's API server.
 
 use super::*;
 
@@ -41,17 +41,17 @@ async fn is_there(api: &TestApi) -> bool {
 }
 
 #[tokio::test]
-async fn deleting_without_a_namespace_emptied_all_of_them() {
+async fn deletecollection_requires_a_namespace() {
     let api = with_map().await;
     let (code, _) = ask(&api, Method::DELETE, "/api/v1/configmaps", Value::Null).await;
     assert_eq!((code, is_there(&api).await), (405, true));
-    // Nodes and the like have none.
+    // Cluster-scoped resources need no namespace.
     let (code, _) = ask(&api, Method::DELETE, "/api/v1/nodes", Value::Null).await;
     assert_eq!(code, 200);
 }
 
 #[tokio::test]
-async fn options_that_made_no_sense_deleted_the_object() {
+async fn invalid_delete_options_delete_nothing() {
     let api = with_map().await;
     let path = format!("{MAPS}/a");
     for (options, code) in [
@@ -67,14 +67,14 @@ async fn options_that_made_no_sense_deleted_the_object() {
         let answer = ask(&api, Method::DELETE, &path, options).await;
         assert_eq!((answer.0, is_there(&api).await), (code, true), "{answer:?}");
     }
-    // An empty dryRun may be a wish for one.
+    // An empty dryRun may be meant as a dry run.
     let path = format!("{MAPS}/a?dryRun=");
     let (code, _) = ask(&api, Method::DELETE, &path, Value::Null).await;
     assert_eq!((code, is_there(&api).await), (422, true));
 }
 
 #[tokio::test]
-async fn an_operation_without_a_path_replaced_the_object() {
+async fn a_json_patch_operation_requires_a_path() {
     let api = with_map().await;
     let path = format!("{MAPS}/a");
     let (code, _) = ask(&api, Method::PATCH, &path, json!([{"op": "add"}])).await;
@@ -84,7 +84,7 @@ async fn an_operation_without_a_path_replaced_the_object() {
 }
 
 #[tokio::test]
-async fn names_in_bodies_of_subresources_were_not_compared_with_the_path() {
+async fn subresource_bodies_must_match_the_name_in_the_path() {
     let api = TestApi::start().await;
     api.create("", "pods", "default", crate::testing::pod("a"))
         .await;
@@ -100,7 +100,7 @@ async fn names_in_bodies_of_subresources_were_not_compared_with_the_path() {
 }
 
 #[tokio::test]
-async fn clients_whose_object_was_refused_were_not_warned_of_it() {
+async fn rejected_requests_still_return_warnings() {
     let api = with_map().await;
     let again = json!({"metadata": {"name": "a"}, "nonsense": 1});
     let call = Call {
@@ -115,7 +115,7 @@ async fn clients_whose_object_was_refused_were_not_warned_of_it() {
 }
 
 #[tokio::test]
-async fn what_admission_adds_belonged_to_the_objects_maker() {
+async fn the_creator_does_not_own_fields_added_by_admission() {
     let api = TestApi::start().await;
     let pod = api
         .create("", "pods", "default", crate::testing::pod("a"))
@@ -130,14 +130,14 @@ async fn what_admission_adds_belonged_to_the_objects_maker() {
 }
 
 #[tokio::test]
-async fn priorities_of_the_clusters_own_pods_could_be_deleted() {
+async fn system_priority_classes_cannot_be_deleted() {
     let api = TestApi::start().await;
     let path = "/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical";
     assert_eq!(ask(&api, Method::DELETE, path, Value::Null).await.0, 403);
 }
 
 #[tokio::test]
-async fn a_scale_had_no_table() {
+async fn a_scale_has_a_table_view() {
     let api = TestApi::start().await;
     let set = json!({"metadata": {"name": "a"}, "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}}, "template": {
         "metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}}});
@@ -156,7 +156,7 @@ async fn a_scale_had_no_table() {
 }
 
 #[tokio::test]
-async fn a_key_of_another_certificate_was_taken_without_a_word() {
+async fn a_mismatched_tls_key_causes_a_warning() {
     let api = TestApi::start().await;
     let secret = json!({"metadata": {"name": "a"}, "type": "kubernetes.io/tls",
         "data": {"tls.crt": "YQ==", "tls.key": "YQ=="}});
@@ -177,7 +177,7 @@ async fn a_key_of_another_certificate_was_taken_without_a_word() {
 }
 
 #[tokio::test]
-async fn events_waited_behind_those_that_the_watcher_had_not_selected() {
+async fn filtered_events_do_not_delay_selected_ones() {
     let api = TestApi::start().await;
     let map = config_map("a", json!({"x": "1"}));
     let made = api.create("", "configmaps", "default", map).await;

@@ -64,7 +64,7 @@ async fn a_watch_of_tables_has_a_row_in_each_event() {
             events.iter().map(named).collect::<Vec<_>>(),
             [true, false, false, false]
         );
-        // Also for whoever wants no objects: there is no other place for it.
+        // The annotation is sent even with `includeObject=None`.
         let end = &events[1]["object"]["rows"][0]["object"]["metadata"]["annotations"];
         assert_eq!(end["k8s.io/initial-events-end"], "true", "{more}");
     }
@@ -93,12 +93,12 @@ async fn a_watch_of_metadata_has_nothing_else() {
 }
 
 #[test]
-fn events_that_were_joined_held_twice_their_bytes() {
+fn batched_events_have_no_excess_capacity() {
     let line = bytes::Bytes::from(vec![b'x'; 700]);
     let chunk = super::super::stream::joined(vec![line.clone(); 12], 12 * line.len());
     let room = chunk.try_into_mut().expect("the only one").capacity();
     assert_eq!(room, 12 * line.len());
-    // One alone is not copied.
+    // A single line is not copied.
     let alone = super::super::stream::joined(vec![line.clone()], line.len());
     assert_eq!(alone.as_ptr(), line.as_ptr());
 }

@@ -1,6 +1,6 @@
-//! Whom a proxied request goes to. Pure.
+//! Resolves the backend of a proxied request.
 //!
-//! Facts: names are `[scheme:]name[:port]`; a Service's port may be named; which endpoint serves is chance.
+//! Names have the form `[scheme:]name[:port]`. A Service port may be named, and its endpoint is chosen at random.
 
 use corten_api::status::Status;
 use serde_json::Value;
@@ -32,7 +32,7 @@ impl<'a> Name<'a> {
     }
 }
 
-/// An address, a port, and how it is spoken to.
+/// The backend's address and port, and whether it uses TLS.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Destination {
     pub(super) address: String,
@@ -40,7 +40,7 @@ pub(super) struct Destination {
     pub(super) tls: bool,
 }
 
-/// A port by its number; none for none.
+/// Parses a port number; `None` for an empty string.
 pub(super) fn number(port: &str) -> Result<Option<u16>, Status> {
     if port.is_empty() {
         return Ok(None);
@@ -110,7 +110,7 @@ pub(super) fn of_service(
     })
 }
 
-/// Endpoints know ports by their names; numbers are those of the Service.
+/// Maps a Service port number to its name, by which Endpoints identify ports.
 fn port_name(service: &Value, name: &Name<'_>) -> Result<String, Status> {
     let Ok(number) = name.port.parse::<u64>() else {
         return Ok(name.port.to_owned());

@@ -1,8 +1,8 @@
-//! Links of a proxied page: those that begin at its host's root would lead out of the proxy, so the proxy's path is put in front.
+//! Rewrites root-relative links in proxied HTML to start with the proxy's path.
 //!
-//! Looks for attributes that hold an address within tags; comments and scripts stay as they are. Pure.
+//! Only URL attributes in tags change; comments and scripts do not.
 
-/// Attributes that hold an address.
+/// Attributes that contain a URL.
 const ATTRIBUTES: [&str; 14] = [
     "action",
     "background",
@@ -20,18 +20,18 @@ const ATTRIBUTES: [&str; 14] = [
     "usemap",
 ];
 
-/// An address as it is reached through the proxy; none when it leads elsewhere, or needs nothing.
+/// The rewritten URL; `None` if it is external or needs no change.
 pub(super) fn within(address: &str, prefix: &str, host: &str) -> Option<String> {
     let path = match address.strip_prefix("http://") {
         Some(rest) => rest.strip_prefix(host)?,
         None => address,
     };
     let rooted = path.starts_with('/') && !path.starts_with("//");
-    // Whoever knows of the proxy has written it already.
+    // A proxy-aware backend has added the prefix already.
     (rooted && !path.starts_with(prefix)).then(|| format!("{prefix}{path}"))
 }
 
-/// A page with its links led through the proxy.
+/// Rewrites all links of a page.
 pub(super) fn rewrite(page: &[u8], prefix: &str, host: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(page.len() + page.len() / 8);
     let mut rest = page;
@@ -67,7 +67,7 @@ fn find(text: &[u8], what: &[u8]) -> Option<usize> {
     text.windows(what.len()).position(|window| window == what)
 }
 
-/// Behind the `>` that is in no quotes.
+/// The offset after the first unquoted `>`.
 fn end_of_tag(tag: &[u8]) -> Option<usize> {
     let mut quote = None;
     for (at, byte) in tag.iter().enumerate() {
@@ -83,7 +83,7 @@ fn end_of_tag(tag: &[u8]) -> Option<usize> {
 
 fn rewrite_tag(tag: &[u8], prefix: &str, host: &str, out: &mut Vec<u8>) {
     let mut rest = tag;
-    // `name="value"`, again and again.
+    // Iterate over the `name="value"` pairs.
     while let Some(at) = rest.iter().position(|byte| *byte == b'=') {
         let name_from = rest[..at]
             .iter()

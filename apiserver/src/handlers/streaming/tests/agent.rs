@@ -1,5 +1,4 @@
-//! A stream from a client through the chain to a node agent and back, over real TLS: the agent here answers with what it was
-//! asked, or echoes bytes after an upgrade.
+//! Tests of streams from a client through the filter chain to a fake node agent, over TLS.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -58,7 +57,7 @@ fn files(dir: &std::path::Path) -> (TlsFiles, TlsFiles) {
     (issue("agent", agent), issue("client", client))
 }
 
-/// Tells what it was asked, and by whom; after an upgrade it sends back what it gets.
+/// Responds with the request and the client's identity; after an upgrade it echoes its input.
 async fn answer(
     client: String,
     mut request: Request<Incoming>,

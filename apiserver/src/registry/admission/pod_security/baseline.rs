@@ -1,4 +1,4 @@
-//! Level baseline: nothing that is known to lead out of a container.
+//! The baseline level: forbids known ways to escape a container.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.i
 
 type Check = fn(PodView<'_>) -> Option<Violation>;
 
-/// Violations that restricted has no stricter rule for, by the check's name.
+/// Violations of the checks that also apply at the restricted level, by check name.
 pub(super) fn shared(pod: PodView<'_>) -> BTreeMap<&'static str, Violation> {
     let checks: [(&'static str, Check); 9] = [
         ("appArmorProfile", app_armor),
@@ -65,7 +65,7 @@ pub(super) fn shared(pod: PodView<'_>) -> BTreeMap<&'static str, Violation> {
     found(&checks, pod)
 }
 
-/// Violations of what restricted says more strictly.
+/// Violations of the checks that the restricted level replaces with stricter ones.
 pub(super) fn replaced_by_restricted(pod: PodView<'_>) -> BTreeMap<&'static str, Violation> {
     let checks: [(&'static str, Check); 3] = [
         ("capabilities_baseline", capabilities),

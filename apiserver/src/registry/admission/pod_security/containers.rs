@@ -1,4 +1,4 @@
-//! Walking a pod's containers, and the words in which several of them are named.
+//! Iterates over a pod's containers and formats their names for messages.
 
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ pub(super) fn words(names: &[&str]) -> String {
     format!("{} {}", plural("container", names.len()), quoted(names))
 }
 
-/// `pod`, containers, or both; none when nobody did it.
+/// Names the offenders: `pod`, containers or both; `None` if there are none.
 pub(super) fn setters(pod: bool, names: &[&str]) -> Option<String> {
     let mut setters = Vec::new();
     if pod {

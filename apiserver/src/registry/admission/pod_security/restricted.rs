@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::containers::{all, distinct, items, named, plural, quoted, setters, texts, words};
 use super::{PodView, Violation};
 
-/// Volumes that bring nothing of the host along.
+/// Volume types that do not expose the host.
 const VOLUMES: [&str; 9] = [
     "configMap",
     "csi",
@@ -20,7 +20,7 @@ const VOLUMES: [&str; 9] = [
 
 /// Violations in the order of the checks' names.
 pub(super) fn all_of(pod: PodView<'_>) -> Vec<Violation> {
-    // What means nothing on Windows is not asked for there.
+    // Linux-only checks are skipped for Windows pods.
     let linux = pod.spec["os"]["name"] != "windows";
     let mut found = Vec::new();
     if linux {

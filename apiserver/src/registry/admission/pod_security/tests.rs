@@ -1,4 +1,4 @@
-//! Tables of pods and what a level says to them, and the labels of real namespaces.
+//! Table tests of the Pod Security levels and namespace labels.
 
 use corten_api::meta;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn hardened() -> Value {
     }})
 }
 
-/// What is said to a pod with a value put at a pointer.
+/// The violations of a pod with `value` set at a JSON pointer.
 fn says(level: Level, pointer: &str, value: Value) -> String {
     let mut pod = hardened();
     let (parent, last) = pointer.rsplit_once('/').expect("a slash");
@@ -101,7 +101,7 @@ fn baseline_keeps_pods_off_the_host() {
 }
 
 #[test]
-fn restricted_asks_for_more() {
+fn restricted_adds_hardening_checks() {
     let c = "/spec/containers/0/securityContext";
     let rows = [
         (
@@ -169,7 +169,7 @@ fn a_label_that_cannot_be_read_counts_as_the_strictest() {
 }
 
 #[tokio::test]
-async fn pod_security_labels_were_taken_and_ignored() {
+async fn pod_security_labels_are_enforced() {
     let api = TestApi::start().await;
     let context = Context::internal();
     let namespace = json!({"metadata": {"name": "safe", "labels": {
