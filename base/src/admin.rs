@@ -1,6 +1,7 @@
-//! The admin port that every process has: /livez, /readyz, /healthz, /metrics, /metrics/slis, /version, /debug/loops. Readiness is a set of
-//! named checks; each is visible by name with `?verbose` and as `/readyz/<name>`, and does not count with `?exclude=<name>`.
-//! Every loop that works on something again and again reports how it does, on a page for people and as metrics.
+//! The admin port of every process: /livez, /readyz, /healthz, /metrics, /metrics/slis, /version, /debug/loops.
+//!
+//! Readiness is a set of named checks. `?verbose` lists them, `/readyz/<name>` runs one, `?exclude=<name>` skips one.
+//! Control loops report their state on /debug/loops and as metrics.
 
 mod checks;
 mod format;
@@ -23,13 +24,13 @@ use format::Format;
 pub use loops::{LoopLog, LoopReport, Loops};
 use slis::Slis;
 
-/// The check that only says that the process answers.
+/// Name of the check that always passes.
 const PING: &str = "ping";
 
-/// The answer to an admin request.
+/// Response to an admin request.
 pub type AdminResponse = Response<Full<Bytes>>;
 
-/// What one process shows of itself. Cheap to clone; all clones share state.
+/// Health checks, metrics and control loop reports of one process. Clones share state.
 #[derive(Clone)]
 pub struct AdminServer {
     inner: Arc<Inner>,
@@ -45,7 +46,7 @@ struct Inner {
 }
 
 impl AdminServer {
-    /// An admin face for `component`, not yet served anywhere.
+    /// Creates the admin endpoints of `component`, without binding a port.
     pub fn new(component: &'static str) -> Self {
         let mut registry = Registry::default();
         checks::register_process_metrics(&mut registry, component);
@@ -65,12 +66,12 @@ impl AdminServer {
         }
     }
 
-    /// Where checks are added and set.
+    /// The registry of readiness checks.
     pub fn readiness(&self) -> Readiness {
         self.inner.readiness.clone()
     }
 
-    /// Where loops say how they do.
+    /// The registry of control loop reports.
     pub fn loops(&self) -> Loops {
         self.inner.loops.clone()
     }
@@ -94,10 +95,10 @@ impl AdminServer {
 
     fn answer(&self, path: &str, query: Option<&str>, format: Format) -> Option<AdminResponse> {
         match path {
-            // A restart cures none of the other checks.
-            "/livez" => Some(self.judge("livez", vec![(PING.to_owned(), Ok(()))], query)),
-            "/readyz" => Some(self.judge("readyz", self.inner.readiness.run(), query)),
-            "/healthz" => Some(self.judge("healthz", self.inner.readiness.run(), query)),
+            // Liveness ignores the other checks: a restart fixes none of them.
+            "/livez" => Some(self.health_response("livez", vec![(PING.to_owned(), Ok(()))], query)),
+            "/readyz" => Some(self.health_response("readyz", self.inner.readiness.run(), query)),
+            "/healthz" => Some(self.health_response("healthz", self.inner.readiness.run(), query)),
             "/metrics" => Some(metrics(&self.inner.registry.lock(), format)),
             "/metrics/slis" => Some(self.indicators(format)),
             "/version" => Some(self.version()),
@@ -113,7 +114,7 @@ impl AdminServer {
         }
     }
 
-    /// The checks are run for it, as perhaps nobody else asks for them.
+    /// Serves /metrics/slis. Runs the checks first, since no probe may have run them yet.
     fn indicators(&self, format: Format) -> AdminResponse {
         let slis = &self.inner.slis;
         slis.note("livez", PING, &Ok(()));
@@ -134,8 +135,8 @@ impl AdminServer {
         with_type(StatusCode::OK, "application/json", body.to_string())
     }
 
-    /// What all checks together say, but for those that the query leaves out.
-    fn judge(
+    /// Combines the check results into one response, skipping those that the query excludes.
+    fn health_response(
         &self,
         page: &'static str,
         results: Vec<(String, Outcome)>,
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readiness_names_what_fails() {
+    fn readiness_names_the_failing_checks() {
         let admin = AdminServer::new("test");
         assert_eq!(admin.handle("/readyz", None).expect("known").status(), 200);
         admin.readiness().set("store", Err("no leader".to_owned()));
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn checks_are_indicators_whether_or_not_somebody_else_asks_for_them() {
+    async fn sli_metrics_include_checks_that_were_never_probed() {
         use http_body_util::BodyExt as _;
         let admin = AdminServer::new("test");
         admin.readiness().set("store", Err("no leader".to_owned()));

@@ -1,10 +1,10 @@
-//! Exponential back-off with full jitter, bounded above. State only; whoever waits does the waiting.
+//! Capped exponential backoff with jitter. Computes delays only; the caller sleeps.
 
 use std::time::Duration;
 
 use rand::Rng;
 
-/// Delays that double from `min` to `max`; each is drawn from the upper half so that herds spread out.
+/// Delays that double from `min` to `max`, with jitter against thundering herds.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     min: Duration,

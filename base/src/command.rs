@@ -1,5 +1,5 @@
-//! Running a host program to its end: input fed, output taken, time bounded, killed when the caller gives up. For the few
-//! tools (`ip`, `nft`, `conntrack`, runtimes) whose command line is their stable interface.
+//! Runs a host program to completion with stdin, captured output and a timeout. For the tools (`ip`, `nft`,
+//! `conntrack`, OCI runtimes) whose stable interface is their command line.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -7,20 +7,20 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// No tool that Corten calls works this long: one that does hangs.
+/// A tool that runs longer than this is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How much of a tool's complaint is kept.
+/// Bytes of stderr kept in an error.
 const MESSAGE_BYTES_MAX: usize = 2_000;
 
-/// Why a program did not do its work.
+/// Why a program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// It could not be started or fed.
+    /// Spawning it or writing its stdin failed.
     #[error("cannot run {program}: {source}")]
     Run {
         /// The program.
         program: String,
-        /// What the system said.
+        /// The OS error.
         source: std::io::Error,
     },
     /// It took too long and was killed.
@@ -29,7 +29,7 @@ pub enum CommandError {
         /// The program.
         program: String,
     },
-    /// It ended with an error.
+    /// It exited with a non-zero status.
     #[error("{program} failed: {message}")]
     Failed {
         /// The program.
@@ -56,7 +56,7 @@ pub async fn run(program: &str, args: &[&str], input: &str) -> Result<String, Co
     let stdin = child.stdin.take();
     let work = async {
         if let Some(mut stdin) = stdin {
-            // A program that ends without reading its input says why on its standard error.
+            // A program that exits without reading stdin reports the reason on stderr.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         child.wait_with_output().await
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn input_goes_in_and_output_comes_out() {
+    async fn stdin_is_passed_and_stdout_is_returned() {
         assert_eq!(run("cat", &[], "hello").await.expect("cat"), "hello");
         let error = run("sh", &["-c", "echo no >&2; exit 3"], "")
             .await

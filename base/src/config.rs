@@ -13,7 +13,7 @@ pub enum ConfigError {
     Read {
         /// The file named.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: std::io::Error,
     },
     /// The file is not valid TOML, or has a key or type that the component does not know.

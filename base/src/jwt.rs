@@ -29,7 +29,7 @@ pub enum KeyError {
     Kind(String),
 }
 
-/// How a key signs, by the names of RFC 7518.
+/// Signature algorithm, named as in RFC 7518.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Algorithm {
     Es256,
@@ -60,8 +60,8 @@ pub struct Keys {
 const TOKEN_MAX: usize = 16 * 1024;
 
 impl Keys {
-    /// The private key in PEM (PKCS#8, SEC 1 or PKCS#1); the keys in further PEMs, public ones, certificates' or those of private
-    /// keys, are trusted too, for rotation.
+    /// Loads the signing key from PEM (PKCS#8, SEC 1 or PKCS#1). For key rotation, the public keys, certificates and
+    /// private keys in `public_pems` are also trusted for verification.
     pub fn new(private_pem: &str, public_pems: &[String]) -> Result<Self, KeyError> {
         let signer = Signer::of_pem(private_pem)?;
         let own = signer.public()?;

@@ -1,5 +1,5 @@
-//! The ground that every Corten process stands on: supervision and shutdown, configuration, TLS and PKI, telemetry, the
-//! admin port, and the seams (clock, randomness) that tests replace. It knows no Kubernetes kind and no store key.
+//! Foundations of every Corten process: task supervision, shutdown, configuration, TLS and PKI, telemetry, the admin
+//! port, and the clock that tests replace. It knows no Kubernetes kind and no store key.
 
 #![warn(missing_docs)]
 

@@ -1,17 +1,17 @@
-//! Closing connections so that the peer gets all that was sent to it.
+//! Lingering close: the peer receives everything that was written.
 //!
-//! A socket that is closed while bytes of its peer wait unread, or that gets some later, resets the connection, and what is still
-//! on its way to the peer is lost. So the end is told first, and the peer's end waited for.
+//! Closing a socket with unread data sends a TCP reset, which discards data in flight. So the write side is shut down
+//! first, and the read side is drained until EOF.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// How long a peer may take until it has ended as well. What the socket still holds for it can be some MiB, on a slow line.
+/// How long to wait for the peer's EOF. The send buffer may hold several MiB for a slow link.
 pub const LINGER: Duration = Duration::from_secs(60);
 
-/// Tells the peer of the end (over TLS by `close_notify`) and drops what it sends until it has ended too, or [`LINGER`] is over.
+/// Shuts down the write side (`close_notify` over TLS) and discards input until EOF or [`LINGER`].
 pub async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let closing = async {
         stream.shutdown().await?;
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_peer_that_has_sent_more_gets_all_that_was_sent() {
+    async fn closing_with_unread_input_loses_no_output() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bound");
         let addr = listener.local_addr().expect("an address");
         let much = vec![7_u8; 2 << 20];

@@ -37,7 +37,7 @@ pub enum PkiError {
     File {
         /// Which file.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: std::io::Error,
     },
 }
@@ -54,7 +54,7 @@ pub enum Usage {
     Both,
 }
 
-/// What a certificate shall say.
+/// Contents of a certificate to issue.
 #[derive(Clone, Debug)]
 pub struct CertRequest {
     /// Subject CN: the user name of a client.
@@ -67,7 +67,7 @@ pub struct CertRequest {
     pub ips: Vec<IpAddr>,
     /// Extended key usage.
     pub usage: Usage,
-    /// How long it is good for.
+    /// Validity period.
     pub valid_for: Duration,
 }
 
@@ -208,12 +208,12 @@ pub fn signing_key_pair() -> Result<(String, String), PkiError> {
     Ok((key.serialize_pem(), key.public_key_pem()))
 }
 
-/// Writes a file that only its owner may read, whole or not at all.
+/// Atomically writes a file that only its owner may read.
 pub fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {
     write(path, text, 0o600)
 }
 
-/// Writes a file that everyone may read, whole or not at all.
+/// Atomically writes a world-readable file.
 pub fn write_public(path: &Path, text: &str) -> Result<(), PkiError> {
     write(path, text, 0o644)
 }

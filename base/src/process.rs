@@ -1,7 +1,6 @@
-//! What every role's process does around its role: settings from a file, logs, signals, and the last word.
+//! The `main` that all role binaries share: configuration file, logging, signals and exit status.
 //!
-//! Invariant: the role's task is the last to end, and why it ended is said on standard error as well as in the log, which
-//! may not be up yet.
+//! Invariant: a fatal error goes to stderr as well as to the log, which may not be initialized yet.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -33,7 +32,7 @@ impl Common {
         config::load(self.config.as_deref())
     }
 
-    /// Runs a role until it ends; it is told when a signal asks it to.
+    /// Runs a role until it returns. SIGTERM and SIGINT trigger its shutdown token.
     pub async fn run(
         &self,
         name: &'static str,
@@ -79,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_told_with_its_causes() {
+    fn an_error_is_printed_with_its_causes() {
         #[derive(Debug, thiserror::Error)]
         #[error("cannot start")]
         struct Outer(#[source] std::io::Error);

@@ -1,5 +1,5 @@
-//! One way to stop: a token that signals, admin calls and tests all pull. Components stop accepting, drain with a deadline,
-//! then cut; nothing here kills by itself.
+//! The shutdown token that signals, admin calls and tests trigger. Components then stop accepting, drain with a
+//! deadline, and close.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;

@@ -117,8 +117,8 @@ pub fn init(config: &TelemetryConfig, component: &'static str) -> Result<Guard, 
     Ok(Guard(provider))
 }
 
-/// Requests and runs, whatever the log filter says; and what is worth a warning within them. The exporter's own spans are
-/// not among them: exporting must not make something to export.
+/// Exports request and reconcile spans regardless of the log filter, and warnings inside them. The exporter's own spans
+/// are excluded to avoid a feedback loop.
 fn is_exported(metadata: &Metadata<'_>) -> bool {
     if metadata.is_span() {
         return metadata.target() == crate::trace::TARGET;

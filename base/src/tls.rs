@@ -1,5 +1,5 @@
-//! TLS by rustls on aws-lc: mTLS configurations whose certificates and CA are read again when the files change, so that
-//! rotation needs no restart. Connections that stand keep what they were made with.
+//! mTLS configurations (rustls on aws-lc) that reload certificate and CA when the files change, so rotation needs no
+//! restart. Established connections are unaffected.
 
 mod reload;
 mod server;
@@ -87,7 +87,7 @@ pub(crate) fn provider() -> CryptoProvider {
     provider
 }
 
-/// Which certificates of the authority a server lets in; the default: all.
+/// Allow list of client certificates. The default allows all that the CA signed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Admitted {
     /// With one of these common names.
@@ -97,7 +97,7 @@ pub struct Admitted {
 }
 
 impl Admitted {
-    /// Whether the holder of a certificate may come in.
+    /// Whether the allow list includes this identity.
     pub fn admits(&self, identity: &PeerIdentity) -> bool {
         let all = self.common_names.is_empty() && self.names.is_empty();
         let named = || self.names.iter().any(|name| identity.sans.contains(name));
@@ -105,7 +105,7 @@ impl Admitted {
     }
 }
 
-/// A server configuration that follows its files. ALPN offers h2 and http/1.1.
+/// A server configuration that reloads its files. ALPN offers h2 and http/1.1.
 pub fn server_config(
     files: &TlsFiles,
     auth: ClientAuth,
@@ -113,7 +113,7 @@ pub fn server_config(
     server_config_for(files, auth, Admitted::default())
 }
 
-/// The same for some of those with a certificate alone.
+/// Like [`server_config`], with an allow list of client certificates.
 pub fn server_config_for(
     files: &TlsFiles,
     auth: ClientAuth,
@@ -137,7 +137,7 @@ pub fn server_config_for(
     Ok(Arc::new(config))
 }
 
-/// A client configuration that follows its files. ALPN is left empty: set it on a clone where the protocol needs it.
+/// A client configuration that reloads its files. ALPN is empty: set it on a clone where the protocol needs it.
 pub fn client_config(files: &TlsFiles) -> Result<Arc<rustls::ClientConfig>, TlsError> {
     install_provider();
     let material = Arc::new(reload::Material::load(files, true)?);

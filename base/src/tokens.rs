@@ -1,15 +1,15 @@
-//! A token bucket: so many at once, and so many a second from then on. State only; whoever waits does the waiting.
+//! Token bucket rate limiter. Computes delays only; the caller sleeps.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Tokens that come back with time.
+/// A bucket with a burst size and a refill rate per second.
 #[derive(Clone, Debug)]
 pub struct TokenBucket {
     burst: f64,
     per_second: f64,
-    /// Below zero while more was spent than there was.
+    /// Available tokens; negative after overspending.
     left: f64,
     last: Instant,
 }
@@ -35,14 +35,14 @@ impl TokenBucket {
         there
     }
 
-    /// Spends tokens whether or not they are there; until the bucket is out of debt, it takes as long as this says.
+    /// Spends tokens even if that overdraws the bucket. Returns the time until the balance is zero again.
     pub fn spend(&mut self, tokens: f64, now: Instant) -> Duration {
         self.refill(now);
         self.left -= tokens;
         Duration::from_secs_f64((-self.left / self.per_second).max(0.0))
     }
 
-    /// When it last was asked.
+    /// Time of the last use.
     pub fn last(&self) -> Instant {
         self.last
     }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_a_burst_and_then_what_has_come_back() {
+    fn allows_a_burst_and_then_the_refill_rate() {
         let now = Instant::now();
         let after = |millis| now + Duration::from_millis(millis);
         let mut bucket = TokenBucket::new(2.0, 4.0, now);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn says_how_long_a_debt_lasts() {
+    fn overspending_returns_the_time_to_refill() {
         let now = Instant::now();
         let mut bucket = TokenBucket::new(2.0, 4.0, now);
         assert_eq!(bucket.spend(2.0, now), Duration::ZERO);

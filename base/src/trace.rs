@@ -15,7 +15,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 /// The target of every span that is exported.
 pub const TARGET: &str = "corten::span";
-/// The header that names a trace and the span that asks.
+/// The header that carries trace id and parent span id.
 pub const HEADER: &str = "traceparent";
 
 /// The span of a request that was received: `kind` says by whom (`api`, `store`), `path` is without its query, which may
@@ -38,7 +38,7 @@ pub fn request(kind: &'static str, method: &str, path: &str, headers: &HeaderMap
     span
 }
 
-/// Records the code of an answer.
+/// Records the response status code.
 pub fn answered(span: &Span, code: u16) {
     span.record("http.response.status_code", code);
 }

@@ -66,7 +66,7 @@ pub mod etcd {
 
 /// gRPC's own services.
 pub mod grpc {
-    /// Whether a server serves.
+    /// The gRPC health checking protocol.
     #[allow(
         missing_docs,
         clippy::all,

@@ -1,5 +1,5 @@
-//! Which client holds to which endpoint lives in the kernel's sets. Building the table anew or a new time-out would forget
-//! it, so what the sets hold is read first and put in again: clients stay where they are, for as long as the Service says now.
+//! Session affinity entries live in nftables sets. Rebuilding the table or changing a timeout empties them, so the
+//! entries are read first and restored with the Service's current timeout.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use crate::ruleset::Ruleset;
 
-/// Set to its clients, each with the seconds since its last connection.
-pub type Held = BTreeMap<String, Vec<(Ipv4Addr, u64)>>;
+/// Client addresses by set name, each with the seconds since its last connection.
+pub type AffinityEntries = BTreeMap<String, Vec<(Ipv4Addr, u64)>>;
 
 /// The sets, with their time-out in seconds, that a change from `applied` (`None` when the table is built anew) empties.
 pub fn emptied(applied: Option<&Ruleset>, wanted: &Ruleset) -> BTreeMap<String, u32> {
@@ -26,19 +26,19 @@ pub fn emptied(applied: Option<&Ruleset>, wanted: &Ruleset) -> BTreeMap<String, 
     sets.map(|(set, seconds)| (set.clone(), *seconds)).collect()
 }
 
-/// What the kernel holds now; nothing when there is no table yet.
-pub async fn read(table: &str) -> Held {
+/// Reads the affinity entries from the kernel; empty if the table does not exist.
+pub async fn read(table: &str) -> AffinityEntries {
     match run("nft", &["-j", "list", "sets", "table", "ip", table], "").await {
         Ok(text) => parse(&text),
         Err(error) => {
             tracing::debug!(%error, "no earlier table");
-            Held::new()
+            AffinityEntries::new()
         }
     }
 }
 
-/// Reads nft's JSON. Clients without an end are ones that this proxy did not make; they are left out.
-fn parse(text: &str) -> Held {
+/// Parses nft's JSON. Entries without an expiry were not made by this proxy and are skipped.
+fn parse(text: &str) -> AffinityEntries {
     let all: Value = serde_json::from_str(text).unwrap_or_default();
     let sets = all["nftables"].as_array().into_iter().flatten();
     let named = sets.filter_map(|entry| Some((entry["set"]["name"].as_str()?, &entry["set"])));
@@ -47,7 +47,7 @@ fn parse(text: &str) -> Held {
             let clients = set["elem"].as_array().into_iter().flatten();
             let clients = clients.filter_map(|client| {
                 let client = &client["elem"];
-                // The set's own is not repeated with each client.
+                // nft omits an element's timeout when it equals the set's.
                 let given = client["timeout"].as_u64().or(set["timeout"].as_u64())?;
                 let idle = given.saturating_sub(client["expires"].as_u64()?);
                 Some((client["val"].as_str()?.parse().ok()?, idle))
@@ -57,10 +57,10 @@ fn parse(text: &str) -> Held {
         .collect()
 }
 
-/// The script that puts the clients into these sets again, but for those whose time is over.
-pub fn restore(table: &str, held: &Held, sets: &BTreeMap<String, u32>) -> String {
+/// The nft script that restores the unexpired entries of these sets.
+pub fn restore(table: &str, entries: &AffinityEntries, sets: &BTreeMap<String, u32>) -> String {
     let mut script = String::new();
-    for (set, clients) in held {
+    for (set, clients) in entries {
         let Some(seconds) = sets.get(set) else {
             continue;
         };
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_are_given_back_to_sets_that_still_exist_for_as_long_as_they_are_held_now() {
+    fn affinity_entries_are_restored_to_remaining_sets_with_the_current_timeout() {
         let text = r#"{"nftables": [{"metainfo": {"version": "1.0.6"}},
             {"set": {"family": "ip", "name": "aff-1", "table": "corten", "timeout": 10800,
                 "elem": [{"elem": {"val": "10.0.0.1", "expires": 499}}, {"elem": {"val": "10.0.0.2", "expires": 0}}]}},

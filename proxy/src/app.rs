@@ -41,7 +41,7 @@ pub enum StartError {
         what: &'static str,
         /// The address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The OS error.
         source: std::io::Error,
     },
 }
@@ -83,7 +83,7 @@ impl Proxy {
         })
     }
 
-    /// The process's admin face, to register more on it.
+    /// The admin endpoints, for registering more checks and metrics.
     pub fn admin(&self) -> &AdminServer {
         &self.admin
     }

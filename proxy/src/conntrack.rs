@@ -1,6 +1,7 @@
-//! UDP has no end of connection: the kernel sends the packets of a flow where the first one went for as long as the client
-//! goes on. Flows that lead to no endpoint of their Service any more are therefore deleted, and the next packet begins a new
-//! one by today's rules. The choice is pure; `conntrack` lists and deletes.
+//! Deletes stale UDP conntrack entries.
+//!
+//! An entry pins a flow to its first endpoint for as long as the client keeps sending. Once it is deleted, the next
+//! packet is balanced by the current rules. Selection is pure; the `conntrack` tool lists and deletes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -10,12 +11,12 @@ use corten_base::command::{CommandError, run};
 use crate::model::{Model, PortName, Protocol, ServicePort};
 use crate::ruleset::Scope;
 
-/// An entry of the kernel for UDP.
+/// A UDP conntrack entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flow {
-    /// Where the client sends: a port of a Service, or anything else.
+    /// Original destination: a Service port, or any other address.
     pub service: SocketAddrV4,
-    /// Where answers come from; the same when nothing was translated.
+    /// Reply source; equals the original destination without DNAT.
     pub endpoint: SocketAddrV4,
 }
 
@@ -42,7 +43,7 @@ impl Flow {
     }
 }
 
-/// What besides the Services decides whose a flow is.
+/// Node state needed to attribute a flow to a Service.
 pub struct Context<'a> {
     /// The ranges of the cluster.
     pub scope: &'a Scope,
@@ -65,8 +66,8 @@ pub fn may_make_flows_stale(before: &Model, now: &Model) -> bool {
     lost || udp(now).any(|(name, _)| !before.contains_key(name))
 }
 
-/// The flows of `listing` (what `conntrack -L` prints) that lead where their Service no longer is, those that began while it
-/// had no endpoint, and those of Services and ports that are gone. `before` is the model of the last time, empty at the start.
+/// The stale flows in `listing` (output of `conntrack -L`): to removed endpoints, started while the Service had no
+/// endpoint, or to deleted Services and ports. `before` is the previous model, empty at startup.
 pub fn stale(listing: &str, before: &Model, now: &Model, context: &Context<'_>) -> BTreeSet<Flow> {
     let frontends = Frontends::new(before, now, context.scope);
     let is_stale = |flow: &Flow| {
@@ -84,7 +85,7 @@ pub fn stale(listing: &str, before: &Model, now: &Model, context: &Context<'_>) 
                 served && !port.flow_targets.contains(&flow.endpoint)
             }
             Some(None) => flow.is_translated(),
-            // An earlier process knew whose it was.
+            // Its Service was deleted before this process started.
             None => flow.is_translated() && context.scope.service_cidr.contains(address),
         }
     };
@@ -92,7 +93,7 @@ pub fn stale(listing: &str, before: &Model, now: &Model, context: &Context<'_>) 
     flows.filter(is_stale).collect()
 }
 
-/// Whose an address is: `None` for what only the earlier model had.
+/// Service ports by frontend address; `None` for those only in the previous model.
 #[derive(Default)]
 struct Frontends<'a> {
     addresses: BTreeMap<SocketAddrV4, Option<&'a ServicePort>>,
@@ -100,7 +101,7 @@ struct Frontends<'a> {
 }
 
 impl<'a> Frontends<'a> {
-    /// As the rules have it: nobody's external address takes what belongs to another Service.
+    /// Same precedence as the rule set: an external IP never overrides another Service's address.
     fn new(before: &'a Model, now: &'a Model, scope: &Scope) -> Self {
         let mut frontends = Self::default();
         for (model, is_current) in [(now, true), (before, false)] {

@@ -1,7 +1,7 @@
-//! What load balancers ask each node about Services whose traffic from outside stays where it arrives: has it pods of this one?
+//! Serves `spec.healthCheckNodePort` of Services with `externalTrafficPolicy: Local`.
 //!
-//! Each such Service has a port for that on every node (`spec.healthCheckNodePort`). It answers as kube-proxy does: 200 while
-//! a pod here is ready, else 503, so that a balancer sends nothing that would be dropped.
+//! Like kube-proxy it returns 200 while this node has a ready endpoint, else 503, so that load balancers avoid nodes
+//! that would drop the traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -23,14 +23,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::model::Model;
 
-/// How many pods there are, for balancers that weigh nodes.
+/// Header with the number of local endpoints, for weighted load balancing.
 const WEIGHT: &str = "x-load-balancing-endpoint-weight";
-/// A client that sends no request for so long is let go: the ports are open to everybody.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Connections to one port at once; more of them wait, so that the process keeps files for its other work.
+/// Connections without a request are closed after this time: the ports are unauthenticated.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Concurrent connections per port, so that they cannot exhaust the file descriptors.
 const CLIENTS: usize = 128;
 
-/// What is told of one Service.
+/// Health check response for one Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
     /// Its namespace.
@@ -60,7 +60,7 @@ impl Health {
     }
 }
 
-/// What each port tells.
+/// The response of each health check node port.
 pub fn pages(model: &Model) -> BTreeMap<u16, Health> {
     let mut ready: BTreeMap<u16, (&str, &str, BTreeSet<Ipv4Addr>)> = BTreeMap::new();
     for (name, port) in model {
@@ -72,7 +72,7 @@ pub fn pages(model: &Model) -> BTreeMap<u16, Health> {
             pods.extend(here.map(|endpoint| endpoint.ip));
         }
     }
-    let told = ready
+    let responses = ready
         .into_iter()
         .map(|(number, (namespace, service, pods))| {
             let health = Health {
@@ -82,7 +82,7 @@ pub fn pages(model: &Model) -> BTreeMap<u16, Health> {
             };
             (number, health)
         });
-    told.collect()
+    responses.collect()
 }
 
 /// The ports that are open, one task each; closed when dropped.
@@ -106,9 +106,9 @@ impl HealthPorts {
         self.0.retain(|port, _| wanted.contains_key(port));
         for (port, health) in wanted {
             if let Some(open) = self.0.get(&port) {
-                open.health.send_if_modified(|told| {
-                    let differs = *told != health;
-                    *told = health;
+                open.health.send_if_modified(|current| {
+                    let differs = *current != health;
+                    *current = health;
                     differs
                 });
                 continue;
@@ -116,9 +116,9 @@ impl HealthPorts {
             let addr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
             match TcpListener::bind(addr).await {
                 Ok(listener) => {
-                    let (health, told) = watch::channel(health);
+                    let (health, receiver) = watch::channel(health);
                     let close = Shutdown::new();
-                    let task = listen(listener, told, close.clone());
+                    let task = listen(listener, receiver, close.clone());
                     spawn("service-health", TaskKind::Background, task);
                     self.0.insert(port, Open { health, close });
                 }
@@ -160,10 +160,10 @@ fn answer(stream: TcpStream, health: watch::Receiver<Health>, slot: Option<Owned
                 let answer = health.borrow().answer();
                 async move { Ok::<_, Infallible>(answer) }
             });
-            // A balancer that goes away in the middle is no news.
+            // Load balancers often disconnect early; that is not worth a log line.
             let _ = http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(PATIENCE)
+                .header_read_timeout(REQUEST_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
             drop(slot);

@@ -1,24 +1,23 @@
-//! Hints: which endpoints a connection from this node is to prefer, as `trafficDistribution` of a Service asks for it and the
-//! endpoints of its slices say it. Pure.
+//! Topology-aware routing: the endpoints that EndpointSlice hints assign to this node or its zone. Pure.
 //!
-//! Facts: `pkg/proxy/topology.go` upstream. Invariant: hints never leave a Service without an endpoint: where none is meant for
-//! this node, or one has no hint, all are used.
+//! Source: upstream's `pkg/proxy/topology.go`. Invariant: if no endpoint is hinted for this node, or one has no hint,
+//! all are used.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 
-/// Where this proxy is.
+/// Node and zone of this proxy.
 #[derive(Clone, Copy, Debug)]
-pub struct Place<'a> {
+pub struct Topology<'a> {
     /// The node's name.
     pub node: &'a str,
     /// The node's zone, "" when it has none.
     pub zone: &'a str,
 }
 
-/// Whom an endpoint's hints name: nodes, or zones.
+/// Extracts the node names or zone names from an endpoint's hints.
 type Named = for<'a> fn(&'a EndpointHints) -> Vec<&'a str>;
 
 fn nodes(hints: &EndpointHints) -> Vec<&str> {
@@ -35,7 +34,7 @@ fn zones(hints: &EndpointHints) -> Vec<&str> {
 pub fn preferred(
     slices: &[&EndpointSlice],
     port: &str,
-    place: Place<'_>,
+    place: Topology<'_>,
 ) -> Option<BTreeSet<SocketAddrV4>> {
     let endpoints: Vec<_> = slices
         .iter()
@@ -96,7 +95,7 @@ mod tests {
         let endpoints: Vec<Value> = endpoints.iter().enumerate().map(endpoint).collect();
         let slice = json!({"metadata": {}, "addressType": "IPv4", "ports": [{"port": 80}], "endpoints": endpoints});
         let slice: EndpointSlice = serde_json::from_value(slice).expect("a slice");
-        let place = Place {
+        let place = Topology {
             node: "n1",
             zone: "z1",
         };
@@ -110,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_node_comes_first_then_the_zone_then_everybody() {
+    fn node_hints_win_over_zone_hints_and_all_endpoints_are_the_fallback() {
         let (here, beside, away) = (
             (Some("n1"), Some("z1")),
             (Some("n2"), Some("z1")),

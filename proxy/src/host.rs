@@ -22,7 +22,7 @@ pub enum HostError {
 
 /// Sets what forwarding needs. A read-only /proc (set by whoever runs the host) is reported, not fatal.
 pub async fn sysctls() {
-    // Built in on some hosts, and modprobe absent: the keys below tell.
+    // Errors are ignored: the module may be built in. Writing the sysctls below detects its absence.
     let _ = run("modprobe", &["br_netfilter"], "").await;
     for (key, value) in [
         ("net/ipv4/ip_forward", "1"),

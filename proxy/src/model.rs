@@ -14,19 +14,18 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 /// Label by which a slice names its Service.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
-/// Labels of Services and slices that node proxies leave alone, whatever their value: another proxy serves them, or nobody
-/// is to be reached by the address.
-const LABELS_OF_OTHERS: [&str; 2] = [
+/// Labels that make node proxies skip a Service or EndpointSlice: it is served by another proxy, or headless.
+const SKIP_LABELS: [&str; 2] = [
     "service.kubernetes.io/service-proxy-name",
     "service.kubernetes.io/headless",
 ];
 
 /// Whether this proxy must leave a Service or a slice alone.
-pub fn is_of_others(metadata: &ObjectMeta) -> bool {
+pub fn is_skipped(metadata: &ObjectMeta) -> bool {
     let labels = metadata.labels.iter().flatten();
     labels
         .into_iter()
-        .any(|(name, _)| LABELS_OF_OTHERS.contains(&name.as_str()))
+        .any(|(name, _)| SKIP_LABELS.contains(&name.as_str()))
 }
 
 /// A transport protocol, as nft and Kubernetes name it.
@@ -82,7 +81,7 @@ impl fmt::Display for PortName {
     }
 }
 
-/// Where a connection can end.
+/// One backend of a Service port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
     /// Pod address.
@@ -91,7 +90,7 @@ pub struct Endpoint {
     pub port: u16,
     /// Whether the pod runs on this node.
     pub local: bool,
-    /// Ready; else it is going away and still serves.
+    /// Ready; otherwise terminating but still serving.
     pub ready: bool,
 }
 
@@ -108,17 +107,18 @@ pub struct ServicePort {
     pub external_ips: Vec<Ipv4Addr>,
     /// The port on every node, if any.
     pub node_port: Option<u16>,
-    /// Where load balancers ask each node whether it has pods of the Service, if any.
+    /// `spec.healthCheckNodePort`, if any.
     pub health_port: Option<u16>,
     /// Client affinity, in seconds.
     pub affinity_seconds: Option<u32>,
-    /// What hints keep this node's connections to, where no policy is Local; none when there is no such hint.
+    /// Endpoints that topology hints select for this node; `None` without usable hints. Ignored by Local traffic
+    /// policies.
     pub preferred: Option<BTreeSet<std::net::SocketAddrV4>>,
     /// `externalTrafficPolicy: Local`: traffic from outside stays on this node and keeps its source address.
     pub external_local: bool,
     /// `internalTrafficPolicy: Local`.
     pub internal_local: bool,
-    /// Who may use the load-balancer addresses; empty is everyone.
+    /// `spec.loadBalancerSourceRanges`; empty allows all.
     pub source_ranges: Vec<Ipv4Net>,
     /// Endpoints that are ready, or still serve while they terminate. Sorted. Which of them count is said below.
     pub endpoints: Vec<Endpoint>,
@@ -144,9 +144,8 @@ impl ServicePort {
         self.select(false)
     }
 
-    /// KEP-1669: among the endpoints that may be used at all, those that still serve while terminating are used while no
-    /// other is ready. Among the node's own where the policy is Local, else a node whose last pod is going would drop
-    /// traffic because another node has a ready one.
+    /// KEP-1669: terminating endpoints that still serve are used only while none is ready. With a Local policy this is
+    /// decided among local endpoints; otherwise a node would drop traffic because another node has a ready one.
     fn select(&self, local_only: bool) -> Vec<Endpoint> {
         let usable = |e: &&Endpoint| match (&self.preferred, local_only) {
             (_, true) => e.local,
@@ -177,7 +176,7 @@ pub fn service_ports(
     let Some(spec) = &service.spec else {
         return Vec::new();
     };
-    if spec.type_.as_deref() == Some("ExternalName") || is_of_others(&service.metadata) {
+    if spec.type_.as_deref() == Some("ExternalName") || is_skipped(&service.metadata) {
         return Vec::new();
     }
     let Some(cluster_ip) = spec.cluster_ip.as_deref().and_then(meant_ipv4) else {
@@ -261,7 +260,7 @@ fn listed<'a>(
 ) -> Vec<(SocketAddrV4, &'a ApiEndpoint)> {
     let mut found = Vec::new();
     let usable =
-        |slice: &&&EndpointSlice| slice.address_type == "IPv4" && !is_of_others(&slice.metadata);
+        |slice: &&&EndpointSlice| slice.address_type == "IPv4" && !is_skipped(&slice.metadata);
     for slice in slices.iter().filter(usable) {
         let named = slice
             .ports
@@ -310,7 +309,7 @@ fn flow_targets(listed: &[(SocketAddrV4, &ApiEndpoint)]) -> BTreeSet<SocketAddrV
     serving
 }
 
-/// Whether an endpoint is ready; `None` when it serves nobody (KEP-1672).
+/// Whether an endpoint is ready; `None` if it is not serving (KEP-1672).
 fn readiness(endpoint: &ApiEndpoint) -> Option<bool> {
     let Some(conditions) = &endpoint.conditions else {
         return Some(true);
@@ -388,7 +387,7 @@ mod tests {
     fn services_and_slices_of_another_proxy_are_left_alone_until_the_label_goes() {
         let pods = slice(json!([{"addresses": ["10.244.1.2"]}]));
         let label = |name: &str| Some([(name.to_owned(), String::new())].into());
-        for name in LABELS_OF_OTHERS {
+        for name in SKIP_LABELS {
             let (mut service, mut slice) = (service(), pods.clone());
             slice.metadata.labels = label(name);
             let ports = service_ports(&service, &[&slice], "n1");

@@ -19,10 +19,10 @@ use crate::model::{Endpoint, Model, PortName, Protocol, ServicePort};
 
 pub use render::{diff, full};
 
-/// Mark on packets that must leave with this node's address; the bit that kube-proxy uses, so that tools know it.
+/// Packet mark that requests masquerading; the same bit as kube-proxy's.
 pub const MASQUERADE_MARK: u32 = 0x4000;
 
-/// The chain that drops what nobody here may serve.
+/// The chain that drops traffic for which a Local policy finds no endpoint.
 const IGNORE: &str = "ignore";
 
 /// What the rules know of this node and cluster.
@@ -37,8 +37,8 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Whether an external address is one that Services may have. Anyone who may write a Service can set them, so they must
-    /// not reach what belongs to others.
+    /// Whether a Service may use this external IP. Any Service author can set one, so it must not capture cluster
+    /// addresses.
     pub(crate) fn admits(&self, external: Ipv4Addr) -> bool {
         !self.service_cidr.contains(&external) && !self.node_local.contains(&external)
     }
@@ -76,7 +76,7 @@ pub fn compute(model: &Model, scope: &Scope) -> Ruleset {
         .filter(|(_, port)| !scope.node_local.contains(&port.cluster_ip))
         .map(|(name, port)| (chain_id(name, port.protocol), port))
         .collect();
-    // Cluster addresses are handed out once; external ones are claimed, so they come after all of them and take nothing.
+    // Cluster IPs are unique, external IPs are not: these are added last and never replace an entry.
     for (id, port) in &ports {
         rules.addresses.insert(port.cluster_ip);
         add_cluster(&mut rules, id, port, scope);
@@ -94,7 +94,7 @@ fn add_cluster(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope)
         if port.cluster().is_empty() {
             rules.closed.insert(key);
         } else {
-            // internalTrafficPolicy Local without an endpoint here: one may come, so clients wait as they do outside.
+            // internalTrafficPolicy Local without a local endpoint: drop, so that clients retransmit until one appears.
             rules.services.insert(key, IGNORE.to_owned());
         }
         return;
@@ -105,7 +105,7 @@ fn add_cluster(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope)
     rules.services.insert(key, chain);
 }
 
-/// Answers to clients beyond the pods must come back through this node.
+/// Masquerades clients outside the pod CIDR, so that replies return through this node.
 fn from_outside(scope: &Scope) -> String {
     format!("ip saddr != {} jump mark-masquerade", scope.pod_cidr)
 }
@@ -144,9 +144,8 @@ fn add_external(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope
         .extend(keys.into_iter().map(|key| (key, guarded.clone())));
 }
 
-/// externalTrafficPolicy Local: what comes from outside keeps its address and stays on this node, or is dropped without a
-/// word: a load balancer then takes another node, where a refusal would reach the client. Pods and this node itself are not
-/// outside; they are served by all endpoints, as at the cluster address.
+/// externalTrafficPolicy Local: external traffic keeps its source address and goes to a local endpoint. Without one it
+/// is dropped, not rejected, so that a load balancer tries another node. Pods and the node itself use all endpoints.
 fn local_only(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope) -> Vec<String> {
     let everywhere = if port.internal_local {
         let chain = format!("all-{id}");
@@ -198,7 +197,7 @@ fn balance(
         let mut rule = vec![format!("ip saddr {} jump mark-masquerade", endpoint.ip)]; // hairpin: a pod to itself
         if let Some(seconds) = port.affinity_seconds {
             let set = format!("aff-{id}-{}-{}", hex_ip(endpoint.ip), endpoint.port);
-            // Said with each client: a set's own time-out cannot change while rules use it.
+            // The timeout is per element: a set's timeout cannot change while rules refer to it.
             rule.push(format!("update @{set} {{ ip saddr timeout {seconds}s }}"));
             body.push(format!("ip saddr @{set} goto {chain}"));
             rules.affinity.insert(set, seconds);

@@ -1,5 +1,5 @@
-//! Keeps the kernel's table at what the caches say: one owner of the model and of what was applied last. Changes that come
-//! close together are applied together; a failed transaction is answered by building the table anew.
+//! The sync loop: keeps the nftables table equal to the caches. Changes are batched; a failed transaction causes a full
+//! rebuild.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -19,7 +19,7 @@ use crate::affinity;
 use crate::conntrack;
 use crate::health::{self, HealthPorts};
 use crate::host;
-use crate::model::{Model, PortName, SERVICE_NAME_LABEL, is_of_others, service_ports};
+use crate::model::{Model, PortName, SERVICE_NAME_LABEL, is_skipped, service_ports};
 use crate::nft;
 use crate::ruleset::{Ruleset, Scope, compute, diff, full};
 
@@ -27,7 +27,7 @@ use crate::ruleset::{Ruleset, Scope, compute, diff, full};
 pub const BY_SERVICE: &str = "service";
 /// Changes within this time make one transaction.
 const SETTLE: Duration = Duration::from_millis(5);
-/// The table is compared with nothing but our own memory; once in a while it is made anew, should someone have flushed it.
+/// Interval of full rebuilds. The table is never read back, so this is what repairs an external flush.
 const REBUILD: Duration = Duration::from_secs(15 * 60);
 
 /// The key of [`BY_SERVICE`].
@@ -57,7 +57,7 @@ pub struct Sync {
     pub services: Cache<Service>,
     /// All slices, indexed by [`BY_SERVICE`].
     pub slices: Cache<EndpointSlice>,
-    /// Told whether the kernel holds what it should.
+    /// Publishes whether the kernel's rules are up to date.
     pub synced: watch::Sender<bool>,
 }
 
@@ -66,7 +66,7 @@ struct State {
     model: Model,
     /// What the kernel holds; None when the table must be built anew.
     applied: Option<Ruleset>,
-    /// The model by which stale flows were looked for last; None when they must be looked for whatever changes.
+    /// The model at the last conntrack cleanup; `None` forces a cleanup.
     followed: Option<Model>,
     dirty: BTreeSet<ObjectName>,
     health: HealthPorts,
@@ -140,8 +140,8 @@ impl Sync {
         };
         let emptied = affinity::emptied(state.applied.as_ref(), &wanted);
         if !emptied.is_empty() {
-            let held = affinity::read(&self.table).await;
-            script.push_str(&affinity::restore(&self.table, &held, &emptied));
+            let entries = affinity::read(&self.table).await;
+            script.push_str(&affinity::restore(&self.table, &entries, &emptied));
         }
         if !script.is_empty()
             && let Err(error) = nft::apply(&script).await
@@ -152,7 +152,7 @@ impl Sync {
             return false;
         }
         state.applied = Some(wanted);
-        // Flows may end where no rule leads any more, so a change without a new rule counts too.
+        // Flows can become stale without a change of rules.
         self.delete_stale_flows(state.followed.as_ref(), &state.model)
             .await;
         state.followed = Some(state.model.clone());
@@ -160,7 +160,7 @@ impl Sync {
         true
     }
 
-    /// Deletes UDP flows that lead to where their Service no longer is.
+    /// Deletes UDP conntrack entries of removed endpoints.
     async fn delete_stale_flows(&self, before: Option<&Model>, now: &Model) {
         if before.is_some_and(|before| !conntrack::may_make_flows_stale(before, now)) {
             return;
@@ -184,7 +184,7 @@ impl Sync {
 
     fn addresses_of_others(&self) -> BTreeSet<Ipv4Addr> {
         let services = self.services.list();
-        let theirs = services.iter().filter(|s| is_of_others(&s.metadata));
+        let theirs = services.iter().filter(|s| is_skipped(&s.metadata));
         let address =
             |service: &Arc<Service>| service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok();
         theirs.filter_map(address).collect()
@@ -213,7 +213,7 @@ impl Sync {
             .by_index(BY_SERVICE, &format!("{}/{}", name.namespace, name.name));
         let slices: Vec<&EndpointSlice> = slices.iter().map(|slice| &**slice).collect();
         let own = self.nodes.get("", &self.node);
-        let place = crate::hints::Place {
+        let place = crate::hints::Topology {
             node: &self.node,
             zone: own.as_deref().and_then(zone).unwrap_or_default(),
         };

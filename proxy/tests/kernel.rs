@@ -70,9 +70,9 @@ async fn apply(applied: Option<&Ruleset>, model: &Model) -> Ruleset {
         Some(applied) => diff(TABLE, applied, &rules),
         None => full(TABLE, &rules, &scope()),
     };
-    let held = affinity::read(TABLE).await;
+    let entries = affinity::read(TABLE).await;
     let emptied = affinity::emptied(applied, &rules);
-    script.push_str(&affinity::restore(TABLE, &held, &emptied));
+    script.push_str(&affinity::restore(TABLE, &entries, &emptied));
     nft::apply(&script).await.expect("nft takes the script");
     rules
 }
@@ -201,7 +201,7 @@ fn a_new_affinity_time_out_counts_at_once_and_moves_no_client() {
     });
 }
 
-/// What a client meets at an address.
+/// The outcome of a connection attempt to an address.
 async fn meets(address: &str) -> &'static str {
     let connected = TcpStream::connect(address);
     match tokio::time::timeout(Duration::from_millis(300), connected).await {

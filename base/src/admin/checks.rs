@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-/// `Err` says in words what is missing.
+/// Result of a check; `Err` holds the reason.
 pub(super) type Outcome = Result<(), String>;
 type Check = Arc<dyn Fn() -> Outcome + Send + Sync>;
 
@@ -112,7 +112,7 @@ fn resident_bytes() -> Option<f64> {
         .map(|pages| pages * PAGE_BYTES)
 }
 
-/// Numbers of `/proc/self/stat`, from so many fields behind the command's name on.
+/// `N` fields of `/proc/self/stat`, starting `first` fields after the command name.
 fn ticks<const N: usize>(first: usize) -> Option<[f64; N]> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The command's name may hold blanks; fields are counted from behind its closing bracket.

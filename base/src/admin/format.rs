@@ -1,5 +1,5 @@
-//! Metrics as text, in the format that the reader asks for: OpenMetrics 1.0, or Prometheus' text format 0.0.4, which every
-//! reader knows and which is therefore what those get that ask for nothing.
+//! Content negotiation for metrics: OpenMetrics 1.0, or by default the Prometheus text format 0.0.4, which every
+//! scraper reads.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use http::HeaderValue;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
-/// How metrics are written.
+/// Exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     Text,
@@ -61,8 +61,8 @@ impl Format {
     }
 }
 
-/// The text format's version of what the registry wrote. Lines with values are the same in both; descriptions differ: a
-/// counter is described under the name that its values have, there are fewer types, and neither units nor an end.
+/// Converts OpenMetrics to the Prometheus text format. Sample lines are the same. Metadata differs: counters are
+/// described under their `_total` name, there are fewer types, and there is no UNIT or EOF line.
 fn plain(open: &str) -> Result<String, std::fmt::Error> {
     let mut text = String::with_capacity(open.len());
     let mut help = None;
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_get_the_format_that_they_ask_for_and_the_text_format_by_default() {
+    fn accept_header_selects_the_format_and_text_is_the_default() {
         use Format::{OpenMetrics, Text};
         let prometheus = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.5,\
             application/openmetrics-text;version=0.0.1;q=0.4,text/plain;version=1.0.0;q=0.3,text/plain;version=0.0.4;q=0.2,*/*;q=0.1";

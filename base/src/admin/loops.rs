@@ -1,7 +1,6 @@
-//! How the loops of a process do: what waits for them, what failed, when they last succeeded. A page for people, metrics for
-//! machines.
+//! State of a process's control loops (queue depth, failures, last success), as a debug page and as metrics.
 //!
-//! It runs nothing and keeps nothing: each loop is asked when somebody looks. Invariant: a look never waits for a loop.
+//! Each loop is queried on request. Invariant: a query never blocks on a loop.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,38 +12,38 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-/// How one loop does.
+/// State of one control loop.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LoopReport {
-    /// Things that wait to be worked on.
+    /// Keys in the work queue.
     pub queued: usize,
-    /// Things in hand.
+    /// Keys being processed.
     pub running: usize,
     /// Runs so far.
     pub runs: u64,
-    /// Runs that failed and were put back.
+    /// Runs that failed and were requeued.
     pub retries: u64,
     /// When a run last succeeded.
     pub last_success: Option<Timestamp>,
     /// When a run last failed, and why.
     pub last_error: Option<(Timestamp, String)>,
-    /// What else there is to say, in a few words: the revision seen, whether it leads.
+    /// Short free text, such as the last observed revision or leadership.
     pub note: String,
 }
 
-/// What a loop writes down about itself. Clones share it.
+/// A report that its control loop updates. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct LoopLog(Arc<Mutex<LoopReport>>);
 
 impl LoopLog {
-    /// A run ended well.
+    /// Records a successful run.
     pub fn succeeded(&self, now: Timestamp) {
         let mut report = self.0.lock();
         report.runs += 1;
         report.last_success = Some(now);
     }
 
-    /// A run failed and is put back.
+    /// Records a failed run that is requeued.
     pub fn failed(&self, now: Timestamp, why: String) {
         let mut report = self.0.lock();
         report.runs += 1;
@@ -52,14 +51,14 @@ impl LoopLog {
         report.last_error = Some((now, why));
     }
 
-    /// What waits and what is in hand, for loops that cannot be asked.
+    /// Records queued and running keys, for loops whose queue cannot be queried.
     pub fn depth(&self, queued: usize, running: usize) {
         let mut report = self.0.lock();
         report.queued = queued;
         report.running = running;
     }
 
-    /// What was written so far.
+    /// The current report.
     pub fn report(&self) -> LoopReport {
         self.0.lock().clone()
     }
@@ -94,7 +93,7 @@ impl Loops {
         loops.into_iter().map(|(name, ask)| (name, ask())).collect()
     }
 
-    /// The page for people.
+    /// Text of /debug/loops.
     pub(super) fn page(&self) -> String {
         let reports = self.reports();
         if reports.is_empty() {
@@ -129,7 +128,7 @@ fn moment(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// Name, explanation and value of a number that each loop has.
+/// Name, help text and getter of a per-loop gauge.
 type Number = (&'static str, &'static str, fn(&LoopReport) -> Option<i64>);
 
 const GAUGES: [Number; 4] = [
@@ -153,7 +152,7 @@ const GAUGES: [Number; 4] = [
     ),
 ];
 
-/// Name, explanation and value of a number that only grows.
+/// Name, help text and getter of a per-loop counter.
 type Count = (&'static str, &'static str, fn(&LoopReport) -> u64);
 
 const COUNTERS: [Count; 2] = [
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn people_and_machines_see_the_same() {
+    fn debug_page_and_metrics_report_the_same_values() {
         let admin = AdminServer::new("test");
         assert!(body(&admin, "/debug/loops").contains("no loops"));
         admin.loops().add("replicaset", || LoopReport {

@@ -1,4 +1,4 @@
-//! Serving the admin face on a port of its own, plain or TLS.
+//! Serves the admin endpoints on a dedicated port, with or without TLS.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -1,5 +1,4 @@
-//! What the health checks said, as metrics of their own (`/metrics/slis`, KEP-3466): how often each passed and failed when
-//! somebody asked for all of them, or for these metrics.
+//! Health check results as metrics (`/metrics/slis`, KEP-3466): how often each check passed and failed.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -9,7 +8,7 @@ use prometheus_client::registry::Registry;
 
 use super::checks::Outcome;
 
-/// `type` is the page that was asked for, such as `readyz`.
+/// `type` is the health endpoint, such as `readyz`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CheckLabels {
     name: String,

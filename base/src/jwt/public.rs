@@ -1,6 +1,6 @@
-//! A public key: what it is called, what it verifies, and how it is published.
+//! A verification key: its key id, signature check and JWK.
 //!
-//! Invariant: the name (`kid`) is the hash of the key's SPKI form, as upstream's is, so that several servers with the same key agree.
+//! Invariant: `kid` is the hash of the key's SPKI encoding, as upstream, so all servers derive the same id.
 
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ECDSA_P521_SHA512_FIXED,
@@ -30,7 +30,7 @@ pub(super) struct Public {
     numbers: Numbers,
 }
 
-/// What a JWK says of a key, big-endian.
+/// The JWK parameters of a key, big-endian.
 enum Numbers {
     Ec { x: Vec<u8>, y: Vec<u8> },
     Rsa { n: Vec<u8>, e: Vec<u8> },
@@ -77,7 +77,7 @@ impl Public {
             key: info.subject_public_key.data.to_vec(),
             numbers,
         };
-        // Curves of the same size exist; what cannot be parsed by whom it is meant for is of another one.
+        // Other curves have the same point size; parsing rejects their points.
         let parsed =
             aws_lc_rs::signature::ParsedPublicKey::new(key.verification(), &key.key).is_ok();
         parsed.then_some(key).ok_or_else(|| wrong("another curve"))
@@ -122,7 +122,7 @@ impl Public {
     }
 }
 
-/// A number without the zeros that DER puts before it.
+/// Strips the leading zeros of a DER integer.
 fn trimmed(number: &[u8]) -> &[u8] {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     &number[zeros..]

@@ -22,7 +22,7 @@ const CURVES: [(&EcdsaSigningAlgorithm, Algorithm); 3] = [
     (&ECDSA_P521_SHA512_FIXED_SIGNING, Algorithm::Es512),
 ];
 
-/// Signs.
+/// A private key and its signature algorithm.
 pub(super) struct Signer {
     key: Key,
     random: SystemRandom,
@@ -49,7 +49,7 @@ impl Signer {
         Err(KeyError::Pem("there is no private key in it".to_owned()))
     }
 
-    /// `kind` says what form the bytes have.
+    /// Parses a private key whose DER encoding is `kind`.
     pub(super) fn of_der(kind: SectionKind, der: &[u8]) -> Result<Self, KeyError> {
         let key = match kind {
             SectionKind::PrivateKey => of_pkcs8(der),
@@ -74,7 +74,7 @@ impl Signer {
         }
     }
 
-    /// The other half.
+    /// The matching public key.
     pub(super) fn public(&self) -> Result<Public, KeyError> {
         let der: Result<PublicKeyX509Der<'_>, _> = match &self.key {
             Key::Ec(key, _) => key.public_key().as_der(),

@@ -1,4 +1,4 @@
-//! Keys of every kind and form that clusters have, made by OpenSSL as their makers do.
+//! Tests with OpenSSL-generated keys of every supported algorithm and encoding.
 
 use std::process::Command;
 
@@ -67,9 +67,9 @@ fn every_kind_and_form_signs_and_verifies() {
     }
 }
 
-/// Another program reads what is published and agrees with the signature.
+/// An independent library verifies our signatures with the published JWK set.
 #[test]
-fn what_is_published_verifies_elsewhere() {
+fn another_library_verifies_tokens_with_the_published_jwks() {
     // The library knows no ES512.
     for (name, forms, _) in keys().into_iter().filter(|key| key.2 != "ES512") {
         let keys = Keys::new(&forms[0], &[]).expect(name);
@@ -101,7 +101,7 @@ fn a_token_that_names_another_algorithm_is_refused() {
 }
 
 #[test]
-fn keys_that_are_not_good_enough_are_refused_in_words() {
+fn weak_keys_are_refused_with_a_reason() {
     let good = &keys()[0].1[0];
     let short = openssl("genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:1024", "");
     let short = openssl("pkey -pubout -in IN", &short);

@@ -1,4 +1,4 @@
-//! Signing what others ask for: PKCS#10 requests, whose keys the authority never sees.
+//! Signs PKCS#10 certificate signing requests. The CA never sees their private keys.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub struct SigningRequest {
     params: CertificateSigningRequestParams,
 }
 
-/// Whom a request says that it is for.
+/// The subject that a request claims.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
     /// The subject's CN.
@@ -122,8 +122,8 @@ impl Authority {
         Self::from_pem(cert.display().to_string(), cert_pem, key_pem)
     }
 
-    /// The certificate, PEM, with the request's subject, alternative names and key, and with these usages only: what the
-    /// request says of usages or of being an authority is not heard.
+    /// Issues a PEM certificate with the request's subject, SANs and public key, and only the given usages. Usages and
+    /// the CA flag in the request are ignored.
     pub fn sign(
         &self,
         request: SigningRequest,
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_gets_its_names_and_not_its_powers() {
+    fn signing_keeps_requested_names_and_ignores_requested_usages() {
         let authority = Authority::create("ca").expect("an authority");
         let mut params = CertificateParams::new(vec!["a.example".to_owned()]).expect("names");
         params.distinguished_name = super::super::subject("jane", &["devs".to_owned()]);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_somebody_changed_is_refused() {
+    fn a_tampered_request_is_refused() {
         let key = KeyPair::generate().expect("a key");
         let asked = CertificateParams::default()
             .serialize_request(&key)

@@ -1,5 +1,5 @@
-//! Certificates that follow their files: every handshake asks here, and at most once in [`RECHECK`] the files' change times
-//! are looked at. A file that has become unreadable keeps the last good material in use and is logged.
+//! Certificate reloading. A handshake checks the files' modification times at most once per [`RECHECK`]. If a file is
+//! unreadable, the error is logged and the last good certificate stays in use.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use rustls::{
 
 use super::{Admitted, TlsError, TlsFiles, peer_identity};
 
-/// How stale a changed file may be seen. Rotation tools write files minutes to days ahead of need.
+/// Longest delay until a changed file is loaded. Rotation happens minutes to days before expiry.
 const RECHECK: Duration = Duration::from_secs(5);
 
 /// What the files held when they were read last.
@@ -222,7 +222,7 @@ impl ClientCertVerifier for ClientVerifier {
         let verified = self
             .inner()?
             .verify_client_cert(end_entity, intermediates, now)?;
-        // What cannot be read has no name that would let it in.
+        // An unparsable certificate has no names, so it matches no entry of the allow list.
         let identity = peer_identity(end_entity).unwrap_or_default();
         if !self.admitted.admits(&identity) {
             let refused = CertificateError::ApplicationVerificationFailure;

@@ -13,9 +13,9 @@ use tokio_rustls::server::TlsStream;
 use crate::shutdown::Shutdown;
 use crate::tasks::{TaskKind, spawn};
 
-/// A peer that has not finished its handshake by then is cut: slow openers must not hold slots.
+/// Slow handshakes are aborted so that they cannot exhaust the slots.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Handshakes under way at once; each costs a signature.
+/// Concurrent handshakes; each costs a signature.
 const HANDSHAKES: usize = 256;
 /// Finished connections waiting for their server to take them.
 const READY: usize = 64;

@@ -86,7 +86,7 @@ fn picky_client(ca: &std::path::Path) -> rustls::ClientConfig {
 }
 
 #[tokio::test]
-async fn every_list_was_encrypted_with_more_rounds_than_upstreams() {
+async fn aes_128_is_preferred() {
     let dir = tempfile::tempdir().expect("temp dir");
     let authority = Authority::create("corten-test-ca").expect("ca");
     authority.write(dir.path(), "ca").expect("write");

@@ -1,5 +1,4 @@
-//! TLS to whoever answers: for what Kubernetes asks of workloads without knowing their certificates, probes and proxied requests.
-//! Never for a part of the cluster itself.
+//! TLS without server verification, for probes and requests proxied to workloads. Never for cluster components.
 
 use std::sync::Arc;
 
@@ -7,7 +6,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
-/// A client that takes any certificate and has none of its own; the connection is private, but not known to be with anybody.
+/// A client that accepts any server certificate and presents none: encrypted, but not authenticated.
 pub fn unverified_client_config() -> Result<Arc<ClientConfig>, rustls::Error> {
     let provider = Arc::new(super::provider());
     let config = ClientConfig::builder_with_provider(provider.clone())

@@ -394,7 +394,7 @@ pub struct ChangeMemberResponse {
 pub struct RepairRequest {
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// What is damaged, in words: for the leader's log.
+    /// Description of the damage, for the leader's log.
     #[prost(string, tag = "2")]
     pub what: ::prost::alloc::string::String,
     /// Its log or its vote cannot be trusted: it must not come back as itself. The leader puts a new member in its place.

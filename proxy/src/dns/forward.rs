@@ -1,5 +1,5 @@
-//! Passing questions on: the client's message goes to an upstream as it came, with an id of ours, over the transport it
-//! came by. Upstreams are tried in turn; one that is silent is passed over.
+//! Forwards DNS queries unchanged but for a new id, over the client's transport. Upstream resolvers are tried in order;
+//! one that times out is skipped.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest answer over UDP that is taken; EDNS allows 64 KiB, resolvers use far less.
 const UDP_BYTES_MAX: usize = 8_192;
 
-/// The resolvers that questions are passed to.
+/// The resolvers that queries are forwarded to.
 #[derive(Clone, Debug, Default)]
 pub struct Upstreams(pub Vec<SocketAddr>);
 
@@ -63,7 +63,7 @@ async fn ask_udp(upstream: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u
     } else {
         ([0u16; 8], 0).into()
     };
-    // A fresh port and a random id for each question: what makes forged answers hard.
+    // A new source port and a random id per query make spoofed responses hard.
     let socket = UdpSocket::bind(any).await?;
     socket.connect(upstream).await?;
     socket.send(question).await?;

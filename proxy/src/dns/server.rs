@@ -1,5 +1,5 @@
-//! DNS over UDP and TCP. Decodes one question, asks the zone, encodes the answer within what the client can take. Work
-//! under way is bounded: beyond it questions are dropped, and clients ask again.
+//! DNS server over UDP and TCP: decodes a query, looks it up in the zone, and encodes a response within the client's
+//! size limit. Queries beyond the in-flight limit are dropped; clients retry.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,12 +18,12 @@ use tokio::sync::Semaphore;
 use super::forward::Upstreams;
 use super::zone::{Answer, Zone};
 
-/// UDP questions being forwarded at once.
+/// Concurrently forwarded UDP queries.
 const FORWARDS: usize = 1_024;
-/// TCP clients at once, and of one address: pods have an address each, so none of them can shut out the others.
+/// Concurrent TCP connections, in total and per source address, so that one pod cannot use them all.
 const TCP_CLIENTS: usize = 1_024;
 const TCP_CLIENTS_OF_ONE: usize = 32;
-/// Names that lead to names that lead to names: beyond this it is taken for a circle.
+/// A longer CNAME chain is treated as a loop.
 const ALIASES_MAX: usize = 8;
 /// An idle TCP client is cut after this.
 const TCP_IDLE: Duration = Duration::from_secs(10);
@@ -42,15 +42,15 @@ struct Server {
 #[derive(Clone, Default)]
 struct Clients(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// One of them, until it is dropped.
-struct Seat {
+/// Counts one TCP connection until dropped.
+struct ConnectionPermit {
     clients: Clients,
     address: IpAddr,
 }
 
 impl Clients {
-    /// A seat for a client from this address, if it may have one more.
-    fn seat(&self, address: IpAddr) -> Option<Seat> {
+    /// A permit for one more connection from this address, if it is below its limit.
+    fn permit(&self, address: IpAddr) -> Option<ConnectionPermit> {
         let mut seats = self.0.lock();
         let all: usize = seats.values().sum();
         let own = seats.get(&address).copied().unwrap_or_default();
@@ -58,14 +58,14 @@ impl Clients {
             return None;
         }
         seats.insert(address, own + 1);
-        Some(Seat {
+        Some(ConnectionPermit {
             clients: self.clone(),
             address,
         })
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut seats = self.clients.0.lock();
         if let Some(own) = seats.get_mut(&self.address) {
@@ -155,14 +155,14 @@ async fn tcp_loop(server: Arc<Server>, listener: TcpListener, shutdown: Shutdown
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let Some(seat) = server.clients.seat(peer.ip()) else {
+        let Some(permit) = server.clients.permit(peer.ip()) else {
             continue;
         };
         let server = Arc::clone(&server);
         spawn("dns-connection", TaskKind::Connection, async move {
             // Ends with the client, or when it idles.
             let _ = server.tcp_client(stream).await;
-            drop(seat);
+            drop(permit);
         });
     }
 }
@@ -173,10 +173,10 @@ enum Step {
     Drop,
 }
 
-/// A question for upstreams.
+/// A query to forward.
 struct Forward {
     request: Message,
-    /// What our own zone says first; without it the question is passed on as it came.
+    /// CNAME records from our zone; if empty, the query is forwarded unchanged.
     aliases: Vec<Record>,
     /// The name to ask for.
     name: Name,
@@ -206,7 +206,7 @@ impl Server {
         }
     }
 
-    /// What can be said without asking anyone.
+    /// Resolves a query as far as the cluster zone allows.
     fn local(&self, question: &[u8], over_tcp: bool) -> Step {
         let Ok(request) = Message::from_vec(question) else {
             return Step::Drop;
@@ -275,8 +275,7 @@ impl Server {
         answer.unwrap_or_else(|| encode(&reply(request, ResponseCode::ServFail), request, over_tcp))
     }
 
-    /// What upstreams know of the name that an alias of ours leads to, behind the alias: clients' resolvers expect both in
-    /// one answer, and ask nobody for the second half.
+    /// Resolves the external target of our CNAME and appends its records. Stub resolvers expect both in one response.
     async fn follow(&self, forward: &Forward, over_tcp: bool) -> Option<Message> {
         let [query] = forward.request.queries.as_slice() else {
             return None;

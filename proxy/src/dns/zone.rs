@@ -1,7 +1,7 @@
-//! The names of the cluster, after the Kubernetes DNS specification 1.1: Services, their ports, their endpoints by host
-//! name, pods by address, and the way back from addresses. A lookup in the caches; no IO.
+//! The cluster zone of the Kubernetes DNS specification 1.1: A, SRV and PTR records of Services, endpoints and pods.
+//! Reads the caches; no IO.
 //!
-//! Which names exist, and with which records, is as in CoreDNS with `pods insecure`, which clusters are used to.
+//! The records match CoreDNS with `pods insecure`, the usual configuration.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -44,19 +44,19 @@ pub fn addresses_of(slice: &EndpointSlice) -> Vec<String> {
         .collect()
 }
 
-/// What is known of a name.
+/// Result of a lookup.
 #[derive(Debug, PartialEq)]
 pub enum Answer {
     /// Records of the wanted type; empty when the name exists without them.
     Records(Vec<Record>),
-    /// The name stands for another one, which the rest of the answer is about.
+    /// The name is a CNAME whose target is still to be resolved.
     Alias {
-        /// What says so.
+        /// The CNAME record.
         record: Box<Record>,
-        /// The other name.
+        /// Its target.
         target: Name,
     },
-    /// Not known yet: the caches are still empty. Saying no now would be kept by clients.
+    /// The caches have not synced. Clients would cache an NXDOMAIN.
     NotReady,
     /// No such name in the cluster.
     NxDomain,
@@ -116,13 +116,13 @@ impl Zone {
         }
     }
 
-    /// Whether what the caches do not hold is known not to exist.
+    /// Whether the caches have synced.
     fn is_ready(&self) -> bool {
         self.namespaces.is_synced() && self.services.is_synced() && self.slices.is_synced()
     }
 
-    /// The record that goes with negative answers about a name, and says how long they may be kept. Resolvers look whether
-    /// the zone in it is one that the name is in.
+    /// The SOA record of negative responses, which sets their TTL. Resolvers check that its zone contains the queried
+    /// name.
     pub fn soa(&self, name: &Name) -> Record {
         let zone = if self.domain.zone_of(name) {
             self.domain.clone()

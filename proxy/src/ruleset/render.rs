@@ -14,8 +14,8 @@ pub fn full(table: &str, rules: &Ruleset, scope: &Scope) -> String {
     script
 }
 
-/// The fixed part: maps, hooks and the chains that they use. What still has a Service's address behind the translation is
-/// sent to a port that the Service does not have, or to no Service: that is dropped, since one may be on its way.
+/// The fixed maps, hooks and base chains. A packet still addressed to the Service CIDR after DNAT is for an unknown
+/// port or an unknown Service. The latter is dropped, since the Service may be about to appear.
 fn skeleton(table: &str, scope: &Scope) -> String {
     let mark = format!("{MASQUERADE_MARK:#x}");
     let (pods, services) = (scope.pod_cidr, scope.service_cidr);
@@ -101,7 +101,7 @@ pub fn diff(table: &str, old: &Ruleset, new: &Ruleset) -> String {
             &format!("add set ip {table} {set} {{ {kind} }}"),
         );
     }
-    // Clients that are held keep the time that they were given: `affinity` puts them in again with the new one.
+    // Existing entries keep their old timeout; `affinity` restores them with the new one.
     for (set, seconds) in &new.affinity {
         if old.affinity.get(set).is_some_and(|old| old != seconds) {
             line(&mut script, &format!("flush set ip {table} {set}"));

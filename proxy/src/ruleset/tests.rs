@@ -158,7 +158,7 @@ fn an_address_stays_with_its_service() {
         );
         assert!(!rules.services.contains_key(&key(taken[1])));
         assert!(rules.services[&key(free)].starts_with("ext-"));
-        // What two claim is the first one's, and stays it.
+        // Of two Services with the same external IP, the first keeps it.
         model.insert(name("zz"), external(7, &[free]));
         let again = compute(&model, &scope());
         assert_eq!(again.services[&key(free)], rules.services[&key(free)]);

@@ -179,7 +179,7 @@ async fn an_external_name_is_answered_with_its_addresses() {
     }
     shutdown.trigger();
     upstream_shutdown.trigger();
-    // Half an answer would be taken for the whole.
+    // Clients would take a CNAME without addresses for a complete response.
     let (addr, shutdown) = start(aliases(&names), Vec::new()).await;
     let answer = ask(addr, &question("out.d.svc.own.local.")).await;
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
@@ -219,7 +219,7 @@ async fn one_client_cannot_shut_the_others_out_of_dns_over_tcp() {
     let mut other = socket.connect(addr).await.expect("connect");
     assert_eq!(ask_tcp(&mut other, &question).await.answers.len(), 1);
     assert_eq!(ask(addr, &question).await.answers.len(), 1, "UDP is apart");
-    // Seats come back.
+    // Closing connections releases their permits.
     idle.clear();
     let deadline = std::time::Instant::now() + TCP_IDLE / 2;
     while !serves(addr, &question).await {

@@ -167,7 +167,7 @@ fn names_of_the_specification() {
 }
 
 #[test]
-fn srv_records_of_a_service_name_list_each_port_and_what_nobody_serves_does_not_exist() {
+fn srv_records_list_each_port_and_names_without_endpoints_are_nxdomain() {
     use RecordType::{A, SRV};
     for (name, kind, expected) in [
         (
@@ -225,7 +225,7 @@ fn client(dir: &std::path::Path) -> corten_client::Client {
 }
 
 #[tokio::test]
-async fn nothing_is_denied_before_the_caches_are_filled() {
+async fn no_nxdomain_before_the_caches_have_synced() {
     let dir = tempfile::tempdir().expect("temp dir");
     let client = client(dir.path());
     let shutdown = corten_base::shutdown::Shutdown::new();
