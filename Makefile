@@ -6,11 +6,13 @@ SHELL := /bin/bash
 ENV := . xtask/setup/env.sh
 # When this run began: each long step is noted, and `times` tells at the end what each took.
 export CORTEN_BEGAN := $(or $(CORTEN_BEGAN),$(shell date +%s))
+# Where the benchmarks write their TSV results and SVG plots.
+OUT := docs/plots
 
-.PHONY: help setup-build setup-run setup-test build dist up down lab test unit fuzz sim check fix tidy e2e e2e-upstream conformance bench bench-store bench-api bench-node bench-volume ci
+.PHONY: help setup-build setup-run setup-test build dist up down lab test unit fuzz sim check fix tidy e2e e2e-upstream conformance bench bench-store bench-api bench-node bench-volume plots ci
 
 help: ## Show the verbs
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-8s %s\n", $$1, $$2 }'
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-12s %s\n", $$1, $$2 }'
 
 setup-build:
 	@xtask/setup/packages.sh build
@@ -55,12 +57,13 @@ fuzz: setup-build ## Feed changed bytes to every decoder of the store and the AP
 e2e: setup-test ## Black-box tests over real processes, containers and kubectl
 	@$(ENV); cargo test --workspace --locked --test cli --test 'e2e_*'
 
-# SEED= and COUNT= ask the oracle other questions, or more.
-e2e-upstream: setup-test ## Upstream's kube-apiserver on the store; its validation and apply beside ours
-	@$(ENV); xtask/setup/oracle.sh; cargo build --workspace --locked --example oracle; \
-	  "$$CARGO_TARGET_DIR/debug/examples/oracle" "$$CORTEN_CACHE/bin/oracle" --seed "$(or $(SEED),1)" --count "$(or $(COUNT),5000)"
-	@$(ENV); xtask/setup/kube-apiserver.sh; cargo test --workspace --locked --test cluster -- --ignored upstream
-	@xtask/setup/bench-api.sh --answers
+# SEED= and COUNT= vary the random cases. The servers' logs stay in debug/upstream-logs/ of the target directory.
+e2e-upstream: setup-test ## Compare responses, validation and apply with upstream's; run its kube-apiserver on the store
+	@xtask/setup/oracle.sh
+	@xtask/setup/kube-apiserver.sh
+	@$(ENV); cargo build --workspace --locked --bin corten-store --bin corten-apiserver --test upstream; \
+	  CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --test upstream -- --ignored --nocapture --test-threads 1
+	@$(ENV); cargo test --workspace --locked --test cluster -- --ignored upstream
 
 conformance: setup-test ## Upstream's own suite against a lab: FOCUS=, SKIP=, CONTENT=json, PROCS=, LOOK=1
 	@xtask/setup/packages.sh conformance
@@ -86,17 +89,20 @@ bench: setup-test ## Measure this machine and print the figures
 
 # Three runs: without TLS, with it, and on a million keys; or one, with what ARGS asks for.
 bench-store: setup-test ## Measure the store beside etcd, load by load; ARGS="--members 3 --only put" for a part
-	@$(ENV); if [ -n "$(ARGS)" ]; then xtask/setup/bench-store.sh $(ARGS); else xtask/setup/bench-store.sh; \
-	  xtask/setup/bench-store.sh --tls; xtask/setup/bench-store.sh --keys 1000000 --members 1; fi
+	@$(ENV); if [ -n "$(if $(ARGS),yes)" ]; then xtask/setup/bench-store.sh --out "$(OUT)" $(ARGS); else xtask/setup/bench-store.sh --out "$(OUT)"; \
+	  xtask/setup/bench-store.sh --out "$(OUT)" --tls; xtask/setup/bench-store.sh --keys 1000000 --members 1; fi
 
 bench-api: setup-test ## Measure the API server beside upstream's kube-apiserver on etcd; ARGS="--percent 5 --turns 1" for less
-	@$(ENV); xtask/setup/bench-api.sh $(ARGS)
+	@$(ENV); xtask/setup/bench-api.sh --out "$(OUT)" $(ARGS)
 
 bench-node: setup-test ## Measure what a node spends on each container, beside conmon and containerd's shim; ARGS="--containers 5"
 	@xtask/setup/packages.sh node
-	@$(ENV); xtask/setup/bench-node.sh $(ARGS)
+	@$(ENV); bench/node.sh --out "$(OUT)" $(ARGS)
 
 bench-volume: setup-test ## Latencies of the store while 20 GiB are loaded, compacted and snapshotted; ARGS="--gib 3 --live-gib 1" for less
-	@$(ENV); xtask/setup/bench-volume.sh $(ARGS)
+	@$(ENV); xtask/setup/bench-volume.sh --out "$(OUT)" $(ARGS)
+
+plots: setup-build ## Redraw the SVG plots from the TSV results in docs/plots
+	@$(ENV); cargo run -q --locked -p corten-bench -- plot $(ARGS) "$(OUT)"/*.tsv
 
 ci: check test ## What CI runs

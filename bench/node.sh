@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # `make bench-node`: what a node spends on each container beside the container itself, with the same containers under Podman's
 # and CRI-O's conmon and under containerd's shim, one after another. Nothing here passes or fails.
-# usage: bench-node.sh [--containers N] [--corten BINARY] [--beside BINARY]
+# usage: node.sh [--containers N] [--corten BINARY] [--beside BINARY] [--out DIR]
 #   --corten: measure this build instead of making one     --beside: measure this older one as well
-. "$(dirname "$0")/env.sh"
-containers=10 build="" beside=""
+#   --out: write node.tsv and its plot to this directory
+. "$(dirname "$0")/../xtask/setup/env.sh"
+containers=10 build="" beside="" out=""
 while [ $# -gt 0 ]; do
     case "$1" in
         --containers) containers="$2"; shift 2 ;;
         --corten) build="$(realpath "$2")"; shift 2 ;;
         --beside) beside="$(realpath "$2")"; shift 2 ;;
-        *) echo "usage: bench-node.sh [--containers N] [--corten BINARY] [--beside BINARY]" >&2; exit 2 ;;
+        --out) out="$2"; shift 2 ;;
+        *) echo "usage: node.sh [--containers N] [--corten BINARY] [--beside BINARY] [--out DIR]" >&2; exit 2 ;;
     esac
 done
 if [ -z "$build" ]; then
@@ -48,7 +50,7 @@ ip -n "$ns" addr add 192.168.98.1/24 dev u0
 ip -n "$ns" link set u0 up
 ip -n "$ns" route add default via 192.168.98.254
 
-figures=""
+figures="" rows=""
 # Sums of private dirty pages, proportional share and page tables, in KiB. usage: memory PID...
 memory() {
     local pid
@@ -62,6 +64,7 @@ each() {
     local label="$1" share tables; shift
     [ $# = "$containers" ] || { echo "$label: $# processes for $containers containers" >&2; exit 1; }
     read -r dirty share tables < <(memory "$@")
+    rows+="$(printf 'idle container\t%s\t0\t%d\t%d\t%d' "$label" $((dirty / $#)) $((share / $#)) $((tables / $#)))"$'\n'
     figures+="$(printf '%-34s %9d %12d %11d' "$label" $((dirty / $#)) $((share / $#)) $((tables / $#)))"$'\n'
 }
 
@@ -100,7 +103,7 @@ node() {
 }
 totals=""
 node "corten" "$build" ours
-[ -z "$beside" ] || node "corten, the other build" "$beside" other
+[ -z "$beside" ] || node "corten-previous" "$beside" other
 
 mkdir -p "$work/rootfs" "$work/conmon" "$work/exits"
 tar -xf "$work/image.tar" -C "$work" layer.tar
@@ -155,3 +158,9 @@ KiB for each of $containers idle containers  private dirty  proportional  page t
 $figures
 $totals
 TXT
+if [ -n "$out" ]; then
+    mkdir -p "$out"
+    printf '# Supervisor memory per container\nload\tside\tfailed\tdirty KiB\tPSS KiB\tpage tables KiB\n%s' "$rows" > "$out/node.tsv"
+    cargo build --release --locked --workspace --bin corten-bench
+    "$CARGO_TARGET_DIR/release/corten-bench" plot "$out/node.tsv"
+fi

@@ -1,165 +1,157 @@
-//! The comparison: starts both sides, runs load after load on them in turns, prints the tables.
+//! The API suite: the same loads on corten-apiserver over corten-store, and on kube-apiserver over etcd.
 //!
-//! Judges nothing. Invariant: while one side is measured the other is idle, and every figure of a row is of the same turns.
+//! Invariant: all sides get the same requests over the same kind of connections, with the same permissions.
 
-use std::path::PathBuf;
+mod burst;
+pub mod client;
+mod loads;
+mod objects;
+mod requests;
+pub mod servers;
+mod setup;
+mod stalls;
+mod table;
+mod watch;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use super::loads::{self, BIG_BYTES, Needs, Scenario, Work};
-use super::objects::{BIG, BIG_SPARE};
-use super::process::cpu_seconds;
-use super::report::{Outcome, say};
-use super::requests::{Op, Shape, measure};
-use super::servers::{CONNECTIONS, Kind, Pki, Programs, Side};
-use super::storm::{self, Weather};
-use super::table::{self, Turn};
-use super::{answers, setup, watch};
+use self::burst::BurstOutcome;
+use self::loads::{BIG_BYTES, Needs, Scenario, Work};
+use self::objects::{BIG, BIG_UNLISTED};
+use self::requests::{LoadSpec, Op, measure};
+use self::servers::{CONNECTIONS, ControlPlane};
+use self::table::Turn;
+use crate::harness::pki::Pki;
+use crate::harness::process::cpu_seconds;
+use crate::harness::report::{DETAIL, Report, print_line};
+use crate::harness::stats::Outcome;
+use crate::harness::{Options, Plan, Side};
 
 /// Between two loads, so that what one leaves to be done is not the next one's.
-const REST: Duration = Duration::from_millis(1_000);
+const SETTLE: Duration = Duration::from_millis(1_000);
 /// Rows of the writes beside a load.
-const BESIDE: [&str; 4] = [
-    "such writes in a calm before it",
-    "of these, while the machine did not stand still",
-    "the writes meanwhile",
-    "of these, while the machine did not stand still",
+const WRITE_ROWS: [&str; 4] = [
+    "baseline writes",
+    "baseline writes, no stalls",
+    "concurrent writes",
+    "concurrent writes, no stalls",
 ];
 
-/// corten-apiserver on corten-store beside upstream's kube-apiserver on etcd.
-#[derive(clap::Parser)]
-pub(crate) struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     #[command(flatten)]
-    programs: Programs,
-    /// Turns of each load; the median counts.
-    #[arg(long, default_value_t = 3)]
-    turns: usize,
-    /// Requests of each load, in percent of the usual number.
-    #[arg(long, default_value_t = 100)]
-    percent: usize,
-    /// Only loads whose name has one of these in it, separated by semicolons.
-    #[arg(long, value_delimiter = ';')]
-    only: Vec<String>,
-    /// Which sides; one alone is for profiling.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Kind::Ours, Kind::Theirs])]
-    sides: Vec<Kind>,
-    /// Compares what both answer to many kinds of objects, good and bad, instead of how fast; fails when they differ in
-    /// more than is known.
-    #[arg(long)]
-    answers: bool,
-    /// Where the stores' folders are made.
-    #[arg(long, default_value = "/var/tmp")]
-    dir: PathBuf,
+    options: Options,
+    #[command(flatten)]
+    plan: Plan,
 }
 
 /// The turns of each side.
-type Turns = Vec<(Kind, Vec<Turn>)>;
+type Turns = Vec<(Side, Vec<Turn>)>;
 /// Memory of each side over a storm, in MiB, sampled.
-type Memory = Vec<(Kind, Vec<f64>)>;
+type Memory = Vec<(Side, Vec<f64>)>;
 
 /// What is told after the table.
 #[derive(Default)]
 struct Remarks {
     lines: Vec<String>,
     /// Of each storm: its name and the memory of the sides in its last turn.
-    storms: Vec<(String, Memory)>,
+    bursts: Vec<(String, Memory)>,
 }
 
-pub(crate) async fn run(args: &Args) -> Result<()> {
-    let dir = tempfile::Builder::new()
-        .prefix("corten-bench-api.")
-        .tempdir_in(&args.dir)?;
+/// Runs the suite. Fails if a server does not start or cannot be filled; failed requests of a load are only counted.
+pub async fn run(args: &Args) -> Result<()> {
+    let dir = args.options.temp_dir()?;
     let pki = Pki::make(dir.path())?;
-    let mut sides = Vec::new();
-    for kind in &args.sides {
-        let side = Side::start(*kind, &args.programs, &pki, dir.path()).await?;
-        let prepared = setup::prepare(&side).await;
-        prepared.with_context(|| format!("{}: {}", kind.name(), side.api.last_lines()))?;
-        sides.push(side);
+    let mut planes = Vec::new();
+    for binaries in args.options.binaries()? {
+        planes.push(ControlPlane::start(&binaries, &pki, dir.path(), dir.path()).await?);
     }
-    if args.answers {
-        return answers::compare(&sides).await;
-    }
-    say(
+    print_line(
         "corten: corten-apiserver on corten-store; upstream: kube-apiserver on etcd. One store member each, with fsync; TLS and client certificates on all",
     );
-    say(
+    print_line(
         "connections, RBAC on, no audit log; priority and fairness on, with 15,000 seats, of which the loads have 1,224.",
     );
-    say(
-        "CPU, wire (both directions, with TLS) and peaks are per request, or per event that a watcher got.\n",
+    print_line(
+        "CPU and wire bytes (both directions, with TLS) are per request, or per delivered watch event.\n",
     );
-    table::memory("when idle", &sides)?;
-    table::head();
+    table::memory("when idle", &planes)?;
+    let mut report = Report::new::<Turn>(args.options.out.as_deref(), "api", "API server")?;
     let mut remarks = Remarks::default();
-    let wanted = |scenario: &Scenario| {
-        let named = |part: &String| scenario.name.contains(part.as_str());
-        args.only.is_empty() || args.only.iter().any(named)
-    };
-    for scenario in loads::all(args.percent).iter().filter(|load| wanted(load)) {
-        row(args.turns.max(1), &mut sides, scenario, &mut remarks).await?;
-    }
-    say("");
-    for line in &remarks.lines {
-        say(line);
-    }
-    for (name, resident) in &remarks.storms {
-        table::over_time(name, resident);
-    }
-    say("");
-    table::memory("at the end", &sides)
-}
-
-async fn row(
-    turns: usize,
-    sides: &mut [Side],
-    scenario: &Scenario,
-    remarks: &mut Remarks,
-) -> Result<()> {
-    for side in sides.iter_mut() {
-        // A server may end a connection that was idle while others were used.
-        side.client = side.bench.client(CONNECTIONS).await?;
-        match scenario.needs {
-            Needs::Nothing => {}
-            Needs::Pods => setup::pods(side).await?,
-            Needs::Big(count) => setup::big(side, count, BIG_BYTES).await?,
+    for scenario in loads::all(args.plan.percent.into()) {
+        if args.plan.filter.matches(&scenario.name) {
+            compare(
+                &args.plan,
+                &mut planes,
+                &scenario,
+                &mut report,
+                &mut remarks,
+            )
+            .await?;
         }
     }
-    let each_side = |sides: &[Side]| sides.iter().map(|s| (s.kind, Vec::new())).collect();
-    let mut first: Turns = each_side(sides);
-    let mut beside: [Turns; 4] = BESIDE.map(|_| each_side(sides));
-    let mut resident = Vec::new();
-    for _ in 0..turns {
-        resident.clear();
-        for (at, side) in sides.iter_mut().enumerate() {
-            let done = turn(side, scenario).await?;
+    print_line("");
+    for line in &remarks.lines {
+        print_line(line);
+    }
+    for (name, resident) in &remarks.bursts {
+        table::over_time(name, resident);
+    }
+    print_line("");
+    table::memory("at the end", &planes)
+}
+
+async fn compare(
+    plan: &Plan,
+    planes: &mut [ControlPlane],
+    scenario: &Scenario,
+    report: &mut Report,
+    remarks: &mut Remarks,
+) -> Result<()> {
+    for plane in planes.iter_mut() {
+        // A server may end a connection that was idle while others were used.
+        plane.client = plane.bench.client(CONNECTIONS).await?;
+        match scenario.needs {
+            Needs::Nothing => {}
+            Needs::Pods => setup::pods(plane).await?,
+            Needs::Big(count) => setup::big(plane, count, BIG_BYTES).await?,
+        }
+    }
+    let each_side = |planes: &[ControlPlane]| planes.iter().map(|s| (s.side, Vec::new())).collect();
+    let mut first: Turns = each_side(planes);
+    let mut beside: [Turns; 4] = WRITE_ROWS.map(|_| each_side(planes));
+    let mut resident: Memory = planes.iter().map(|p| (p.side, Vec::new())).collect();
+    let measure = async |plane: &mut ControlPlane| turn(plane, scenario).await;
+    let measured = plan.alternate(planes, SETTLE, measure).await?;
+    for (at, (plane, turns)) in planes.iter().zip(measured).enumerate() {
+        for done in turns {
             let failures = [failure(&done.main)].into_iter().chain(
                 done.beside
                     .iter()
                     .map(|turn| turn.as_ref().and_then(failure)),
             );
             for word in failures.chain([done.remark]).flatten() {
-                let line = format!("- {}, {}: {word}", scenario.name, side.kind.name());
+                let line = format!("- {}, {}: {word}", scenario.name, plane.side.name());
                 remarks.lines.push(line);
             }
             first[at].1.push(done.main);
             for (turns, turn) in beside.iter_mut().zip(done.beside) {
                 turns[at].1.extend(turn);
             }
-            resident.push((side.kind, done.resident));
-            tokio::time::sleep(REST).await;
+            resident[at].1 = done.resident;
         }
     }
-    table::rows(&scenario.name, &first);
-    for (name, turns) in BESIDE.iter().zip(&beside) {
+    report.add(&scenario.name, &first)?;
+    for (name, turns) in WRITE_ROWS.iter().zip(&beside) {
         if turns.iter().any(|(_, turns)| !turns.is_empty()) {
-            table::rows(name, turns);
+            report.add(&format!("{}{DETAIL}{name}", scenario.name), turns)?;
         }
     }
     if resident.iter().any(|(_, samples)| !samples.is_empty()) {
-        remarks.storms.push((scenario.name.clone(), resident));
+        remarks.bursts.push((scenario.name.clone(), resident));
     }
     Ok(())
 }
@@ -170,53 +162,53 @@ fn failure(turn: &Turn) -> Option<String> {
 }
 
 /// One turn of one side.
-struct Done {
+struct Measurement {
     main: Turn,
-    /// Among many readers or watchers: the writes beside them, as in [`BESIDE`].
+    /// Among many readers or watchers: the writes beside them, as in [`WRITE_ROWS`].
     beside: [Option<Turn>; 4],
     resident: Vec<f64>,
     remark: Option<String>,
 }
 
-async fn turn(side: &mut Side, scenario: &Scenario) -> Result<Done> {
-    side.client = side.bench.client(CONNECTIONS).await?;
-    side.api.reset_peak();
-    side.store.reset_peak();
-    let before = Counters::of(side)?;
-    let (mut remark, mut storms, mut beside) = (None, None, None);
+async fn turn(plane: &mut ControlPlane, scenario: &Scenario) -> Result<Measurement> {
+    plane.client = plane.bench.client(CONNECTIONS).await?;
+    plane.api.reset_peak();
+    plane.store.reset_peak();
+    let before = Counters::of(plane)?;
+    let (mut remark, mut bursts, mut beside) = (None, None, None);
     let outcome = match &scenario.work {
-        Work::Requests(shape) => measure_over(side, shape).await?,
-        Work::Big(shape) => big(side, shape).await?,
+        Work::Requests(spec) => measure_over(plane, spec).await?,
+        Work::Big(spec) => big(plane, spec).await?,
         Work::Watch(fan) => {
-            let fanned = watch::fan_out(side, *fan).await?;
+            let fanned = watch::fan_out(plane, *fan).await?;
             remark = Some(fanned.remark);
             beside = Some(fanned.changes);
             fanned.events
         }
-        Work::Storm(storm) => {
-            let Weather {
+        Work::Burst(burst) => {
+            let BurstOutcome {
                 lists,
                 creates,
                 cpu,
                 resident,
-            } = storm::run(side, storm).await?;
+            } = burst::run(plane, burst).await?;
             beside = Some(creates);
-            storms = Some((cpu, resident));
+            bursts = Some((cpu, resident));
             lists
         }
     };
-    let after = Counters::of(side)?;
+    let after = Counters::of(plane)?;
     let mut main = Turn {
         outcome,
         api_cpu: after.api_cpu - before.api_cpu,
         store_cpu: after.store_cpu - before.store_cpu,
         load_cpu: after.load_cpu - before.load_cpu,
         wire: after.wire - before.wire,
-        api_peak: side.api.peak_mib()?,
-        store_peak: side.store.peak_mib()?,
+        api_peak: plane.api.peak_mib()?,
+        store_peak: plane.store.peak_mib()?,
     };
     let mut resident = Vec::new();
-    if let Some((cpu, samples)) = storms {
+    if let Some((cpu, samples)) = bursts {
         (main.api_cpu, main.store_cpu) = cpu;
         resident = samples;
     }
@@ -232,11 +224,16 @@ async fn turn(side: &mut Side, scenario: &Scenario) -> Result<Done> {
         store_peak,
     };
     let beside = match beside {
-        Some([calm, storm]) => [calm.all, calm.undisturbed, storm.all, storm.undisturbed]
-            .map(|outcome| Some(of_writes(outcome))),
+        Some([baseline, burst]) => [
+            baseline.all,
+            baseline.undisturbed,
+            burst.all,
+            burst.undisturbed,
+        ]
+        .map(|outcome| Some(of_writes(outcome))),
         None => [None, None, None, None],
     };
-    Ok(Done {
+    Ok(Measurement {
         main,
         beside,
         resident,
@@ -245,26 +242,26 @@ async fn turn(side: &mut Side, scenario: &Scenario) -> Result<Done> {
 }
 
 /// As many connections as 250 clients each need, which is what both servers admit of streams on one.
-async fn measure_over(side: &Side, shape: &Shape) -> Result<Outcome> {
+async fn measure_over(plane: &ControlPlane, spec: &LoadSpec) -> Result<Outcome> {
     const PER_CONNECTION: usize = 100;
-    if shape.clients <= PER_CONNECTION {
-        return measure(&side.client, shape).await;
+    if spec.clients <= PER_CONNECTION {
+        return measure(&plane.client, spec).await;
     }
-    let connections = shape.clients.div_ceil(PER_CONNECTION);
-    let client = side.bench.client(connections).await?;
-    measure(&client, shape).await
+    let connections = spec.clients.div_ceil(PER_CONNECTION);
+    let client = plane.bench.client(connections).await?;
+    measure(&client, spec).await
 }
 
 /// The ConfigMaps of the first turn are those that are listed later; those of other turns are out of the way.
-async fn big(side: &mut Side, shape: &Shape) -> Result<Outcome> {
-    let namespace = if side.big == 0 { BIG } else { BIG_SPARE };
-    let shape = Shape {
+async fn big(plane: &mut ControlPlane, spec: &LoadSpec) -> Result<Outcome> {
+    let namespace = if plane.big == 0 { BIG } else { BIG_UNLISTED };
+    let spec = LoadSpec {
         op: Op::CreateConfigMap(namespace, BIG_BYTES),
-        ..shape.clone()
+        ..spec.clone()
     };
-    let outcome = measure(&side.client, &shape).await?;
-    if side.big == 0 {
-        side.big = outcome.requests();
+    let outcome = measure(&plane.client, &spec).await?;
+    if plane.big == 0 {
+        plane.big = outcome.requests();
     }
     Ok(outcome)
 }
@@ -282,12 +279,12 @@ impl Counters {
         clippy::cast_precision_loss,
         reason = "bytes of a run are far below 2^53"
     )]
-    fn of(side: &Side) -> Result<Self> {
+    fn of(plane: &ControlPlane) -> Result<Self> {
         Ok(Self {
-            api_cpu: side.api.cpu_seconds()?,
-            store_cpu: side.store.cpu_seconds()?,
+            api_cpu: plane.api.cpu_seconds()?,
+            store_cpu: plane.store.cpu_seconds()?,
             load_cpu: cpu_seconds("self")?,
-            wire: side.wire.load(Ordering::Relaxed) as f64,
+            wire: plane.wire.load(Ordering::Relaxed) as f64,
         })
     }
 }

@@ -1,47 +1,35 @@
-//! Measures anything that speaks etcd's API: one load against given servers, or corten-store beside etcd in one run.
-//!
-//! Not a test: nothing here passes or fails. Invariant: every client has one request in flight, and every latency counts.
-//!
-//! `cargo run --release -p corten-store --example bench -- load --endpoints http://127.0.0.1:2379 --clients 256 --total 50000`
-//! `cargo run --release -p corten-store --example bench -- compare --ours target/release/corten-store --theirs etcd`
-
-mod compare;
-mod load;
-mod report;
-mod requests;
-mod servers;
-mod volume;
-mod watch;
-mod watchers;
-mod wire;
+//! Command line of the benchmarks. The `make bench-*` targets build the servers and call it.
 
 use clap::Parser;
+use corten_bench::harness::plot;
+use corten_bench::{api, store};
 
+/// Benchmarks of Corten beside etcd and kube-apiserver.
 #[derive(Parser)]
-struct Args {
-    #[command(subcommand)]
-    what: What,
-}
-
-#[derive(clap::Subcommand)]
-enum What {
-    /// One load against servers that run already.
-    Load(load::Args),
-    /// Start clusters of both kinds and let them take turns; prints a table.
-    Compare(compare::Args),
-    /// Load many GiB, and print latencies over time.
-    Volume(volume::Args),
-    /// Very many watchers in this process, without a network.
-    Watchers(watchers::Args),
+enum Command {
+    /// Compare corten-store with etcd.
+    Store(store::Args),
+    /// Compare corten-apiserver on corten-store with kube-apiserver on etcd.
+    Api(api::Args),
+    /// Measure write latency while many GiB are loaded, compacted and snapshotted.
+    Volume(store::volume::Args),
+    /// Run one load against etcd endpoints that are already running.
+    Load(store::load::Args),
+    /// Measure the store's watch hub in this process, without a network.
+    Watchers(store::hub::Args),
+    /// Redraw the plots of TSV result files.
+    Plot(plot::Args),
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     corten_base::tls::install_provider();
-    match Args::parse().what {
-        What::Load(args) => load::run(&args).await,
-        What::Compare(args) => compare::run(&args).await,
-        What::Volume(args) => volume::run(&args).await,
-        What::Watchers(args) => watchers::run(&args),
+    match Command::parse() {
+        Command::Store(args) => store::run(&args).await,
+        Command::Api(args) => api::run(&args).await,
+        Command::Volume(args) => store::volume::run(&args).await,
+        Command::Load(args) => store::load::run(&args).await,
+        Command::Watchers(args) => store::hub::run(&args),
+        Command::Plot(args) => plot::run(&args),
     }
 }

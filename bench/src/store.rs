@@ -1,51 +1,46 @@
-//! corten-store beside etcd: the same loads, taking turns on one machine, in a table with ratios.
+//! The store suite: the same etcd API loads on corten-store and etcd.
 //!
-//! Judges nothing. Invariant: while one kind is measured the other is idle, and every figure of a row is of the same turns.
+//! Invariant: every client has one request in flight, and every latency is recorded.
 
-use std::path::{Path, PathBuf};
+mod http2;
+pub mod hub;
+pub mod load;
+mod requests;
+pub mod volume;
+mod watch;
+
 use std::time::{Duration, Instant};
 
-use super::load::{self, Shape, Target};
-use super::report::{Outcome, count, median};
-use super::requests::Op;
-use super::servers::{Cluster, Kind, Pki, Usage};
-use super::watch;
 use anyhow::Result;
+
+use self::load::{LoadSpec, Target};
+use self::requests::Op;
+use crate::harness::cluster::Cluster;
+use crate::harness::pki::Pki;
+use crate::harness::report::{Column, Report, Sample, print_line};
+use crate::harness::stats::Outcome;
+use crate::harness::{Options, Plan, Side};
 
 /// Keys of 1 KiB that lists are made of.
 const LIST_KEYS: u64 = 10_000;
 /// Between two loads, so that what one leaves to be done is not the next one's.
-const REST: Duration = Duration::from_millis(500);
+const SETTLE: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
-pub(crate) struct Args {
-    /// Path of corten-store.
-    #[arg(long)]
-    ours: PathBuf,
-    /// Path of etcd.
-    #[arg(long)]
-    theirs: PathBuf,
-    /// Sizes of the clusters.
+pub struct Args {
+    #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    plan: Plan,
+    /// Cluster sizes; each gets its own table.
     #[arg(long, value_delimiter = ',', default_value = "3,1")]
     members: Vec<usize>,
-    /// Over TLS, clients' and members' connections.
+    /// Use mutual TLS for clients and peers.
     #[arg(long)]
     tls: bool,
-    /// Turns of each load; the median counts.
-    #[arg(long, default_value_t = 3)]
-    turns: usize,
-    /// Requests of each load, in percent of the usual number.
-    #[arg(long, default_value_t = 100)]
-    percent: u64,
-    /// Only loads whose name has this in it.
-    #[arg(long, default_value = "")]
-    only: String,
-    /// Last of all: start members on this many keys of 1 KiB.
+    /// After the loads, measure a restart with this many keys of 1 KiB.
     #[arg(long, default_value_t = 0)]
     keys: u64,
-    /// Where the members' folders are made.
-    #[arg(long, default_value = "/var/tmp")]
-    dir: PathBuf,
 }
 
 /// A row of the table.
@@ -55,91 +50,100 @@ struct Scenario {
 }
 
 enum Work {
-    Load(Shape),
+    Load(LoadSpec),
     /// Watchers, events, and the pause between them.
     Watch(usize, usize, Duration),
 }
 
-/// What a turn gave.
 struct Turn {
     outcome: Outcome,
-    cpu_micros: f64,
-    written: f64,
+    cpu_seconds: f64,
+    written_bytes: f64,
     peak_mib: f64,
 }
 
-/// Clusters of both kinds, in the order of `Kind::BOTH`, and ways to each.
-struct Pair {
-    clusters: Vec<Cluster>,
-    targets: Vec<Target>,
+impl Sample for Turn {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("per s", |t| t.outcome.rate()),
+        ("p50 ms", |t| t.outcome.millis(500)),
+        ("p99 ms", |t| t.outcome.millis(990)),
+        ("p99.9 ms", |t| t.outcome.millis(999)),
+        ("CPU µs", |t| t.outcome.per_request(t.cpu_seconds * 1e6)),
+        ("written B", |t| t.outcome.per_request(t.written_bytes)),
+        ("peak MiB", |t| t.peak_mib),
+    ];
+    const PEER: &'static str = "etcd";
+
+    fn outcome(&self) -> &Outcome {
+        &self.outcome
+    }
 }
 
-pub(crate) async fn run(args: &Args) -> Result<()> {
-    let dir = tempfile::Builder::new()
-        .prefix("corten-bench-store.")
-        .tempdir_in(&args.dir)?;
-    let pki = Pki::make(dir.path())?;
+/// One side's running cluster and the connections to it.
+struct Store {
+    side: Side,
+    cluster: Cluster,
+    target: Target,
+}
+
+/// Runs the suite. Fails if a server does not start or drops a connection; failed requests are only counted.
+pub async fn run(args: &Args) -> Result<()> {
     for &members in &args.members {
-        compare(args, dir.path(), members, args.tls.then_some(&pki)).await?;
+        let temp = args.options.temp_dir()?;
+        let dir = temp.path();
+        let pki = args.tls.then(|| Pki::make(dir)).transpose()?;
+        let mut stores = Vec::new();
+        print_line("");
+        for binaries in args.options.binaries()? {
+            let cluster = Cluster::start(&binaries, dir, dir, members, pki.as_ref(), &[])?;
+            let target = Target::new(cluster.endpoints.clone(), pki.as_ref())?;
+            load::warm_up(&target.channels[0]).await?;
+            let (side, idle) = (binaries.side, cluster.resident_mib()?);
+            print_line(&format!(
+                "{}: {idle:.0} MiB resident when idle",
+                side.name()
+            ));
+            stores.push(Store {
+                side,
+                cluster,
+                target,
+            });
+        }
+        compare(args, members, &mut stores).await?;
+        if args.keys > 0 {
+            measure_restart(args.keys, &mut stores).await?;
+        }
     }
     Ok(())
 }
 
-async fn compare(args: &Args, dir: &Path, members: usize, tls: Option<&Pki>) -> Result<()> {
-    let dir = tempfile::tempdir_in(dir)?;
-    let mut pair = start(args, dir.path(), members, tls).await?;
-    let shape = if tls.is_some() { ", TLS" } else { "" };
-    say(&format!(
-        "\n### {members} member{}{shape}\n",
-        if members == 1 { "" } else { "s" }
-    ));
-    for (kind, cluster) in Kind::BOTH.iter().zip(&pair.clusters) {
-        say(&format!(
-            "{}: {:.0} MiB resident when idle",
-            kind.name(),
-            cluster.resident_mib()?
-        ));
-    }
-    say(
-        "\n| load | store | per s | ratio | p50 ms | p99 ms | p99.9 ms | CPU µs each | written B each | peak MiB |",
-    );
-    say("|---|---|---|---|---|---|---|---|---|---|");
-    let scenarios = scenarios(args.percent);
-    let wanted = scenarios.iter().filter(|s| s.name.contains(&args.only));
+async fn compare(args: &Args, members: usize, stores: &mut [Store]) -> Result<()> {
+    let (suffix, tls) = if args.tls {
+        ("-tls", ", TLS")
+    } else {
+        ("", "")
+    };
+    let name = format!("store-{members}{suffix}");
+    let title = format!("Store, {members}-member cluster{tls}");
+    let mut report = Report::new::<Turn>(args.options.out.as_deref(), &name, &title)?;
     let mut filled = false;
-    for scenario in wanted {
-        let is_list = matches!(&scenario.work, Work::Load(shape)
-            if matches!(shape.op, Op::List | Op::ListPaged));
+    for scenario in scenarios(args.plan.percent.into()) {
+        if !args.plan.filter.matches(&scenario.name) {
+            continue;
+        }
+        let is_list = matches!(&scenario.work, Work::Load(spec)
+            if matches!(spec.op, Op::List | Op::ListPaged));
         if is_list && !std::mem::replace(&mut filled, true) {
-            for target in &pair.targets {
-                load::fill(&target.channels[0], LIST_KEYS).await?;
+            for store in stores.iter() {
+                load::fill(&store.target.channels[0], LIST_KEYS).await?;
             }
         }
-        row(args.turns, &pair, scenario).await?;
-    }
-    if args.keys > 0 {
-        big_start(args.keys, &mut pair).await?;
+        let measure = async |store: &mut Store| turn(store, &scenario).await;
+        let turns = args.plan.alternate(stores, SETTLE, measure).await?;
+        let sides: Vec<_> = stores.iter().map(|store| store.side).zip(turns).collect();
+        report.add(&scenario.name, &sides)?;
     }
     Ok(())
-}
-
-async fn start(args: &Args, dir: &Path, members: usize, tls: Option<&Pki>) -> Result<Pair> {
-    let mut pair = Pair {
-        clusters: Vec::new(),
-        targets: Vec::new(),
-    };
-    for kind in Kind::BOTH {
-        let program = match kind {
-            Kind::Ours => &args.ours,
-            Kind::Theirs => &args.theirs,
-        };
-        let cluster = Cluster::start(kind, program, dir, members, tls, &[])?;
-        let target = Target::new(cluster.endpoints.clone(), tls)?;
-        load::warm_up(&target.channels[0]).await?;
-        pair.clusters.push(cluster);
-        pair.targets.push(target);
-    }
-    Ok(pair)
 }
 
 /// The loads of docs/performance.md.
@@ -149,7 +153,7 @@ fn scenarios(percent: u64) -> Vec<Scenario> {
             "{name}, {clients} client{}",
             if clients == 1 { "" } else { "s" }
         ),
-        work: Work::Load(Shape {
+        work: Work::Load(LoadSpec {
             op,
             clients,
             conns: load::CONNECTIONS,
@@ -174,7 +178,13 @@ fn scenarios(percent: u64) -> Vec<Scenario> {
     }
     all.push(load("keep-alive", Op::KeepAlive, 1_000, 60_000, 0));
     all.push(load("list of 10,000 x 1 KiB", Op::List, 4, 60, 0));
-    all.push(load("the same in pages of 500", Op::ListPaged, 4, 60, 0));
+    all.push(load(
+        "list of 10,000 in pages of 500",
+        Op::ListPaged,
+        4,
+        60,
+        0,
+    ));
     for (watchers, events, pause) in [(100, 200, 5), (10_000, 10, 500)] {
         all.push(Scenario {
             name: format!("event to each of {watchers} watchers"),
@@ -184,92 +194,45 @@ fn scenarios(percent: u64) -> Vec<Scenario> {
     all
 }
 
-async fn row(turns: usize, pair: &Pair, scenario: &Scenario) -> Result<()> {
-    let mut measured = [Vec::new(), Vec::new()];
-    for _ in 0..turns.max(1) {
-        for (turns, (cluster, target)) in measured
-            .iter_mut()
-            .zip(pair.clusters.iter().zip(&pair.targets))
-        {
-            turns.push(turn(cluster, target, scenario).await?);
-            tokio::time::sleep(REST).await;
-        }
-    }
-    let of =
-        |turns: &[Turn], figure: &dyn Fn(&Turn) -> f64| median(turns.iter().map(figure).collect());
-    let rate = |turns: &[Turn]| of(turns, &|turn| turn.outcome.rate());
-    for (kind, turns) in Kind::BOTH.iter().zip(&measured) {
-        let ratio = match kind {
-            Kind::Ours => format!("{:.2}", rate(turns) / rate(&measured[1])),
-            Kind::Theirs => String::new(),
-        };
-        let failures: u64 = turns.iter().map(|turn| turn.outcome.failures).sum();
-        let failed = if failures == 0 {
-            String::new()
-        } else {
-            format!(" ({failures} failed)")
-        };
-        say(&format!(
-            "| {}{failed} | {} | {:.0} | {ratio} | {:.2} | {:.2} | {:.2} | {:.0} | {:.0} | {:.0} |",
-            scenario.name,
-            kind.name(),
-            rate(turns),
-            of(turns, &|turn| turn.outcome.millis(500)),
-            of(turns, &|turn| turn.outcome.millis(990)),
-            of(turns, &|turn| turn.outcome.millis(999)),
-            of(turns, &|turn| turn.cpu_micros),
-            of(turns, &|turn| turn.written),
-            of(turns, &|turn| turn.peak_mib),
-        ));
-    }
-    Ok(())
-}
-
-async fn turn(cluster: &Cluster, target: &Target, scenario: &Scenario) -> Result<Turn> {
+async fn turn(store: &Store, scenario: &Scenario) -> Result<Turn> {
+    let (cluster, target) = (&store.cluster, &store.target);
     cluster.reset_peak();
-    let before = cluster.usage()?;
+    let (cpu_before, written_before) = (cluster.cpu_seconds()?, cluster.written_bytes()?);
     let outcome = match &scenario.work {
-        Work::Load(shape) => load::measure(target, shape).await?,
+        Work::Load(spec) => load::measure(target, spec).await?,
         Work::Watch(watchers, events, pause) => {
             watch::fan_out(&target.channels, *watchers, *events, *pause).await?
         }
     };
-    let after = cluster.usage()?;
-    let each = count(outcome.requests()).max(1.0);
-    let Usage {
-        cpu_seconds,
-        written_bytes,
-        peak_mib,
-    } = after;
     Ok(Turn {
-        cpu_micros: (cpu_seconds - before.cpu_seconds) * 1e6 / each,
-        written: (written_bytes - before.written_bytes) / each,
         outcome,
-        peak_mib,
+        cpu_seconds: cluster.cpu_seconds()? - cpu_before,
+        written_bytes: cluster.written_bytes()? - written_before,
+        peak_mib: cluster.peak_mib()?,
     })
 }
 
 /// How long members take to serve again, on many keys.
-async fn big_start(keys: u64, pair: &mut Pair) -> Result<()> {
-    say(&format!("\nwith {keys} keys of 1 KiB:"));
-    for ((kind, cluster), target) in Kind::BOTH.iter().zip(&mut pair.clusters).zip(&pair.targets) {
+async fn measure_restart(keys: u64, stores: &mut [Store]) -> Result<()> {
+    print_line(&format!("\nwith {keys} keys of 1 KiB:"));
+    for Store {
+        side,
+        cluster,
+        target,
+    } in stores
+    {
         let channels = &target.channels;
         load::fill(&channels[0], keys).await?;
         let loaded = cluster.resident_mib()?;
         cluster.restart()?;
         let began = Instant::now();
         load::warm_up(&channels[0]).await?;
-        say(&format!(
+        print_line(&format!(
             "{}: {loaded:.0} MiB resident after loading; takes a write {:.2} s after kill -9 of all members, {:.0} MiB then",
-            kind.name(),
+            side.name(),
             began.elapsed().as_secs_f64(),
             cluster.resident_mib()?
         ));
     }
     Ok(())
-}
-
-#[expect(clippy::print_stdout, reason = "the result of the command")]
-fn say(line: &str) {
-    println!("{line}");
 }

@@ -1,33 +1,9 @@
-//! Measures corten-apiserver on corten-store beside upstream's kube-apiserver on etcd: one machine, one load after the other,
-//! the two taking turns.
+//! Differential tests: Corten and upstream Kubernetes get the same input and must produce the same output.
 //!
-//! Not a test: nothing here passes or fails, but for `--answers`, which compares what they say. Invariant: both sides get the same requests over the same kind of connections,
-//! with the same certificates and rights. `make bench-api` builds what it needs and runs it.
+//! `server` compares the running API servers; `oracle` compares validation and server-side apply on random input.
+//! Inputs are in `data/`. Accepted differences are in `known/`, one per line: a substring of the report, a tab, the reason.
+//!
+//! Building upstream takes many minutes, so `make test` ignores these tests and `make e2e-upstream` runs them.
 
-mod alike;
-mod answers;
-mod applied;
-mod client;
-mod compare;
-mod documents;
-mod known;
-mod loads;
-mod objects;
-mod process;
-mod report;
-mod requests;
-mod servers;
-mod setup;
-mod stalls;
-mod storm;
-mod table;
-mod talks;
-mod watch;
-
-use clap::Parser;
-
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
-    corten_base::tls::install_provider();
-    compare::run(&compare::Args::parse()).await
-}
+mod oracle;
+mod server;

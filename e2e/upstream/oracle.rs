@@ -1,89 +1,53 @@
-//! Upstream's packages and this one, asked the same: random changes of a valid pod, and random writes to one object.
+//! Compares `corten-api` with upstream's Go packages (`e2e/tools/oracle`) on random input.
 //!
-//! `e2e/tools/oracle` answers for upstream. Everything follows from the seed, so a difference can be asked again alone. Invariant: a
-//! difference that no file of known ones explains makes the run fail.
-//!
-//! ```sh
-//! make e2e-upstream SEED=2 COUNT=100000
-//! oracle PROGRAM [--seed N] [--count N] [--words]
-//! ```
+//! All input derives from the seed, so a difference can be reproduced: `make e2e-upstream SEED=2 COUNT=100000`.
+//! Set `CORTEN_ORACLE_MESSAGES` to also list the cases that both reject with different messages.
 
-mod changes;
-mod known;
+mod mutate;
 mod pods;
-mod upstream;
+mod process;
+mod report;
 mod writes;
 
-use std::process::ExitCode;
+use std::env;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::upstream::Upstream;
+use self::process::Upstream;
+use self::report::{Report, Verdict};
 
-/// What the arguments say.
-struct Arguments {
-    oracle: String,
-    seed: u64,
-    count: u64,
-    /// Whether to show refusals of both in other words, too.
-    words: bool,
+#[test]
+#[ignore = "needs upstream's Go packages: make e2e-upstream"]
+fn pod_validation_matches_upstream() {
+    check("pods", pods::compare, include_str!("known/oracle-pods.tsv"));
 }
 
-impl Arguments {
-    fn read() -> Option<Self> {
-        let mut given = std::env::args().skip(1);
-        let mut read = Self {
-            oracle: given.next()?,
-            seed: 1,
-            count: 5000,
-            words: false,
-        };
-        while let Some(flag) = given.next() {
-            match flag.as_str() {
-                "--seed" => read.seed = given.next()?.parse().ok()?,
-                "--count" => read.count = given.next()?.parse().ok()?,
-                "--words" => read.words = true,
-                _ => return None,
-            }
-        }
-        Some(read)
-    }
+#[test]
+#[ignore = "needs upstream's Go packages: make e2e-upstream"]
+fn field_management_matches_upstream() {
+    check(
+        "writes",
+        writes::compare,
+        include_str!("known/oracle-writes.tsv"),
+    );
 }
 
-#[expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "it reports to whoever runs it"
-)]
-fn main() -> ExitCode {
-    let Some(arguments) = Arguments::read() else {
-        eprintln!("usage: oracle PROGRAM [--seed N] [--count N] [--words]");
-        return ExitCode::from(2);
-    };
-    let mut upstream = Upstream::start(&arguments.oracle);
-    let mut good = true;
-    for (what, compare, known) in [
-        (
-            "pods",
-            pods::compare as fn(&mut StdRng, &mut Upstream) -> known::Compared,
-            include_str!("pods-known.tsv"),
-        ),
-        ("writes", writes::compare, include_str!("writes-known.tsv")),
-    ] {
-        let mut report = known::Report::new(known);
-        for case in 0..arguments.count {
-            // Each case has a seed of its own: what one draws does not shift the next.
-            let seed = arguments.seed.wrapping_mul(1_000_003).wrapping_add(case);
-            let mut random = StdRng::seed_from_u64(seed);
-            report.note(compare(&mut random, &mut upstream));
-        }
-        print!("{}", report.text(what, arguments.words));
-        good &= report.is_good();
+fn check(name: &str, compare: fn(&mut StdRng, &mut Upstream) -> Verdict, known: &'static str) {
+    let seed = setting("CORTEN_ORACLE_SEED", 1);
+    let mut upstream = Upstream::start("oracle");
+    let mut report = Report::new(known);
+    for case in 0..setting("CORTEN_ORACLE_COUNT", 5000) {
+        // Each case has its own seed, so that its random draws do not shift the next case.
+        let mut random = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(case));
+        report.record(compare(&mut random, &mut upstream));
     }
-    if good {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    let show_messages = env::var_os("CORTEN_ORACLE_MESSAGES").is_some();
+    eprint!("{}", report.text(name, show_messages));
+    assert!(report.is_good(), "new differences with SEED={seed}");
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    let value = env::var(name).ok().filter(|value| !value.is_empty());
+    value.map_or(default, |value| value.parse().expect("a number"))
 }

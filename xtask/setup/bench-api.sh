@@ -4,12 +4,10 @@
 # Arguments go to the comparison (`--help` lists them): `xtask/setup/bench-api.sh --percent 5 --turns 1 --only "list of"`.
 . "$(dirname "$0")/env.sh"
 step "building (release, and the servers as they are installed)"
-cargo build --release --locked --workspace --example bench-api
+cargo build --release --locked --workspace --bin corten-bench
 cargo build --profile dist --locked --workspace --bin corten-store --bin corten-apiserver
 "$(dirname "$0")/etcd.sh"
 "$(dirname "$0")/kube-apiserver.sh"
 step "comparing; about an hour with all loads"
 echo "machine: $(nproc) cores, $(awk '/MemTotal/ {printf "%.0f GiB", $2/1048576}' /proc/meminfo), $(uname -r)"
-servers="$CARGO_TARGET_DIR/dist"
-"$CARGO_TARGET_DIR/release/examples/bench-api" --corten-apiserver "$servers/corten-apiserver" --corten-store "$servers/corten-store" \
-    --kube-apiserver "$CORTEN_CACHE/bin/kube-apiserver" --etcd "$CORTEN_CACHE/bin/etcd-3.6" "$@"
+"$CARGO_TARGET_DIR/release/corten-bench" api --ours "$CARGO_TARGET_DIR/dist" --theirs "$CORTEN_CACHE/bin" "$@"

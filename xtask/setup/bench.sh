@@ -3,7 +3,7 @@
 . "$(dirname "$0")/env.sh"
 # Of the whole workspace, as `make up` does: one set of features, so that nothing is built twice.
 step "building (release)"
-cargo build --release --locked --workspace --bin corten --example bench
+cargo build --release --locked --workspace --bin corten --bin corten-bench
 corten="$CARGO_TARGET_DIR/release/corten"
 work="$(mktemp -d /var/tmp/corten-bench.XXXXXX)"
 ns="corten-bench"
@@ -44,7 +44,7 @@ inside "$corten" down "${paths[@]}" >/dev/null
 
 step "store: 3 members on loopback, fsync on, beside etcd of the same shape; the two take turns"
 "$(dirname "$0")/etcd.sh"
-load="$CARGO_TARGET_DIR/release/examples/bench"
+load="$CARGO_TARGET_DIR/release/corten-bench"
 cluster="" peers=""
 for i in 1 2 3; do
     cluster+="${cluster:+,}m$i=http://127.0.0.1:2380$i"

@@ -132,6 +132,17 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &["corten"],
         dev: &["corten", "corten-base", "corten-proto"],
     },
+    // Starts the servers as binaries instead of linking them: it builds fast and can measure any build.
+    Edges {
+        name: "corten-bench",
+        normal: &["corten-base", "corten-proto", "corten-store-core"],
+        dev: &[],
+    },
+    Edges {
+        name: "corten-e2e-upstream",
+        normal: &[],
+        dev: &["corten-base", "corten-api", "corten-bench"],
+    },
     Edges {
         name: "xtask",
         normal: &[],

@@ -12,35 +12,36 @@ use corten_base::tasks::{TaskKind, spawn};
 
 use super::client::{Call, Client, Connection, Format, Target};
 use super::objects::CREATED;
-use super::report::{Outcome, Tally, say};
 use super::requests::create_config_map;
-use super::servers::Side;
-use super::stalls::{self, Timed, Writes};
+use super::servers::ControlPlane;
+use super::stalls::{self, TimedTally, Writes};
+use crate::harness::report::print_line;
+use crate::harness::stats::{Outcome, Tally};
 
 /// Tasks that create, each with a pause after each: at most 160 a second together.
 const WRITERS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(50);
 const CREATED_BYTES: usize = 1024;
 /// A tenth of the processor time of others when all want it.
-const CROWD_NICE: i32 = 10;
+const READER_NICE: i32 = 10;
 /// Before all others.
-const FIRST_NICE: i32 = -20;
+const WRITER_NICE: i32 = -20;
 /// Between two looks at memory.
 const SAMPLE: Duration = Duration::from_millis(500);
 /// Watched after the storm: does memory come back?
 const AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Storm {
+pub(crate) struct Burst {
     /// Each on a connection of its own.
     pub(crate) readers: usize,
     pub(crate) path: String,
     /// So long, after as long a calm.
-    pub(crate) lasts: Duration,
+    pub(crate) duration: Duration,
 }
 
 /// What a storm gave.
-pub(crate) struct Weather {
+pub(crate) struct BurstOutcome {
     pub(crate) lists: Outcome,
     /// In the calm and in the storm.
     pub(crate) creates: [Writes; 2],
@@ -50,33 +51,33 @@ pub(crate) struct Weather {
     pub(crate) resident: Vec<f64>,
 }
 
-pub(crate) async fn run(side: &Side, storm: &Storm) -> Result<Weather> {
-    let used = || anyhow::Ok((side.api.cpu_seconds()?, side.store.cpu_seconds()?));
-    let calm = writes(side.controller.clone(), Instant::now() + storm.lasts).await?;
+pub(crate) async fn run(plane: &ControlPlane, burst: &Burst) -> Result<BurstOutcome> {
+    let used = || anyhow::Ok((plane.api.cpu_seconds()?, plane.store.cpu_seconds()?));
+    let baseline = writes(plane.controller.clone(), Instant::now() + burst.duration).await?;
     let before = used()?;
     let began = Instant::now();
-    let until = began + storm.lasts;
-    let crowd = crowd()?;
-    let lists = crowd.spawn(read_all(side.bench.clone(), storm.clone(), until));
-    let creates = writes(side.controller.clone(), until);
+    let until = began + burst.duration;
+    let reader_runtime = reader_runtime()?;
+    let lists = reader_runtime.spawn(read_all(plane.bench.clone(), burst.clone(), until));
+    let creates = writes(plane.controller.clone(), until);
     let creates = spawn("writers", TaskKind::Background, creates);
     let mut resident = Vec::new();
     let mut timer = tokio::time::interval(SAMPLE);
     while !creates.is_finished() || !lists.is_finished() {
         timer.tick().await;
-        resident.push(side.api.resident_mib()?);
+        resident.push(plane.api.resident_mib()?);
     }
     let took = began.elapsed();
     let after = used()?;
-    let creates = [calm, creates.await??];
+    let creates = [baseline, creates.await??];
     let lists = lists.await??;
-    crowd.shutdown_background();
+    reader_runtime.shutdown_background();
     let over = Instant::now() + AFTER;
     while Instant::now() < over {
         timer.tick().await;
-        resident.push(side.api.resident_mib()?);
+        resident.push(plane.api.resident_mib()?);
     }
-    Ok(Weather {
+    Ok(BurstOutcome {
         lists: lists.done(took),
         creates,
         cpu: (after.0 - before.0, after.1 - before.1),
@@ -85,25 +86,23 @@ pub(crate) async fn run(side: &Side, storm: &Storm) -> Result<Weather> {
 }
 
 /// Threads for a crowd of clients, which give way to everybody else on the machine.
-pub(crate) fn crowd() -> Result<tokio::runtime::Runtime> {
-    let give_way = || {
-        if let Err(error) = rustix::process::setpriority_process(None, CROWD_NICE) {
-            say(&format!(
-                "the crowd has the priority of the servers: {error}"
-            ));
+pub(crate) fn reader_runtime() -> Result<tokio::runtime::Runtime> {
+    let lower_priority = || {
+        if let Err(error) = rustix::process::setpriority_process(None, READER_NICE) {
+            print_line(&format!("cannot lower the readers' priority: {error}"));
         }
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .on_thread_start(give_way)
+        .on_thread_start(lower_priority)
         .build()?;
     Ok(runtime)
 }
 
-async fn read_all(target: Target, storm: Storm, until: Instant) -> Result<Tally> {
-    let readers = target.client(storm.readers).await?;
-    let path: Arc<str> = storm.path.into();
-    let tasks: Vec<_> = (0..storm.readers)
+async fn read_all(target: Target, burst: Burst, until: Instant) -> Result<Tally> {
+    let readers = target.client(burst.readers).await?;
+    let path: Arc<str> = burst.path.into();
+    let tasks: Vec<_> = (0..burst.readers)
         .map(|number| read(readers.at(number), Arc::clone(&path), until))
         .map(|work| spawn("reader", TaskKind::Background, work))
         .collect();
@@ -115,15 +114,15 @@ async fn read_all(target: Target, storm: Storm, until: Instant) -> Result<Tally>
 }
 
 async fn writes(controller: Target, until: Instant) -> Result<Writes> {
-    let stalls = stalls::Watch::begin()?;
+    let stalls = stalls::Detector::begin()?;
     let writes = tokio::task::spawn_blocking(move || write_all(&controller, until));
-    Ok(stalls.judge(writes.await??))
+    Ok(stalls.classify(writes.await??))
 }
 
-fn write_all(controller: &Target, until: Instant) -> Result<Timed> {
-    apart(controller, WRITERS, async |client| {
+fn write_all(controller: &Target, until: Instant) -> Result<TimedTally> {
+    on_priority_thread(controller, WRITERS, async |client| {
         let writers = (0..WRITERS).map(|number| write(client.at(number), until));
-        let mut all = Timed::default();
+        let mut all = TimedTally::default();
         for writes in futures::future::join_all(writers).await {
             all.add(writes);
         }
@@ -132,14 +131,14 @@ fn write_all(controller: &Target, until: Instant) -> Result<Timed> {
 }
 
 /// Does something with connections of its own on a thread of its own, which goes before all others; blocks until then.
-pub(crate) fn apart<T: Send>(
+pub(crate) fn on_priority_thread<T: Send>(
     target: &Target,
     connections: usize,
     work: impl AsyncFnOnce(Client) -> Result<T> + Send,
 ) -> Result<T> {
     let first = || {
-        if let Err(error) = rustix::process::setpriority_process(None, FIRST_NICE) {
-            say(&format!("writes wait for processors too: {error}"));
+        if let Err(error) = rustix::process::setpriority_process(None, WRITER_NICE) {
+            print_line(&format!("cannot raise the writers' priority: {error}"));
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -156,17 +155,17 @@ async fn read(connection: Connection, path: Arc<str>, until: Instant) -> Tally {
         let began = Instant::now();
         let call = Call::get(path.to_string(), Format::Json);
         let result = connection.drain(call).await;
-        tally.note(began.elapsed(), &result);
+        tally.record(began.elapsed(), &result);
     }
     tally
 }
 
-async fn write(connection: Connection, until: Instant) -> Timed {
-    let mut writes = Timed::default();
+async fn write(connection: Connection, until: Instant) -> TimedTally {
+    let mut writes = TimedTally::default();
     while Instant::now() < until {
         let began = Instant::now();
         let result = create_config_map(&connection, CREATED, CREATED_BYTES).await;
-        writes.note(began, began.elapsed(), &result);
+        writes.record(began, began.elapsed(), &result);
         tokio::time::sleep(PAUSE).await;
     }
     writes

@@ -13,7 +13,6 @@ use std::task::{Context, Poll};
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
-use corten_base::tls::{self, TlsFiles};
 use http::{Method, Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -34,7 +33,7 @@ const READ_BYTES: usize = 64 << 10;
 
 /// What an answer shall look like.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Format {
+pub enum Format {
     Json,
     /// Go's client asks for gzip unless told otherwise; both servers then compress what is larger than 128 KiB.
     JsonGzip,
@@ -59,7 +58,7 @@ impl Format {
 }
 
 /// A request as the loads make it.
-pub(crate) struct Call {
+pub struct Call {
     method: Method,
     path: String,
     format: Format,
@@ -68,7 +67,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    pub(crate) fn get(path: String, format: Format) -> Self {
+    pub fn get(path: String, format: Format) -> Self {
         Self {
             method: Method::GET,
             path,
@@ -78,11 +77,11 @@ impl Call {
         }
     }
 
-    pub(crate) fn delete(path: String) -> Self {
+    pub fn delete(path: String) -> Self {
         Self::with_body(Method::DELETE, path, "", Bytes::new())
     }
 
-    pub(crate) fn post(path: String, body: Bytes) -> Self {
+    pub fn post(path: String, body: Bytes) -> Self {
         Self::with_body(Method::POST, path, "application/json", body)
     }
 
@@ -90,7 +89,7 @@ impl Call {
         Self::with_body(Method::PUT, path, "application/json", body)
     }
 
-    pub(crate) fn merge_patch(path: String, body: Bytes) -> Self {
+    pub fn merge_patch(path: String, body: Bytes) -> Self {
         Self::with_body(Method::PATCH, path, "application/merge-patch+json", body)
     }
 
@@ -114,14 +113,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(crate) fn new(port: u16, files: &TlsFiles, wire: Arc<AtomicU64>) -> Result<Self> {
-        let mut tls = rustls::ClientConfig::clone(&*tls::client_config(files)?);
-        tls.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self {
-            port,
-            tls: Arc::new(tls),
-            wire,
-        })
+    pub(crate) fn new(port: u16, tls: Arc<rustls::ClientConfig>, wire: Arc<AtomicU64>) -> Self {
+        Self { port, tls, wire }
     }
 
     pub(crate) async fn connect(&self) -> Result<Connection> {
@@ -172,7 +165,7 @@ impl Client {
 }
 
 #[derive(Clone)]
-pub(crate) struct Connection {
+pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     authority: Arc<str>,
 }
@@ -181,12 +174,12 @@ impl Connection {
     /// The answer's head, once it says success; the body comes as a stream.
     pub(crate) async fn open(&self, call: Call) -> Result<Response<Incoming>> {
         let path = call.path.clone();
-        let answer = self.send(call).await?;
-        if answer.status().is_success() {
-            return Ok(answer);
+        let response = self.send(call).await?;
+        if response.status().is_success() {
+            return Ok(response);
         }
-        let status = answer.status();
-        let body = answer.into_body().collect().await?.to_bytes();
+        let status = response.status();
+        let body = response.into_body().collect().await?.to_bytes();
         let text: String = String::from_utf8_lossy(&body)
             .chars()
             .take(SHOWN_CHARS)
@@ -195,10 +188,10 @@ impl Connection {
     }
 
     /// The answer whatever it says: code and body.
-    pub(crate) async fn ask(&self, call: Call) -> Result<(u16, Bytes)> {
-        let answer = self.send(call).await?;
-        let code = answer.status().as_u16();
-        Ok((code, answer.into_body().collect().await?.to_bytes()))
+    pub async fn fetch(&self, call: Call) -> Result<(u16, Bytes)> {
+        let response = self.send(call).await?;
+        let code = response.status().as_u16();
+        Ok((code, response.into_body().collect().await?.to_bytes()))
     }
 
     async fn send(&self, call: Call) -> Result<Response<Incoming>> {
@@ -218,7 +211,7 @@ impl Connection {
     }
 
     /// Sends a request as it is, whose address is a path.
-    pub(crate) async fn exact(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Bytes>> {
+    pub async fn send_raw(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Bytes>> {
         *request.uri_mut() = format!("https://{}{}", self.authority, request.uri()).parse()?;
         let (head, body) = self.exchange(request).await?.into_parts();
         Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
@@ -231,9 +224,9 @@ impl Connection {
     }
 
     /// The whole answer in memory.
-    pub(crate) async fn call(&self, call: Call) -> Result<Bytes> {
-        let answer = self.open(call).await?;
-        Ok(answer.into_body().collect().await?.to_bytes())
+    pub async fn call(&self, call: Call) -> Result<Bytes> {
+        let response = self.open(call).await?;
+        Ok(response.into_body().collect().await?.to_bytes())
     }
 
     /// Reads an answer to its end without keeping it; returns its size.
@@ -256,7 +249,7 @@ pub(crate) fn quoted<'a>(json: &'a [u8], name: &str) -> Option<&'a str> {
 
 /// The resourceVersion of an object or a list: the first in its text.
 pub(crate) fn resource_version(json: &[u8]) -> Result<&str> {
-    quoted(json, "resourceVersion").context("an answer without resourceVersion")
+    quoted(json, "resourceVersion").context("a response without resourceVersion")
 }
 
 /// A socket that counts.

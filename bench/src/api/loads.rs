@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::burst::Burst;
 use super::client::Format;
 use super::objects::{BIG, CREATED, POD_COUNT};
-use super::requests::{Op, Shape, config_maps_path, pods_path};
-use super::storm::Storm;
-use super::watch::Fan;
+use super::requests::{LoadSpec, Op, config_maps_path, pods_path};
+use super::watch::FanOut;
 
 /// Bytes of a large ConfigMap.
 pub(crate) const BIG_BYTES: usize = 10 << 10;
@@ -25,11 +25,11 @@ pub(crate) struct Scenario {
 }
 
 pub(crate) enum Work {
-    Requests(Shape),
+    Requests(LoadSpec),
     /// Creates of large ConfigMaps.
-    Big(Shape),
-    Watch(Fan),
-    Storm(Storm),
+    Big(LoadSpec),
+    Watch(FanOut),
+    Burst(Burst),
 }
 
 /// What has to be there before.
@@ -45,7 +45,7 @@ pub(crate) fn all(percent: usize) -> Vec<Scenario> {
     let mut all = single_objects(percent);
     all.extend(lists(percent));
     all.extend(watchers(percent));
-    all.extend(storms(percent));
+    all.extend(bursts(percent));
     all.extend(large(percent));
     all
 }
@@ -58,7 +58,7 @@ fn load(name: &str, op: Op, clients: usize, total: usize, needs: Needs) -> Scena
     let plural = if clients == 1 { "" } else { "s" };
     Scenario {
         name: format!("{name}, {clients} client{plural}"),
-        work: Work::Requests(Shape {
+        work: Work::Requests(LoadSpec {
             op,
             clients,
             total: total.max(clients),
@@ -161,7 +161,7 @@ fn watchers(percent: usize) -> Vec<Scenario> {
         let changes = scaled(changes, percent).max(10);
         Scenario {
             name: format!("event to each of {watchers} watchers, {changes} changes at 100/s"),
-            work: Work::Watch(Fan {
+            work: Work::Watch(FanOut {
                 watchers,
                 changes,
                 pause: CHANGE_PAUSE,
@@ -172,22 +172,22 @@ fn watchers(percent: usize) -> Vec<Scenario> {
     vec![fan(1_000, 1_000), fan(10_000, 300)]
 }
 
-fn storms(percent: usize) -> Vec<Scenario> {
+fn bursts(percent: usize) -> Vec<Scenario> {
     let path = pods_path();
-    let lasts = Duration::from_millis(u64::try_from(300 * percent).unwrap_or(u64::MAX));
-    let storm = |how, path: String| Scenario {
-        name: format!("storm of {READERS} parallel lists of {POD_COUNT} pods, JSON, {how}"),
-        work: Work::Storm(Storm {
+    let duration = Duration::from_millis(u64::try_from(300 * percent).unwrap_or(u64::MAX));
+    let burst = |how, path: String| Scenario {
+        name: format!("burst of {READERS} parallel lists of {POD_COUNT} pods, JSON, {how}"),
+        work: Work::Burst(Burst {
             readers: READERS,
             path,
-            lasts: lasts.max(Duration::from_secs(3)),
+            duration: duration.max(Duration::from_secs(3)),
         }),
         needs: Needs::Pods,
     };
     let cached = format!("{path}?resourceVersion=0");
     vec![
-        storm("resourceVersion=0", cached),
-        storm("consistent", path),
+        burst("resourceVersion=0", cached),
+        burst("consistent", path),
     ]
 }
 
@@ -195,7 +195,7 @@ fn large(percent: usize) -> Vec<Scenario> {
     let count = scaled(BIG_COUNT, percent).max(MANY);
     let create = Scenario {
         name: format!("create {count} ConfigMaps 10 KiB, {MANY} clients"),
-        work: Work::Big(Shape {
+        work: Work::Big(LoadSpec {
             op: Op::CreateConfigMap(BIG, BIG_BYTES),
             clients: MANY,
             total: count,

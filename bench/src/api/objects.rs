@@ -11,11 +11,11 @@ pub(crate) const PODS: &str = "pods";
 pub(crate) const CREATED: &str = "created";
 /// Large ConfigMaps that are listed, and those of later turns, which are not.
 pub(crate) const BIG: &str = "big";
-pub(crate) const BIG_SPARE: &str = "big-spare";
+pub(crate) const BIG_UNLISTED: &str = "big-spare";
 /// ConfigMaps that watchers are told of.
 pub(crate) const WATCHED: &str = "watched";
 pub(crate) const LEASES: &str = "leases";
-pub(crate) const NAMESPACES: [&str; 6] = [PODS, CREATED, BIG, BIG_SPARE, WATCHED, LEASES];
+pub(crate) const NAMESPACES: [&str; 6] = [PODS, CREATED, BIG, BIG_UNLISTED, WATCHED, LEASES];
 
 /// Pods that are listed.
 pub(crate) const POD_COUNT: usize = 10_000;
@@ -27,9 +27,9 @@ pub(crate) const WATCHED_COUNT: usize = 100;
 const WORDS: usize = 1024;
 
 /// Numbers that look like chance and are the same in every run.
-struct Chance(u64);
+struct Lcg(u64);
 
-impl Chance {
+impl Lcg {
     /// Below 2 to the power of `bits`.
     fn next(&mut self, bits: u32) -> usize {
         // Knuth's multiplier; the high bits are the good ones.
@@ -43,10 +43,10 @@ impl Chance {
 
 static VOCABULARY: LazyLock<Vec<String>> = LazyLock::new(|| {
     const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyzaeinrt";
-    let mut chance = Chance(1);
+    let mut rng = Lcg(1);
     let mut word = || {
-        let letters = 3 + chance.next(3);
-        let letter = |_| char::from(LETTERS[chance.next(5)]);
+        let letters = 3 + rng.next(3);
+        let letter = |_| char::from(LETTERS[rng.next(5)]);
         (0..letters).map(letter).collect()
     };
     (0..WORDS).map(|_| word()).collect()
@@ -57,11 +57,11 @@ fn text(name: &str, bytes: usize) -> String {
     let seed = name.bytes().fold(7, |seed: u64, byte| {
         seed.wrapping_mul(31).wrapping_add(byte.into())
     });
-    let mut chance = Chance(seed);
+    let mut rng = Lcg(seed);
     let mut text = String::with_capacity(bytes + 16);
     while text.len() < bytes {
-        text.push_str(&VOCABULARY[chance.next(10)]);
-        text.push(if chance.next(2) == 0 { ':' } else { ' ' });
+        text.push_str(&VOCABULARY[rng.next(10)]);
+        text.push(if rng.next(2) == 0 { ':' } else { ' ' });
     }
     text.truncate(bytes);
     text

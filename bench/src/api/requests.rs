@@ -9,7 +9,7 @@ use corten_base::tasks::{TaskKind, spawn};
 
 use super::client::{Call, Client, Connection, Format, quoted, resource_version};
 use super::objects::{self, LEASES, PODS};
-use super::report::{Outcome, Tally};
+use crate::harness::stats::{Outcome, Tally};
 
 /// Objects of a page, as Kubernetes' clients ask for them.
 const PAGE: usize = 500;
@@ -42,7 +42,7 @@ pub(crate) enum Op {
 
 /// How much of what.
 #[derive(Clone, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct LoadSpec {
     pub(crate) op: Op,
     pub(crate) clients: usize,
     /// Requests in all.
@@ -58,17 +58,17 @@ pub(crate) fn config_maps_path(namespace: &str) -> String {
 }
 
 /// Runs the load over these connections.
-pub(crate) async fn measure(client: &Client, shape: &Shape) -> Result<Outcome> {
+pub(crate) async fn measure(client: &Client, spec: &LoadSpec) -> Result<Outcome> {
     let next = Arc::new(AtomicUsize::new(0));
-    let mut workers = Vec::with_capacity(shape.clients);
-    for number in 0..shape.clients {
-        workers.push(Worker::open(client.at(number), &shape.op, number).await?);
+    let mut workers = Vec::with_capacity(spec.clients);
+    for number in 0..spec.clients {
+        workers.push(Worker::open(client.at(number), &spec.op, number).await?);
     }
     let began = Instant::now();
     let tasks: Vec<_> = workers
         .into_iter()
         .map(|worker| {
-            let work = worker.run(Arc::clone(&next), shape.total);
+            let work = worker.run(Arc::clone(&next), spec.total);
             spawn("client", TaskKind::Background, work)
         })
         .collect();
@@ -108,7 +108,7 @@ impl Worker {
             }
             let began = Instant::now();
             let result = self.once(turn).await;
-            tally.note(began.elapsed(), &result);
+            tally.record(began.elapsed(), &result);
         }
     }
 
@@ -167,8 +167,8 @@ impl Worker {
         let (name, version) = self.lease.as_mut().context("opened for this")?;
         let body = objects::lease(name, version, turn);
         let call = Call::put(format!("{}/{name}", leases_path()), body);
-        let answer = self.connection.call(call).await?;
-        resource_version(&answer)?.clone_into(version);
+        let response = self.connection.call(call).await?;
+        resource_version(&response)?.clone_into(version);
         Ok(())
     }
 }
@@ -192,14 +192,14 @@ fn leases_path() -> String {
 async fn own_lease(connection: &Connection, number: usize) -> Result<(String, String)> {
     let name = format!("node-{number:05}");
     let path = format!("{}/{name}", leases_path());
-    let answer = match connection.call(Call::get(path, Format::Json)).await {
+    let response = match connection.call(Call::get(path, Format::Json)).await {
         Ok(found) => found,
         Err(_) => {
             let body = objects::lease(&name, "", 0);
             connection.call(Call::post(leases_path(), body)).await?
         }
     };
-    let version = resource_version(&answer)?.to_owned();
+    let version = resource_version(&response)?.to_owned();
     Ok((name, version))
 }
 

@@ -7,18 +7,18 @@ use bytes::Bytes;
 
 use super::client::{Call, Connection, Format};
 use super::objects::{self, BIG, NAMESPACES};
-use super::report::Outcome;
-use super::requests::{Op, Shape, config_maps_path, measure, pods_path};
-use super::servers::Side;
+use super::requests::{LoadSpec, Op, config_maps_path, measure, pods_path};
+use super::servers::ControlPlane;
+use crate::harness::stats::Outcome;
 
 /// Until a new right is seen by the authorizer.
-const RIGHTS_IN: Duration = Duration::from_secs(30);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Creates under way at once while objects are made.
 const FILLERS: usize = 32;
 
 /// Namespaces, service accounts, roles.
-pub(crate) async fn prepare(side: &Side) -> Result<()> {
-    let admin = side.admin.connect().await?;
+pub(crate) async fn prepare(plane: &ControlPlane) -> Result<()> {
+    let admin = plane.admin.connect().await?;
     let create = async |path: &str, body: Bytes| {
         let made = admin.call(Call::post(path.to_owned(), body)).await;
         // Upstream's server is ready before all is there that its own namespaces' admission reads.
@@ -38,12 +38,12 @@ pub(crate) async fn prepare(side: &Side) -> Result<()> {
         let body = objects::config_map(&objects::watched_name(number), 64);
         create(&config_maps_path(objects::WATCHED), body).await?;
     }
-    allowed(&side.client.at(0)).await
+    allowed(&plane.client.at(0)).await
 }
 
 /// Waits until the loads' user may list.
 async fn allowed(connection: &Connection) -> Result<()> {
-    let until = Instant::now() + RIGHTS_IN;
+    let until = Instant::now() + SYNC_TIMEOUT;
     loop {
         match connection.call(Call::get(pods_path(), Format::Json)).await {
             Ok(_) => return Ok(()),
@@ -54,40 +54,40 @@ async fn allowed(connection: &Connection) -> Result<()> {
 }
 
 /// The pods that are read, patched and listed; each has a node.
-pub(crate) async fn pods(side: &mut Side) -> Result<()> {
-    if std::mem::replace(&mut side.has_pods, true) {
+pub(crate) async fn pods(plane: &mut ControlPlane) -> Result<()> {
+    if std::mem::replace(&mut plane.has_pods, true) {
         return Ok(());
     }
-    fill(side, Op::FillPod, objects::POD_COUNT).await?;
+    fill(plane, Op::FillPod, objects::POD_COUNT).await?;
     let list = Call::get(format!("{}?resourceVersion=0", pods_path()), Format::Json);
     // A cache may lag a moment; the list is what the loads measure, so it has to be whole before.
-    let until = Instant::now() + RIGHTS_IN;
-    let mut found = items(&side.client.at(0).call(list).await?)?;
+    let until = Instant::now() + SYNC_TIMEOUT;
+    let mut found = items(&plane.client.at(0).call(list).await?)?;
     while found < objects::POD_COUNT && Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let list = Call::get(pods_path(), Format::Json);
-        found = items(&side.client.at(0).call(list).await?)?;
+        found = items(&plane.client.at(0).call(list).await?)?;
     }
     ensure!(found == objects::POD_COUNT, "{found} pods in the list");
     Ok(())
 }
 
 /// Large ConfigMaps to list, unless a load has made them.
-pub(crate) async fn big(side: &mut Side, count: usize, bytes: usize) -> Result<()> {
-    if side.big == 0 {
-        fill(side, Op::CreateConfigMap(BIG, bytes), count).await?;
-        side.big = count;
+pub(crate) async fn big(plane: &mut ControlPlane, count: usize, bytes: usize) -> Result<()> {
+    if plane.big == 0 {
+        fill(plane, Op::CreateConfigMap(BIG, bytes), count).await?;
+        plane.big = count;
     }
     Ok(())
 }
 
-async fn fill(side: &Side, op: Op, total: usize) -> Result<()> {
-    let shape = Shape {
+async fn fill(plane: &ControlPlane, op: Op, total: usize) -> Result<()> {
+    let spec = LoadSpec {
         op,
         clients: FILLERS,
         total,
     };
-    let made: Outcome = measure(&side.client, &shape).await?;
+    let made: Outcome = measure(&plane.client, &spec).await?;
     let first = made.first_failure().unwrap_or_default();
     ensure!(made.failures() == 0, "cannot fill: {first}");
     Ok(())

@@ -11,34 +11,35 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-use super::report::{Outcome, Tally, say};
+use crate::harness::report::print_line;
+use crate::harness::stats::{Outcome, Tally};
 
 /// A thread on each processor looks at the clock this often.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const TICK: Duration = Duration::from_millis(1);
 /// One that comes this much later was held up by more than other threads.
 const LATE: Duration = Duration::from_millis(10);
 /// Before all others.
-const WATCH_NICE: i32 = -20;
+const DETECTOR_NICE: i32 = -20;
 
 type Span = (Instant, Duration);
 
 /// Requests and when they were.
 #[derive(Default)]
-pub(crate) struct Timed {
+pub(crate) struct TimedTally {
     tally: Tally,
     /// Of those that succeeded.
     spans: Vec<Span>,
 }
 
-impl Timed {
-    pub(crate) fn note<T>(&mut self, began: Instant, took: Duration, result: &Result<T>) {
-        self.tally.note(took, result);
+impl TimedTally {
+    pub(crate) fn record<T>(&mut self, began: Instant, took: Duration, result: &Result<T>) {
+        self.tally.record(took, result);
         if result.is_ok() {
             self.spans.push((began, took));
         }
     }
 
-    pub(crate) fn add(&mut self, other: Timed) {
+    pub(crate) fn add(&mut self, other: TimedTally) {
         self.tally.add(other.tally);
         self.spans.extend(other.spans);
     }
@@ -51,19 +52,19 @@ pub(crate) struct Writes {
 }
 
 /// Looks out for standstills until it is asked what it saw.
-pub(crate) struct Watch {
+pub(crate) struct Detector {
     over: Arc<AtomicBool>,
     threads: Vec<JoinHandle<Vec<Span>>>,
     began: Instant,
 }
 
-impl Watch {
+impl Detector {
     pub(crate) fn begin() -> Result<Self> {
         let over = Arc::new(AtomicBool::new(false));
         let threads = (0..thread::available_parallelism()?.get())
-            .map(|processor| {
+            .map(|cpu| {
                 let over = Arc::clone(&over);
-                thread::spawn(move || look_on(processor, &over))
+                thread::spawn(move || detect_on(cpu, &over))
             })
             .collect();
         Ok(Self {
@@ -74,7 +75,7 @@ impl Watch {
     }
 
     /// Parts the requests of this time.
-    pub(crate) fn judge(self, writes: Timed) -> Writes {
+    pub(crate) fn classify(self, writes: TimedTally) -> Writes {
         let took = self.began.elapsed();
         self.over.store(true, Ordering::Relaxed);
         let seen = self.threads.into_iter().filter_map(|one| one.join().ok());
@@ -82,11 +83,11 @@ impl Watch {
         let touched = |(began, took): &Span| {
             stalls
                 .iter()
-                .any(|(from, held)| *began < *from + *held && *from < *began + *took)
+                .any(|(from, length)| *began < *from + *length && *from < *began + *took)
         };
         let mut undisturbed = Tally::default();
         for span in writes.spans.iter().filter(|span| !touched(span)) {
-            undisturbed.note(span.1, &Ok(()));
+            undisturbed.record(span.1, &Ok(()));
         }
         Writes {
             all: writes.tally.done(took),
@@ -95,19 +96,19 @@ impl Watch {
     }
 }
 
-fn look_on(processor: usize, over: &AtomicBool) -> Vec<Span> {
+fn detect_on(cpu: usize, over: &AtomicBool) -> Vec<Span> {
     let mut only = CpuSet::new();
-    only.set(processor);
-    let bound = sched_setaffinity(None, &only);
-    let first = bound.and_then(|()| rustix::process::setpriority_process(None, WATCH_NICE));
+    only.set(cpu);
+    let pinned = sched_setaffinity(None, &only);
+    let first = pinned.and_then(|()| rustix::process::setpriority_process(None, DETECTOR_NICE));
     if let Err(error) = first {
-        say(&format!("standstills are not told apart: {error}"));
+        print_line(&format!("cannot detect machine stalls: {error}"));
         return Vec::new();
     }
     let mut stalls = Vec::new();
     let mut last = Instant::now();
     while !over.load(Ordering::Relaxed) {
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(TICK);
         let late = last.elapsed();
         if late > LATE {
             stalls.push((last, late));

@@ -1,7 +1,9 @@
 //! The tables: a row per load and side with ratios of ours to theirs, and memory over time.
 
-use super::report::{Outcome, count, median, say};
-use super::servers::{Kind, Side};
+use super::servers::ControlPlane;
+use crate::harness::Side;
+use crate::harness::report::{Column, Sample, print_line};
+use crate::harness::stats::{Outcome, count};
 
 /// Rows of a table over time; more samples are thinned.
 const TIME_ROWS: usize = 24;
@@ -18,94 +20,47 @@ pub(crate) struct Turn {
     pub(crate) store_peak: f64,
 }
 
-impl Turn {
-    /// Microseconds of processor time for each request that succeeded.
-    fn micros(&self, seconds: f64) -> f64 {
-        seconds * 1e6 / self.each()
-    }
+impl Sample for Turn {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("per s", |t| t.outcome.rate()),
+        ("p50 ms", |t| t.outcome.millis(500)),
+        ("p99 ms", |t| t.outcome.millis(990)),
+        ("CPU µs", |t| t.outcome.per_request(t.api_cpu * 1e6)),
+        ("store CPU µs", |t| {
+            t.outcome.per_request(t.store_cpu * 1e6)
+        }),
+        ("client CPU µs", |t| {
+            t.outcome.per_request(t.load_cpu * 1e6)
+        }),
+        ("wire B", |t| t.outcome.per_request(t.wire)),
+        ("peak MiB", |t| t.api_peak),
+        ("store peak MiB", |t| t.store_peak),
+    ];
+    const PEER: &'static str = "kube-apiserver";
 
-    fn each(&self) -> f64 {
-        count(self.outcome.requests()).max(1.0)
-    }
-}
-
-pub(crate) fn head() {
-    say(
-        "\n| load | side | per s | ratio | p50 ms | p99 ms | API CPU µs | ratio | store CPU µs | load's CPU µs | wire B | API peak MiB | ratio | store peak MiB |",
-    );
-    say("|---|---|---|---|---|---|---|---|---|---|---|---|---|---|");
-}
-
-/// Prints a row per side; each figure is the median of its turns.
-pub(crate) fn rows(name: &str, measured: &[(Kind, Vec<Turn>)]) {
-    let of = |turns: &[Turn], figure: &dyn Fn(&Turn) -> f64| {
-        let values = turns.iter().map(figure).collect();
-        median(values)
-    };
-    let theirs = measured.iter().find(|(kind, _)| *kind == Kind::Theirs);
-    for (kind, turns) in measured {
-        let ratio = |figure: &dyn Fn(&Turn) -> f64| match (kind, theirs) {
-            (Kind::Ours, Some((_, theirs))) if of(theirs, figure) > 0.0 => {
-                format!("{:.2}", of(turns, figure) / of(theirs, figure))
-            }
-            _ => String::new(),
-        };
-        let failures: u64 = turns.iter().map(|turn| turn.outcome.failures()).sum();
-        let failed = match failures {
-            0 => String::new(),
-            some => format!(" ({some} failed)"),
-        };
-        let (rate, cpu) = (
-            |turn: &Turn| turn.outcome.rate(),
-            |turn: &Turn| turn.micros(turn.api_cpu),
-        );
-        let peak = |turn: &Turn| turn.api_peak;
-        say(&format!(
-            "| {name}{failed} | {} | {} | {} | {:.2} | {:.2} | {:.0} | {} | {:.0} | {:.0} | {:.0} | {:.0} | {} | {:.0} |",
-            kind.name(),
-            short(of(turns, &rate)),
-            ratio(&rate),
-            of(turns, &|turn| turn.outcome.millis(500)),
-            of(turns, &|turn| turn.outcome.millis(990)),
-            of(turns, &cpu),
-            ratio(&cpu),
-            of(turns, &|turn| turn.micros(turn.store_cpu)),
-            of(turns, &|turn| turn.micros(turn.load_cpu)),
-            of(turns, &|turn| turn.wire / turn.each()),
-            of(turns, &peak),
-            ratio(&peak),
-            of(turns, &|turn| turn.store_peak),
-        ));
-    }
-}
-
-/// Whole lists are few a second, events many.
-fn short(rate: f64) -> String {
-    if rate < 100.0 {
-        format!("{rate:.1}")
-    } else {
-        format!("{rate:.0}")
+    fn outcome(&self) -> &Outcome {
+        &self.outcome
     }
 }
 
 /// Resident sizes of the API servers over a storm's time, two samples a second.
-pub(crate) fn over_time(name: &str, sides: &[(Kind, Vec<f64>)]) {
-    let names: Vec<&str> = sides.iter().map(|(kind, _)| kind.name()).collect();
-    say(&format!(
+pub(crate) fn over_time(name: &str, planes: &[(Side, Vec<f64>)]) {
+    let names: Vec<&str> = planes.iter().map(|(side, _)| side.name()).collect();
+    print_line(&format!(
         "\n{name}: resident MiB of the API server; the last 5 s are after it\n"
     ));
-    say(&format!("| s | {} |", names.join(" | ")));
-    say(&format!("|---|{}", "---|".repeat(names.len())));
-    let samples = sides.iter().map(|(_, all)| all.len()).max().unwrap_or(0);
+    print_line(&format!("| s | {} |", names.join(" | ")));
+    print_line(&format!("|---|{}", "---|".repeat(names.len())));
+    let samples = planes.iter().map(|(_, all)| all.len()).max().unwrap_or(0);
     for at in (0..samples).step_by(samples.div_ceil(TIME_ROWS).max(1)) {
-        let cells: Vec<String> = sides
+        let cells: Vec<String> = planes
             .iter()
             .map(|(_, all)| {
                 let resident = all.get(at).map(|mib| format!("{mib:.0}"));
                 resident.unwrap_or_default()
             })
             .collect();
-        say(&format!(
+        print_line(&format!(
             "| {:.1} | {} |",
             count(at) / 2.0,
             cells.join(" | ")
@@ -114,13 +69,13 @@ pub(crate) fn over_time(name: &str, sides: &[(Kind, Vec<f64>)]) {
 }
 
 /// Resident sizes now.
-pub(crate) fn memory(when: &str, sides: &[Side]) -> anyhow::Result<()> {
-    for side in sides {
-        say(&format!(
+pub(crate) fn memory(when: &str, planes: &[ControlPlane]) -> anyhow::Result<()> {
+    for plane in planes {
+        print_line(&format!(
             "{} {when}: API server {:.0} MiB resident, store {:.0} MiB",
-            side.kind.name(),
-            side.api.resident_mib()?,
-            side.store.resident_mib()?
+            plane.side.name(),
+            plane.api.resident_mib()?,
+            plane.store.resident_mib()?
         ));
     }
     Ok(())

@@ -15,13 +15,13 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::sync::watch;
 
+use super::burst;
 use super::client::{Call, Client, Connection, Format, Target, quoted, resource_version};
 use super::objects;
-use super::report::{Outcome, Tally, micros};
 use super::requests::config_maps_path;
-use super::servers::Side;
-use super::stalls::{self, Timed, Writes};
-use super::storm;
+use super::servers::ControlPlane;
+use super::stalls::{self, TimedTally, Writes};
+use crate::harness::stats::{Outcome, Tally, micros};
 
 /// The field whose changes are counted.
 const SEQUENCE: &str = "seq";
@@ -32,19 +32,19 @@ const WRITERS: usize = 8;
 /// Watches that are opened at the same time.
 const OPENED_AT_ONCE: usize = 50;
 /// After the last change; what has not come by then counts as lost.
-const PATIENCE: Duration = Duration::from_secs(120);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Until memory after opening has settled.
 const SETTLE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Fan {
+pub(crate) struct FanOut {
     pub(crate) watchers: usize,
     pub(crate) changes: usize,
     pub(crate) pause: Duration,
 }
 
 /// What a fan-out gave.
-pub(crate) struct Fanned {
+pub(crate) struct FanOutOutcome {
     /// Delays from before a change was asked for to its event at a watcher.
     pub(crate) events: Outcome,
     /// What the changes themselves took: in the calm before, and these.
@@ -52,36 +52,36 @@ pub(crate) struct Fanned {
     pub(crate) remark: String,
 }
 
-pub(crate) async fn fan_out(side: &Side, fan: Fan) -> Result<Fanned> {
-    let calm = changes(side, fan, "calm", &Arc::new(Sent::new(fan.changes))).await?;
-    let before = side.api.resident_mib()?;
-    let sent = Arc::new(Sent::new(fan.changes));
+pub(crate) async fn fan_out(plane: &ControlPlane, fan: FanOut) -> Result<FanOutOutcome> {
+    let baseline = changes(plane, fan, "base", &Arc::new(SendTimes::new(fan.changes))).await?;
+    let before = plane.api.resident_mib()?;
+    let sent = Arc::new(SendTimes::new(fan.changes));
     let (finish, finished) = watch::channel(false);
     let list = Call::get(config_maps_path(objects::WATCHED), Format::Json);
-    let list = side.client.at(0).call(list).await?;
+    let list = plane.client.at(0).call(list).await?;
     let version = resource_version(&list[..])?.to_owned();
-    let crowd = storm::crowd()?;
+    let reader_runtime = burst::reader_runtime()?;
     let opening = open(
-        side.bench.clone(),
+        plane.bench.clone(),
         fan,
         version,
         Arc::clone(&sent),
         finished,
     );
-    let watchers = crowd.spawn(opening).await??;
+    let watchers = reader_runtime.spawn(opening).await??;
     tokio::time::sleep(SETTLE).await;
-    let after = side.api.resident_mib()?;
+    let after = plane.api.resident_mib()?;
     let began = Instant::now();
-    let changes = changes(side, fan, SEQUENCE, &sent).await?;
+    let changes = changes(plane, fan, SEQUENCE, &sent).await?;
     let (made, refused) = (changes.all.requests(), changes.all.failures());
-    let patience = spawn("patience", TaskKind::Background, async move {
-        tokio::time::sleep(PATIENCE).await;
+    let deadline = spawn("deadline", TaskKind::Background, async move {
+        tokio::time::sleep(DELIVERY_TIMEOUT).await;
         finish.send_replace(true);
     });
-    let (mut all, mut cuts, mut lost) = (Tally::default(), 0, 0);
+    let (mut all, mut reconnects, mut lost) = (Tally::default(), 0, 0);
     for watcher in watchers {
         let watcher: Watcher = watcher.await?;
-        cuts += watcher.cuts;
+        reconnects += watcher.reconnects;
         // Fewer events than changes is a loss, or the change itself had failed.
         lost += made.saturating_sub(watcher.delays.len());
         all.add(Tally {
@@ -92,27 +92,27 @@ pub(crate) async fn fan_out(side: &Side, fan: Fan) -> Result<Fanned> {
             all.fail(why);
         }
     }
-    patience.abort();
-    crowd.shutdown_background();
-    let each = (after - before) * 1024.0 / super::report::count(fan.watchers.max(1));
+    deadline.abort();
+    reader_runtime.shutdown_background();
+    let each = (after - before) * 1024.0 / crate::harness::stats::count(fan.watchers.max(1));
     let remark = format!(
-        "{} watchers, {made} changes: {lost} events lost, {cuts} watches cut by the server and begun again, {refused} changes failed; {each:.1} KiB resident for each open watch",
+        "{} watchers, {made} changes: {lost} events lost, {reconnects} watches closed by the server and resumed, {refused} changes failed; {each:.1} KiB resident for each open watch",
         fan.watchers
     );
-    Ok(Fanned {
+    Ok(FanOutOutcome {
         events: all.done(began.elapsed()),
-        changes: [calm, changes],
+        changes: [baseline, changes],
         remark,
     })
 }
 
 /// When each change was asked for, in microseconds since `began`, and one more so that 0 is never.
-struct Sent {
+struct SendTimes {
     began: Instant,
     at: Vec<AtomicU32>,
 }
 
-impl Sent {
+impl SendTimes {
     fn new(changes: usize) -> Self {
         Self {
             began: Instant::now(),
@@ -136,9 +136,9 @@ type Watchers = Vec<tokio::task::JoinHandle<Watcher>>;
 
 async fn open(
     target: Target,
-    fan: Fan,
+    fan: FanOut,
     version: String,
-    sent: Arc<Sent>,
+    sent: Arc<SendTimes>,
     finished: watch::Receiver<bool>,
 ) -> Result<Watchers> {
     let connections = fan.watchers.div_ceil(PER_CONNECTION);
@@ -166,24 +166,34 @@ async fn begin(connection: &Connection, version: &str) -> Result<Incoming> {
         "{}?watch=true&resourceVersion={version}&allowWatchBookmarks=true",
         config_maps_path(objects::WATCHED)
     );
-    let answer = connection.open(Call::get(path, Format::Json)).await?;
-    Ok(answer.into_body())
+    let response = connection.open(Call::get(path, Format::Json)).await?;
+    Ok(response.into_body())
 }
 
 /// Changes `field` at the fan's pace, on a thread of its own: among the watchers it would wait for these and not for the server.
-async fn changes(side: &Side, fan: Fan, field: &'static str, sent: &Arc<Sent>) -> Result<Writes> {
-    let stalls = stalls::Watch::begin()?;
-    let (controller, sent) = (side.controller.clone(), Arc::clone(sent));
+async fn changes(
+    plane: &ControlPlane,
+    fan: FanOut,
+    field: &'static str,
+    sent: &Arc<SendTimes>,
+) -> Result<Writes> {
+    let stalls = stalls::Detector::begin()?;
+    let (controller, sent) = (plane.controller.clone(), Arc::clone(sent));
     let changing = move || {
-        storm::apart(&controller, WRITERS, async |c| {
+        burst::on_priority_thread(&controller, WRITERS, async |c| {
             change(&c, fan, field, &sent).await
         })
     };
     let changes = tokio::task::spawn_blocking(changing).await??;
-    Ok(stalls.judge(changes))
+    Ok(stalls.classify(changes))
 }
 
-async fn change(client: &Client, fan: Fan, field: &'static str, sent: &Arc<Sent>) -> Result<Timed> {
+async fn change(
+    client: &Client,
+    fan: FanOut,
+    field: &'static str,
+    sent: &Arc<SendTimes>,
+) -> Result<TimedTally> {
     let mut changes = Vec::with_capacity(fan.changes);
     let mut timer = tokio::time::interval(fan.pause);
     for number in 0..fan.changes {
@@ -201,10 +211,10 @@ async fn change(client: &Client, fan: Fan, field: &'static str, sent: &Arc<Sent>
         };
         changes.push(spawn("change", TaskKind::Background, work));
     }
-    let mut all = Timed::default();
+    let mut all = TimedTally::default();
     for change in changes {
         let (asked, took, result) = change.await?;
-        all.note(asked, took, &result);
+        all.record(asked, took, &result);
     }
     Ok(all)
 }
@@ -213,23 +223,23 @@ struct Watcher {
     connection: Connection,
     /// Where to go on if the watch is cut.
     version: String,
-    sent: Arc<Sent>,
+    sent: Arc<SendTimes>,
     /// Which changes were seen.
     seen: Vec<bool>,
     delays: Vec<u32>,
-    cuts: usize,
+    reconnects: usize,
     gave_up: Option<String>,
 }
 
 impl Watcher {
-    fn new(connection: Connection, version: &str, sent: Arc<Sent>) -> Self {
+    fn new(connection: Connection, version: &str, sent: Arc<SendTimes>) -> Self {
         Self {
             connection,
             version: version.to_owned(),
             seen: vec![false; sent.at.len()],
             delays: Vec::with_capacity(sent.at.len()),
             sent,
-            cuts: 0,
+            reconnects: 0,
             gave_up: None,
         }
     }
@@ -249,7 +259,7 @@ impl Watcher {
                 self.gave_up = Some(format!("{error:#}"));
                 return self;
             }
-            self.cuts += 1;
+            self.reconnects += 1;
             match begin(&self.connection, &self.version).await {
                 Ok(again) => body = again,
                 Err(error) => {

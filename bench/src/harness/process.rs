@@ -3,6 +3,7 @@
 //! Invariant: it ends with its value, so nothing is left running when a comparison fails half-way.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -15,28 +16,45 @@ const LOG_LINES: usize = 20;
 
 pub(crate) struct Process {
     child: Child,
+    command: Command,
     log: PathBuf,
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.kill();
     }
 }
 
 impl Process {
     pub(crate) fn start(program: &Path, arguments: &[String], log: PathBuf) -> Result<Self> {
         let file = fs::File::create(&log)?;
-        let child = Command::new(program)
+        let mut command = Command::new(program);
+        let child = command
             .args(arguments)
             .stdout(file.try_clone()?)
             .stderr(file)
             .stdin(Stdio::null())
             .spawn()
             .with_context(|| program.display().to_string())?;
-        Ok(Self { child, log })
+        Ok(Self {
+            child,
+            command,
+            log,
+        })
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub(crate) fn kill(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    /// Starts a killed process again with the same arguments.
+    pub(crate) fn respawn(&mut self) -> Result<()> {
+        self.child = self.command.spawn()?;
+        Ok(())
     }
 
     /// The end of what it wrote.
@@ -46,7 +64,7 @@ impl Process {
         lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
     }
 
-    pub(crate) fn has_ended(&mut self) -> Result<bool> {
+    pub(crate) fn has_exited(&mut self) -> Result<bool> {
         Ok(self.child.try_wait()?.is_some())
     }
 
@@ -55,12 +73,12 @@ impl Process {
     }
 
     pub(crate) fn resident_mib(&self) -> Result<f64> {
-        self.mib("VmRSS:")
+        Ok(self.field("status", "VmRSS:")? / 1024.0)
     }
 
     /// Highest resident size since the last reset.
     pub(crate) fn peak_mib(&self) -> Result<f64> {
-        self.mib("VmHWM:")
+        Ok(self.field("status", "VmHWM:")? / 1024.0)
     }
 
     pub(crate) fn reset_peak(&self) {
@@ -68,18 +86,27 @@ impl Process {
         let _ = fs::write(format!("/proc/{}/clear_refs", self.child.id()), "5");
     }
 
-    fn mib(&self, name: &str) -> Result<f64> {
-        let path = format!("/proc/{}/status", self.child.id());
-        let text = fs::read_to_string(&path).with_context(|| format!("{path}: {}", self.log()))?;
-        let line = text.lines().find_map(|line| line.strip_prefix(name));
-        let kib = line.and_then(|line| line.split_whitespace().next());
-        let kib: Option<f64> = kib.and_then(|kib| kib.parse().ok());
-        Ok(kib.with_context(|| format!("{name} in {path}"))? / 1024.0)
+    /// Bytes sent to the block layer so far.
+    pub(crate) fn written_bytes(&self) -> Result<f64> {
+        self.field("io", "write_bytes:")
     }
 
-    fn log(&self) -> std::path::Display<'_> {
-        self.log.display()
+    fn field(&self, file: &str, name: &str) -> Result<f64> {
+        proc_field(&format!("/proc/{}/{file}", self.child.id()), name)
+            .with_context(|| format!("the server's log:\n{}", self.last_lines()))
     }
+}
+
+/// The number after `name` in a file under `/proc`.
+pub(crate) fn proc_field(path: &str, name: &str) -> Result<f64> {
+    let text = fs::read_to_string(path).with_context(|| path.to_owned())?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let value = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
+    value.with_context(|| format!("no {name} in {path}"))
+}
+
+pub(crate) fn free_port() -> Result<u16> {
+    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
 /// Processor time of a process so far, its own and the kernel's for it; "self" is this one.

@@ -13,7 +13,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn note<T>(&mut self, took: Duration, result: &anyhow::Result<T>) {
+    pub(crate) fn record<T>(&mut self, took: Duration, result: &anyhow::Result<T>) {
         match result {
             Ok(_) => self.micros.push(micros(took)),
             Err(error) => self.fail(format!("{error:#}")),
@@ -44,6 +44,20 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
+    pub(crate) fn new(latencies: Vec<Duration>, failures: u64, took: Duration) -> Self {
+        let tally = Tally {
+            micros: latencies.into_iter().map(micros).collect(),
+            failures,
+            first: None,
+        };
+        tally.done(took)
+    }
+
+    /// Divides a total by the number of successful requests.
+    pub(crate) fn per_request(&self, total: f64) -> f64 {
+        total / count(self.requests()).max(1.0)
+    }
+
     /// Successes per second.
     pub(crate) fn rate(&self) -> f64 {
         count(self.requests()) / self.took.as_secs_f64()
@@ -51,10 +65,7 @@ impl Outcome {
 
     /// The latency that `per_mille` of the requests do not exceed, in milliseconds.
     pub(crate) fn millis(&self, per_mille: usize) -> f64 {
-        let sorted = &self.tally.micros;
-        let place = sorted.len() * per_mille / 1000;
-        let at = sorted.get(place.min(sorted.len().saturating_sub(1)));
-        at.copied().map_or(0.0, f64::from) / 1e3
+        f64::from(percentile(&self.tally.micros, per_mille)) / 1e3
     }
 
     pub(crate) fn requests(&self) -> usize {
@@ -70,6 +81,12 @@ impl Outcome {
     }
 }
 
+/// The value that `per_mille` of the `sorted` values do not exceed; zero if there are none.
+pub(crate) fn percentile<T: Copy + Default>(sorted: &[T], per_mille: usize) -> T {
+    let value = sorted.get(sorted.len() * per_mille / 1000);
+    value.or(sorted.last()).copied().unwrap_or_default()
+}
+
 pub(crate) fn micros(took: Duration) -> u32 {
     u32::try_from(took.as_micros()).unwrap_or(u32::MAX)
 }
@@ -83,9 +100,4 @@ pub(crate) fn count(number: usize) -> f64 {
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or_default()
-}
-
-#[expect(clippy::print_stdout, reason = "the result of the command")]
-pub(crate) fn say(line: &str) {
-    println!("{line}");
 }

@@ -14,7 +14,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::requests::Asker;
+use super::requests::LoadClient;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -32,13 +32,13 @@ const PREFIX_BYTES: usize = 5;
 /// What servers may send before they are told more: no load gets near it.
 const WINDOW: u32 = 1 << 30;
 /// What we may send until servers say more.
-const THEIR_WINDOW: i64 = 65_535;
+const INITIAL_SEND_WINDOW: i64 = 65_535;
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// One connection and its clients.
-pub(crate) struct Wire {
+pub(crate) struct Connection {
     io: Box<dyn Io>,
     inbox: BytesMut,
     out: BytesMut,
@@ -47,23 +47,23 @@ pub(crate) struct Wire {
     path: &'static str,
     /// All of a client's requests are messages of one stream.
     streaming: bool,
-    newest: u32,
+    last_stream: u32,
     window: i64,
     received: u32,
-    flights: HashMap<u32, Flight>,
+    flights: HashMap<u32, InFlight>,
     /// Held back by the window.
     waiting: Vec<(u32, Vec<u8>)>,
     latencies: Vec<Duration>,
     failures: u64,
 }
 
-struct Flight {
+struct InFlight {
     client: usize,
     began: Instant,
-    answer: BytesMut,
+    response: BytesMut,
 }
 
-impl Wire {
+impl Connection {
     /// Connects to `http://` or `https://address`, for calls of one method.
     pub(crate) async fn connect(
         endpoint: &str,
@@ -97,8 +97,8 @@ impl Wire {
             is_tls: tls.is_some(),
             path,
             streaming,
-            newest: 0,
-            window: THEIR_WINDOW,
+            last_stream: 0,
+            window: INITIAL_SEND_WINDOW,
             received: 0,
             flights: HashMap::new(),
             waiting: Vec::new(),
@@ -108,9 +108,12 @@ impl Wire {
     }
 
     /// Runs its clients until they have nothing more to ask. Gives the latencies, and how many requests failed.
-    pub(crate) async fn run(mut self, mut clients: Vec<Asker>) -> Result<(Vec<Duration>, u64)> {
+    pub(crate) async fn run(
+        mut self,
+        mut clients: Vec<LoadClient>,
+    ) -> Result<(Vec<Duration>, u64)> {
         for client in 0..clients.len() {
-            self.ask(client, &mut clients, None);
+            self.send_next(client, &mut clients, None);
         }
         while !self.flights.is_empty() {
             self.io.write_all_buf(&mut self.out).await?;
@@ -128,23 +131,23 @@ impl Wire {
     }
 
     /// Has a client ask for the next thing, in its stream or a new one.
-    fn ask(&mut self, client: usize, clients: &mut [Asker], stream: Option<u32>) {
+    fn send_next(&mut self, client: usize, clients: &mut [LoadClient], stream: Option<u32>) {
         let Some(message) = clients[client].next() else {
             return;
         };
         let stream = stream.unwrap_or_else(|| self.begin());
-        let flight = Flight {
+        let flight = InFlight {
             client,
             began: Instant::now(),
-            answer: BytesMut::new(),
+            response: BytesMut::new(),
         };
         self.flights.insert(stream, flight);
         self.send(stream, message);
     }
 
     fn begin(&mut self) -> u32 {
-        let is_first = self.newest == 0;
-        self.newest = if is_first { 1 } else { self.newest + 2 };
+        let is_first = self.last_stream == 0;
+        self.last_stream = if is_first { 1 } else { self.last_stream + 2 };
         let mut block = vec![0x83, if self.is_tls { 0x87 } else { 0x86 }];
         if is_first {
             // To be remembered: names by their places in the table that both sides know, where they have one.
@@ -171,10 +174,10 @@ impl Wire {
             block.len(),
             HEADERS,
             END_HEADERS,
-            self.newest,
+            self.last_stream,
         );
         self.out.put_slice(&block);
-        self.newest
+        self.last_stream
     }
 
     fn send(&mut self, stream: u32, message: Vec<u8>) {
@@ -212,7 +215,7 @@ impl Wire {
         flags: u8,
         stream: u32,
         mut content: BytesMut,
-        clients: &mut [Asker],
+        clients: &mut [LoadClient],
     ) -> Result<()> {
         match kind {
             DATA => {
@@ -224,14 +227,14 @@ impl Wire {
                 let flight = self
                     .flights
                     .get_mut(&stream)
-                    .context("an answer to nothing")?;
-                flight.answer.extend_from_slice(&content);
-                if self.streaming && is_whole(&flight.answer) {
-                    self.answered(stream, clients, true);
+                    .context("DATA on an unknown stream")?;
+                flight.response.extend_from_slice(&content);
+                if self.streaming && is_complete(&flight.response) {
+                    self.complete(stream, clients, true);
                 }
             }
-            HEADERS if flags & END_STREAM != 0 => self.answered(stream, clients, false),
-            RST_STREAM => self.answered(stream, clients, false),
+            HEADERS if flags & END_STREAM != 0 => self.complete(stream, clients, false),
+            RST_STREAM => self.complete(stream, clients, false),
             SETTINGS if flags & ACK == 0 => put_head(&mut self.out, 0, SETTINGS, ACK, 0),
             PING if flags & ACK == 0 => {
                 put_head(&mut self.out, content.len(), PING, ACK, 0);
@@ -243,32 +246,32 @@ impl Wire {
                     self.send(stream, message);
                 }
             }
-            GOAWAY => bail!("the server ends the connection: {content:?}"),
+            GOAWAY => bail!("the server closed the connection: {content:?}"),
             _ => {}
         }
         Ok(())
     }
 
-    fn answered(&mut self, stream: u32, clients: &mut [Asker], goes_on: bool) {
+    fn complete(&mut self, stream: u32, clients: &mut [LoadClient], keep_stream: bool) {
         let Some(flight) = self.flights.remove(&stream) else {
             return;
         };
-        let message = flight.answer.get(PREFIX_BYTES..);
+        let message = flight.response.get(PREFIX_BYTES..);
         if message.is_some_and(|message| clients[flight.client].take(message)) {
             self.latencies.push(flight.began.elapsed());
         } else {
             self.failures += 1;
         }
-        self.ask(flight.client, clients, goes_on.then_some(stream));
+        self.send_next(flight.client, clients, keep_stream.then_some(stream));
     }
 }
 
 /// Whether all of a message has come.
-fn is_whole(answer: &[u8]) -> bool {
-    let len = answer
+fn is_complete(response: &[u8]) -> bool {
+    let len = response
         .get(1..PREFIX_BYTES)
         .and_then(|len| len.try_into().ok());
-    len.is_some_and(|len| answer.len() >= PREFIX_BYTES + u32::from_be_bytes(len) as usize)
+    len.is_some_and(|len| response.len() >= PREFIX_BYTES + u32::from_be_bytes(len) as usize)
 }
 
 fn put_head(out: &mut BytesMut, len: usize, kind: u8, flags: u8, stream: u32) {

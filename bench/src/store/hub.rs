@@ -4,16 +4,17 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bytes::Bytes;
 use corten_proto::etcd::mvccpb::{Event, KeyValue};
 use corten_store_core::hub::{Filters, Hub, Request};
 use corten_store_core::{Revision, RevisionEvents, Span};
 
-use super::report::{Outcome, count};
+use crate::harness::process::proc_field;
+use crate::harness::stats::{count, percentile};
 
 #[derive(clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Watchers in all: each of a namespace's prefix or, every tenth, of a single key.
     #[arg(long, default_value_t = 1_000_000)]
     count: u32,
@@ -28,8 +29,9 @@ pub(crate) struct Args {
     events: u32,
 }
 
+/// Prints memory per watcher and the cost of publishing an event.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
-pub(crate) fn run(args: &Args) -> Result<()> {
+pub fn run(args: &Args) -> Result<()> {
     let before = resident_bytes()?;
     let mut hub = Hub::new(Revision::FIRST, Revision::ZERO);
     let began = Instant::now();
@@ -61,7 +63,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     }
     let added = began.elapsed();
     let each = (resident_bytes()? - before) / f64::from(args.count.max(1));
-    let mut told = 0;
+    let mut notified = 0;
     let mut latencies = Vec::new();
     for number in 0..args.events {
         let revision = hub.revision().next();
@@ -70,21 +72,22 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let began = Instant::now();
         let woken = hub.publish(&[RevisionEvents::new(revision, vec![event])]);
         for stream in woken {
-            told += hub.poll(stream, usize::MAX).0.len();
+            notified += hub.poll(stream, usize::MAX).0.len();
         }
         latencies.push(began.elapsed());
     }
     let total: Duration = latencies.iter().sum();
-    let outcome = Outcome::new(latencies, 0, total);
+    latencies.sort_unstable();
+    let micros = |per_mille| percentile(&latencies, per_mille).as_secs_f64() * 1e6;
     println!(
-        "{} watchers: added in {:.2} s, {each:.0} B each; {:.0} events a second, {:.1} watchers told of each, p50 {:.1} us, p99 {:.1} us, longest {:.1} us",
+        "{} watchers: added in {:.2} s, {each:.0} B each; {:.0} events a second, {:.1} watchers notified of each, p50 {:.1} us, p99 {:.1} us, longest {:.1} us",
         args.count,
         added.as_secs_f64(),
-        outcome.rate(),
-        count(told) / f64::from(args.events.max(1)),
-        outcome.millis(500) * 1e3,
-        outcome.millis(990) * 1e3,
-        outcome.millis(1000) * 1e3,
+        count(latencies.len()) / total.as_secs_f64(),
+        count(notified) / f64::from(args.events.max(1)),
+        micros(500),
+        micros(990),
+        micros(1000),
     );
     Ok(())
 }
@@ -111,9 +114,5 @@ fn event(key: Bytes, revision: Revision) -> Event {
 }
 
 fn resident_bytes() -> Result<f64> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.split_whitespace().next());
-    let kib: f64 = kib.context("no VmRSS")?.parse()?;
-    Ok(kib * 1024.0)
+    Ok(proc_field("/proc/self/status", "VmRSS:")? * 1024.0)
 }

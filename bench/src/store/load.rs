@@ -10,10 +10,10 @@ use corten_proto::etcd::etcdserverpb as etcd;
 use etcd::kv_client::KvClient;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
-use super::report::Outcome;
-use super::requests::{Asker, LIST_PREFIX, Op, Shared, list};
-use super::servers::Pki;
-use super::wire::Wire;
+use super::http2::Connection;
+use super::requests::{LIST_PREFIX, LoadClient, Op, Shared, list};
+use crate::harness::pki::Pki;
+use crate::harness::stats::Outcome;
 
 /// A cluster that takes no write in this time is broken.
 const WARM_UP: Duration = Duration::from_secs(60);
@@ -23,17 +23,17 @@ const FILLERS: u64 = 64;
 pub(crate) const CONNECTIONS: usize = 99;
 
 #[derive(clap::Args, Clone)]
-pub(crate) struct Args {
+pub struct Args {
     /// Servers; clients spread over them.
     #[arg(long, value_delimiter = ',', default_value = "http://127.0.0.1:2379")]
     endpoints: Vec<String>,
     #[command(flatten)]
-    shape: Shape,
+    spec: LoadSpec,
 }
 
 /// How much of what.
 #[derive(clap::Args, Clone)]
-pub(crate) struct Shape {
+pub(crate) struct LoadSpec {
     /// What to do.
     #[arg(long, value_enum, default_value = "put")]
     pub(crate) op: Op,
@@ -56,22 +56,22 @@ pub(crate) struct Shape {
 
 /// One line, in which a script needs to look for nothing: rate, p50, p99.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
-pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
+pub async fn run(args: &Args) -> anyhow::Result<()> {
     let target = Target::new(args.endpoints.clone(), None)?;
     warm_up(&target.channels[0]).await?;
-    let outcome = measure(&target, &args.shape).await?;
+    let outcome = measure(&target, &args.spec).await?;
     println!(
         "{:<40} n={:<7} {:>8.0}/s   p50 {:>8.2} ms   p99 {:>8.2} ms   max {:>8.2} ms   failed {}",
         format!(
             "{:?}, {} clients, {} B",
-            args.shape.op, args.shape.clients, args.shape.val_size
+            args.spec.op, args.spec.clients, args.spec.val_size
         ),
         outcome.requests(),
         outcome.rate(),
         outcome.millis(500),
         outcome.millis(990),
         outcome.millis(1000),
-        outcome.failures,
+        outcome.failures(),
     );
     Ok(())
 }
@@ -86,10 +86,10 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn new(endpoints: Vec<String>, pki: Option<&Pki>) -> anyhow::Result<Self> {
-        let tls = pki.map(Pki::client).transpose()?;
+        let tls = pki.map(Pki::grpc_client).transpose()?;
         Ok(Self {
             channels: connect(&endpoints, tls.as_ref(), CONNECTIONS)?,
-            tls: pki.map(Pki::bare_client).transpose()?,
+            tls: pki.map(|pki| pki.http2_client("bench")).transpose()?,
             endpoints,
         })
     }
@@ -130,33 +130,33 @@ pub(crate) async fn warm_up(channel: &Channel) -> anyhow::Result<()> {
 }
 
 /// Runs a load.
-pub(crate) async fn measure(target: &Target, shape: &Shape) -> anyhow::Result<Outcome> {
+pub(crate) async fn measure(target: &Target, spec: &LoadSpec) -> anyhow::Result<Outcome> {
     let shared = Arc::new(Shared {
-        op: shape.op,
+        op: spec.op,
         next: AtomicU64::new(0),
-        total: shape.total,
-        key_space: shape.key_space.max(1),
-        value: Bytes::from(vec![b'x'; shape.val_size]),
+        total: spec.total,
+        key_space: spec.key_space.max(1),
+        value: Bytes::from(vec![b'x'; spec.val_size]),
     });
-    let clients = usize::try_from(shape.clients)?;
-    let Some(path) = shape.op.path() else {
+    let clients = usize::try_from(spec.clients)?;
+    let Some(path) = spec.op.path() else {
         let channels = target.channels.iter().cycle().take(clients);
         let lists = channels.map(|channel| list(channel.clone(), Arc::clone(&shared)));
         return gather(lists.collect()).await;
     };
     let channels = target.channels.iter().cycle();
-    let askers = (0..shape.clients)
+    let idle = (0..spec.clients)
         .zip(channels)
-        .map(|(number, channel)| Asker::open(channel, &shared, number));
-    let mut askers = futures::future::try_join_all(askers).await?;
-    let connections = clients.min(shape.conns).max(1);
+        .map(|(number, channel)| LoadClient::open(channel, &shared, number));
+    let mut idle = futures::future::try_join_all(idle).await?;
+    let connections = clients.min(spec.conns).max(1);
     let mut runs = Vec::new();
     for number in 0..connections {
         let endpoint = &target.endpoints[number % target.endpoints.len()];
-        let streaming = shape.op == Op::KeepAlive;
-        let wire = Wire::connect(endpoint, target.tls.as_ref(), path, streaming).await?;
-        let here = askers.len() / (connections - number);
-        let clients = askers.split_off(askers.len() - here);
+        let streaming = spec.op == Op::KeepAlive;
+        let wire = Connection::connect(endpoint, target.tls.as_ref(), path, streaming).await?;
+        let here = idle.len() / (connections - number);
+        let clients = idle.split_off(idle.len() - here);
         runs.push(wire.run(clients));
     }
     gather(runs).await

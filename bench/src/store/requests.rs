@@ -17,7 +17,7 @@ const PAGE: i64 = 500;
 /// Where the objects for lists are.
 pub(crate) const LIST_PREFIX: &str = "list/";
 /// Answers of whole lists are larger than the library's default bound.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// What a client does, again and again.
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,40 +67,40 @@ impl Shared {
 }
 
 /// A client that makes requests and reads answers, and leaves their way to others.
-pub(crate) struct Asker {
+pub(crate) struct LoadClient {
     shared: Arc<Shared>,
     /// This client's own key and its last known revision.
     own: (Bytes, i64),
     lease: i64,
 }
 
-impl Asker {
+impl LoadClient {
     /// Finds out what the load needs to know beforehand.
     pub(crate) async fn open(
         channel: &Channel,
         shared: &Arc<Shared>,
         number: u64,
     ) -> anyhow::Result<Self> {
-        let mut asker = Self {
+        let mut client = Self {
             shared: Arc::clone(shared),
             own: (Bytes::from(format!("own/{number:08}")), 0),
             lease: 0,
         };
         if shared.op == Op::CasPut {
             let request = etcd::RangeRequest {
-                key: asker.own.0.clone(),
+                key: client.own.0.clone(),
                 ..Default::default()
             };
-            let answer = KvClient::new(channel.clone()).range(request).await?;
-            let kvs = answer.into_inner().kvs;
-            asker.own.1 = kvs.first().map_or(0, |kv| kv.mod_revision);
+            let response = KvClient::new(channel.clone()).range(request).await?;
+            let kvs = response.into_inner().kvs;
+            client.own.1 = kvs.first().map_or(0, |kv| kv.mod_revision);
         }
         if shared.op == Op::KeepAlive {
             let mut leases = LeaseClient::new(channel.clone());
             let granted = leases.lease_grant(etcd::LeaseGrantRequest { ttl: 600, id: 0 });
-            asker.lease = granted.await?.into_inner().id;
+            client.lease = granted.await?.into_inner().id;
         }
-        Ok(asker)
+        Ok(client)
     }
 
     /// The next request; none: all are made.
@@ -132,15 +132,15 @@ impl Asker {
     }
 
     /// Reads an answer as far as the next request needs it. False: it is not what was asked for.
-    pub(crate) fn take(&mut self, answer: &[u8]) -> bool {
+    pub(crate) fn take(&mut self, response: &[u8]) -> bool {
         if self.shared.op != Op::CasPut {
-            return !answer.is_empty();
+            return !response.is_empty();
         }
-        let Ok(answer) = etcd::TxnResponse::decode(answer) else {
+        let Ok(response) = etcd::TxnResponse::decode(response) else {
             return false;
         };
-        self.own.1 = answer.header.map_or(0, |header| header.revision);
-        answer.succeeded
+        self.own.1 = response.header.map_or(0, |header| header.revision);
+        response.succeeded
     }
 
     fn cas_put(&self) -> etcd::TxnRequest {
@@ -176,7 +176,7 @@ pub(crate) async fn list(
     channel: Channel,
     shared: Arc<Shared>,
 ) -> anyhow::Result<(Vec<Duration>, u64)> {
-    let mut kv = KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let mut kv = KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let (mut times, mut failed) = (Vec::new(), 0);
     while shared.turn().is_some() {
         let began = Instant::now();
@@ -199,10 +199,10 @@ async fn read_list(kv: &mut KvClient<Channel>, limit: i64) -> anyhow::Result<()>
             limit,
             ..Default::default()
         };
-        let answer = kv.range(request).await?.into_inner();
-        let last = answer.kvs.last();
+        let response = kv.range(request).await?.into_inner();
+        let last = response.kvs.last();
         let last = last.ok_or_else(|| anyhow::anyhow!("an empty list"))?;
-        if !answer.more {
+        if !response.more {
             return Ok(());
         }
         from = [&last.key[..], &[0]].concat().into();

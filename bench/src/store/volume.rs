@@ -3,7 +3,7 @@
 //! Not a comparison of rates. Invariant: the probe's puts are due at fixed times and count from then, so that a pause
 //! shows in every put that it delays.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,8 +18,10 @@ use parking_lot::Mutex;
 use tonic::transport::Channel;
 
 use super::load;
-use super::report::{Outcome, count};
-use super::servers::{Cluster, Kind};
+use crate::harness::cluster::Cluster;
+use crate::harness::report::{Column, Report, Sample, print_line};
+use crate::harness::stats::Outcome;
+use crate::harness::{Binaries, Options, Side};
 
 /// A row of the table.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -32,13 +34,9 @@ const NOISE: usize = 16 << 20;
 const MIB: f64 = 1_048_576.0;
 
 #[derive(clap::Args)]
-pub(crate) struct Args {
-    /// Path of corten-store.
-    #[arg(long)]
-    ours: PathBuf,
-    /// Path of etcd; without it, corten-store alone.
-    #[arg(long)]
-    theirs: Option<PathBuf>,
+pub struct Args {
+    #[command(flatten)]
+    options: Options,
     /// Members of the cluster; the disk takes the load so many times.
     #[arg(long, default_value_t = 1)]
     members: usize,
@@ -54,9 +52,6 @@ pub(crate) struct Args {
     /// Clients that load.
     #[arg(long, default_value_t = 16)]
     clients: u64,
-    /// Where the members' folders are made.
-    #[arg(long, default_value = "/var/tmp")]
-    dir: PathBuf,
 }
 
 /// What the tasks of one run share.
@@ -74,26 +69,44 @@ struct Run {
     marks: Mutex<Vec<(Duration, String)>>,
 }
 
-pub(crate) async fn run(args: &Args) -> Result<()> {
-    for kind in Kind::BOTH {
-        let program = match kind {
-            Kind::Ours => Some(&args.ours),
-            Kind::Theirs => args.theirs.as_ref(),
-        };
-        if let Some(program) = program {
-            // One after the other: two of them may not fit on the disk.
-            let dir = tempfile::Builder::new()
-                .prefix("corten-bench-volume.")
-                .tempdir_in(&args.dir)?;
-            one(args, kind, program, dir.path()).await?;
-        }
-    }
-    Ok(())
+/// The probe's puts over a whole run.
+struct Summary {
+    probes: Outcome,
+    peak_mib: f64,
 }
 
-async fn one(args: &Args, kind: Kind, program: &Path, dir: &Path) -> Result<()> {
+impl Sample for Summary {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("p50 ms", |s| s.probes.millis(500)),
+        ("p99 ms", |s| s.probes.millis(990)),
+        ("p99.9 ms", |s| s.probes.millis(999)),
+        ("longest ms", |s| s.probes.millis(1000)),
+        ("peak MiB", |s| s.peak_mib),
+    ];
+    const PEER: &'static str = "etcd";
+
+    fn outcome(&self) -> &Outcome {
+        &self.probes
+    }
+}
+
+/// Prints a timeline per side, then a summary. Fails if a server does not start.
+pub async fn run(args: &Args) -> Result<()> {
+    let mut sides = Vec::new();
+    for binaries in args.options.binaries()? {
+        // One after the other: two data sets may not fit on the disk.
+        let dir = args.options.temp_dir()?;
+        let summary = measure(args, &binaries, dir.path()).await?;
+        sides.push((binaries.side, vec![summary]));
+    }
+    let title = format!("Store while {} GiB are loaded", args.gib);
+    let mut report = Report::new::<Summary>(args.options.out.as_deref(), "volume", &title)?;
+    report.add("put 256 B at 100/s", &sides)
+}
+
+async fn measure(args: &Args, binaries: &Binaries, dir: &Path) -> Result<Summary> {
     let quota = format!("--quota-backend-bytes={}", (args.gib * 4) << 30);
-    let cluster = Cluster::start(kind, program, dir, args.members, None, &[quota])?;
+    let cluster = Cluster::start(binaries, dir, dir, args.members, None, &[quota])?;
     let channels = load::connect(&cluster.endpoints, None, 9)?;
     load::warm_up(&channels[0]).await?;
     let run = Arc::new(Run {
@@ -110,18 +123,18 @@ async fn one(args: &Args, kind: Kind, program: &Path, dir: &Path) -> Result<()> 
     });
     let title = format!(
         "\n### {}, {} member(s): {} GiB in values of {} KiB, {} GiB of them live, {} clients\n",
-        kind.name(),
+        binaries.side.name(),
         args.members,
         args.gib,
         args.value_kib,
         args.live_gib,
         args.clients
     );
-    say(&title);
-    say(
+    print_line(&title);
+    print_line(
         "| s | GiB loaded | MiB/s | p50 ms | p99 ms | longest ms | resident MiB | on disk GiB | meanwhile |",
     );
-    say("|---|---|---|---|---|---|---|---|---|");
+    print_line("|---|---|---|---|---|---|---|---|---|");
     let mut tasks = Vec::new();
     for (_, channel) in (0..args.clients).zip(channels.iter().skip(1).cycle()) {
         let work = loader(Arc::clone(&run), channel.clone());
@@ -131,17 +144,16 @@ async fn one(args: &Args, kind: Kind, program: &Path, dir: &Path) -> Result<()> 
     tasks.push(spawn("operator", TaskKind::Background, work));
     let probe = probe(Arc::clone(&run), channels[0].clone());
     let probe = spawn("probe", TaskKind::Background, probe);
-    let mut reported = Reported::default();
+    let mut timeline = Timeline::default();
     while !tasks.iter().all(|task| task.is_finished()) {
         tokio::time::sleep(WINDOW).await;
-        reported.row(&run, &cluster, dir)?;
+        timeline.row(&run, &cluster, dir)?;
     }
     probe.abort();
-    reported.sum(&run);
-    if kind == Kind::Ours {
-        say(&slow_writes(&cluster.metrics().await?));
+    if binaries.side != Side::Theirs {
+        print_line(&slow_writes(&cluster.metrics().await?));
     }
-    Ok(())
+    Ok(timeline.summarize(&run))
 }
 
 /// Bytes without a pattern (xorshift), the same in every run.
@@ -225,8 +237,8 @@ async fn compact(run: &Run, channel: &Channel) -> Result<(), tonic::Status> {
         key: "probe/00".into(),
         ..Default::default()
     };
-    let answer = kv.range(request).await?.into_inner();
-    let revision = answer.header.map_or(0, |header| header.revision);
+    let response = kv.range(request).await?.into_inner();
+    let revision = response.header.map_or(0, |header| header.revision);
     run.mark("compaction begins".to_owned());
     let request = etcd::CompactionRequest {
         revision,
@@ -260,14 +272,14 @@ impl Run {
 
 /// Up to where the table goes.
 #[derive(Default)]
-struct Reported {
+struct Timeline {
     until: Duration,
     done: u64,
     all: Vec<Duration>,
     resident_mib: f64,
 }
 
-impl Reported {
+impl Timeline {
     fn row(&mut self, run: &Run, cluster: &Cluster, dir: &Path) -> Result<()> {
         let now = run.began.elapsed();
         let took = now.saturating_sub(self.until);
@@ -285,7 +297,7 @@ impl Reported {
         let mib = |values: u64| values as f64 * run.value_bytes as f64 / MIB;
         let resident = cluster.resident_mib()?;
         self.resident_mib = self.resident_mib.max(resident);
-        say(&format!(
+        print_line(&format!(
             "| {:.0} | {:.2} | {:.1} | {:.1} | {:.1} | {:.1} | {resident:.0} | {:.2} | {} |",
             now.as_secs_f64(),
             mib(done) / 1024.0,
@@ -300,20 +312,17 @@ impl Reported {
         Ok(())
     }
 
-    fn sum(self, run: &Run) {
+    fn summarize(self, run: &Run) -> Summary {
         let pauses = self.all.iter().filter(|took| **took > PAUSE).count();
-        let all = Outcome::new(self.all, 0, self.until);
-        say(&format!(
-            "\nProbe: {:.0} puts, p50 {:.1} ms, p99 {:.1} ms, p99.9 {:.1} ms, longest {:.1} ms, {pauses} above {} ms; {} failures; peak {:.0} MiB.",
-            count(all.requests()),
-            all.millis(500),
-            all.millis(990),
-            all.millis(999),
-            all.millis(1000),
-            PAUSE.as_millis(),
-            run.failures.load(Ordering::Relaxed),
-            self.resident_mib,
+        print_line(&format!(
+            "\n{pauses} of {} probe puts took over {PAUSE:?}.",
+            self.all.len()
         ));
+        let failures = run.failures.load(Ordering::Relaxed);
+        Summary {
+            probes: Outcome::new(self.all, failures, self.until),
+            peak_mib: self.resident_mib,
+        }
     }
 }
 
@@ -330,7 +339,7 @@ fn slow_writes(metrics: &str) -> String {
         .iter()
         .map(|(stage, seconds)| format!("{stage} {:.0} %", seconds / all * 100.0))
         .collect();
-    format!("Where slow puts waited: {}.", parts.join(", "))
+    format!("\nWhere slow puts waited: {}.", parts.join(", "))
 }
 
 /// The promise is none longer.
@@ -347,9 +356,4 @@ fn on_disk(dir: &Path) -> f64 {
         Err(_) => 0.0,
     });
     sizes.sum()
-}
-
-#[expect(clippy::print_stdout, reason = "the result of the command")]
-fn say(line: &str) {
-    println!("{line}");
 }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
-use super::report::Outcome;
+use crate::harness::stats::Outcome;
 
 /// Watchers on one stream, as a client with many informers has them.
 const PER_STREAM: usize = 100;
@@ -79,29 +79,29 @@ async fn open(channel: Channel, watchers: usize) -> anyhow::Result<Stream> {
             .await?;
     }
     let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
-    let mut answers = WatchClient::new(channel).watch(stream).await?.into_inner();
+    let mut responses = WatchClient::new(channel).watch(stream).await?.into_inner();
     for _ in 0..watchers {
-        let answer = answers.message().await?;
+        let response = responses.message().await?;
         anyhow::ensure!(
-            answer.is_some_and(|answer| answer.created),
+            response.is_some_and(|response| response.created),
             "not a new watch"
         );
     }
-    Ok((requests, answers))
+    Ok((requests, responses))
 }
 
 /// Reads until `expected` events have come; the value of each is the number of its put.
 async fn receive(
-    (requests, mut answers): Stream,
+    (requests, mut responses): Stream,
     expected: usize,
     sent: Arc<Mutex<Vec<Instant>>>,
 ) -> anyhow::Result<Vec<Duration>> {
     let mut latencies = Vec::with_capacity(expected);
     while latencies.len() < expected {
-        let answer = answers.message().await?;
-        let answer = answer.ok_or_else(|| anyhow::anyhow!("the watch ended"))?;
+        let response = responses.message().await?;
+        let response = response.ok_or_else(|| anyhow::anyhow!("the watch ended"))?;
         let now = Instant::now();
-        for event in answer.events {
+        for event in response.events {
             let value = event.kv.map(|kv| kv.value).unwrap_or_default();
             let number: usize = std::str::from_utf8(&value)?.parse()?;
             latencies.push(now - sent.lock()[number]);

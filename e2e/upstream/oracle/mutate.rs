@@ -81,26 +81,26 @@ const NUMBERS: &[i64] = &[
 const QUANTITIES: &[&str] = &["0", "-1", "1", "100m", "1u", "1.5", "2Mi", "3Gi", "1e3"];
 
 /// A field, item or key of an object: its pointer, and how it is typed.
-struct Place {
+struct Node {
     pointer: String,
     shape: &'static Shape,
 }
 
 /// Changes an object at a place below one of its fields; tells what was done.
-pub(crate) fn change(
+pub(crate) fn mutate(
     random: &mut StdRng,
     ty: &'static Type,
     below: &str,
     object: &mut Value,
 ) -> String {
-    let mut places = Vec::new();
-    collect_type(ty, object, "", &mut places);
-    places.retain(|place| place.pointer.starts_with(below));
-    let place = places.choose(random).expect("an object has fields");
+    let mut nodes = Vec::new();
+    collect_type(ty, object, "", &mut nodes);
+    nodes.retain(|node| node.pointer.starts_with(below));
+    let node = nodes.choose(random).expect("an object has fields");
     let at = object
-        .pointer_mut(&place.pointer)
+        .pointer_mut(&node.pointer)
         .expect("it was just there");
-    match (random.random_range(0..10), place.shape, &mut *at) {
+    match (random.random_range(0..10), node.shape, &mut *at) {
         (0..4, Shape::Object(id), Value::Object(fields)) => {
             let absent: Vec<&Field> = id
                 .get()
@@ -109,45 +109,45 @@ pub(crate) fn change(
                 .filter(|it| !fields.contains_key(it.name))
                 .collect();
             if let Some(field) = absent.choose(random) {
-                let value = made(random, &field.shape, 3);
-                let text = format!("add {}/{}: {value}", place.pointer, field.name);
+                let value = generate(random, &field.shape, 3);
+                let text = format!("add {}/{}: {value}", node.pointer, field.name);
                 fields.insert(field.name.to_owned(), value);
                 return text;
             }
         }
         (0..3, Shape::List(item), Value::Array(items)) => {
-            let value = made(random, item, 3);
-            let text = format!("add to {}: {value}", place.pointer);
+            let value = generate(random, item, 3);
+            let text = format!("add to {}: {value}", node.pointer);
             items.push(value);
             return text;
         }
         (3..6, Shape::List(_), Value::Array(items)) if !items.is_empty() => {
             let again = items.choose(random).expect("it has some").clone();
-            let text = format!("repeat in {}: {again}", place.pointer);
+            let text = format!("repeat in {}: {again}", node.pointer);
             items.push(again);
             return text;
         }
         (0..3, Shape::Map(item), Value::Object(entries)) => {
             let key = *TEXTS.choose(random).expect("there are some");
-            let value = made(random, item, 3);
-            let text = format!("add {}/{key:?}: {value}", place.pointer);
+            let value = generate(random, item, 3);
+            let text = format!("add {}/{key:?}: {value}", node.pointer);
             entries.insert(key.to_owned(), value);
             return text;
         }
         (9, ..) => {
-            let text = format!("take out {}", place.pointer);
+            let text = format!("take out {}", node.pointer);
             *at = Value::Null;
             return text;
         }
         _ => {}
     }
-    let value = made(random, place.shape, 3);
-    let text = format!("set {} from {at} to {value}", place.pointer);
+    let value = generate(random, node.shape, 3);
+    let text = format!("set {} from {at} to {value}", node.pointer);
     *at = value;
     text
 }
 
-fn collect_type(ty: &'static Type, value: &Value, pointer: &str, out: &mut Vec<Place>) {
+fn collect_type(ty: &'static Type, value: &Value, pointer: &str, out: &mut Vec<Node>) {
     for (name, value) in value.as_object().into_iter().flatten() {
         if let Some(field) = ty.field(name) {
             let name = name.replace('~', "~0").replace('/', "~1");
@@ -156,7 +156,7 @@ fn collect_type(ty: &'static Type, value: &Value, pointer: &str, out: &mut Vec<P
     }
 }
 
-fn collect(shape: &'static Shape, value: &Value, pointer: String, out: &mut Vec<Place>) {
+fn collect(shape: &'static Shape, value: &Value, pointer: String, out: &mut Vec<Node>) {
     match (shape, value) {
         (Shape::Object(id), Value::Object(_)) => collect_type(id.get(), value, &pointer, out),
         (Shape::List(item), Value::Array(items)) => {
@@ -172,11 +172,11 @@ fn collect(shape: &'static Shape, value: &Value, pointer: String, out: &mut Vec<
         }
         _ => {}
     }
-    out.push(Place { pointer, shape });
+    out.push(Node { pointer, shape });
 }
 
 /// A value of the shape, with what its types demand and a little more.
-fn made(random: &mut StdRng, shape: &Shape, depth: u32) -> Value {
+fn generate(random: &mut StdRng, shape: &Shape, depth: u32) -> Value {
     let text = |random: &mut StdRng| match random.random_range(0..20) {
         0 => "a".repeat(64).into(),
         1 => format!("{}.b", "a.".repeat(130)).into(),
@@ -196,17 +196,17 @@ fn made(random: &mut StdRng, shape: &Shape, depth: u32) -> Value {
         Shape::Time => "2026-01-01T00:00:00Z".into(),
         Shape::MicroTime => "2026-01-01T00:00:00.000000Z".into(),
         Shape::List(item) if depth > 0 && random.random_range(0..5) > 0 => {
-            json!([made(random, item, depth - 1)])
+            json!([generate(random, item, depth - 1)])
         }
         Shape::List(_) => json!([]),
-        Shape::Map(item) if depth > 0 => json!({"a": made(random, item, depth - 1)}),
+        Shape::Map(item) if depth > 0 => json!({"a": generate(random, item, depth - 1)}),
         Shape::Object(id) => {
             let mut fields = Map::new();
             for field in id.get().fields() {
                 if field.required || (depth > 0 && random.random_range(0..4) == 0) {
                     fields.insert(
                         field.name.to_owned(),
-                        made(random, &field.shape, depth.saturating_sub(1)),
+                        generate(random, &field.shape, depth.saturating_sub(1)),
                     );
                 }
             }

@@ -9,13 +9,14 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use crate::changes::change;
-use crate::known::Compared;
-use crate::upstream::Upstream;
+use super::mutate::mutate;
+use super::process::Upstream;
+use super::report::Verdict;
 
 /// One to three changes of a pod that both take.
-pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Compared {
-    let mut pod: Value = serde_json::from_str(include_str!("pod.json")).expect("it is JSON");
+pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
+    let mut pod: Value =
+        serde_json::from_str(include_str!("../data/pod.json")).expect("it is JSON");
     let kind = kinds::registry()
         .type_meta("v1", "Pod")
         .expect("there are pods");
@@ -23,16 +24,16 @@ pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Compared 
     // Many changes at once hide each other; two can be wrong together.
     let count = [1, 1, 1, 2][random.random_range(0..4)];
     let changes: Vec<String> = (0..count)
-        .map(|_| change(random, ty, "/spec", &mut pod))
+        .map(|_| mutate(random, ty, "/spec", &mut pod))
         .collect();
     let changes = changes.join("; ");
-    let ours = faults(&pod);
-    let theirs = upstream.ask(&json!({"pod": pod}));
+    let ours = validation_errors(&pod);
+    let theirs = upstream.call(&json!({"pod": pod}));
     let theirs: Vec<String> =
         serde_json::from_value(theirs["faults"].clone()).expect("a list of texts");
     let text = || format!("{changes}\n  ours: {ours:?}\n  upstream: {theirs:?}");
     if ours.is_empty() != theirs.is_empty() {
-        return Compared::Different(text());
+        return Verdict::Different(text());
     }
     let sorted = |list: &[String]| {
         let mut list = list.to_vec();
@@ -41,13 +42,13 @@ pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Compared 
         list
     };
     match sorted(&ours) == sorted(&theirs) {
-        true => Compared::Same,
-        false => Compared::OtherWords(text()),
+        true => Verdict::Same,
+        false => Verdict::OtherMessages(text()),
     }
 }
 
 /// What a new pod is refused for here, as causes of a Status.
-fn faults(pod: &Value) -> Vec<String> {
+fn validation_errors(pod: &Value) -> Vec<String> {
     let kind = kinds::registry()
         .type_meta("v1", "Pod")
         .expect("there are pods");

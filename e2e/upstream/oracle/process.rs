@@ -7,8 +7,8 @@ use serde_json::Value;
 
 pub(crate) struct Upstream {
     child: Child,
-    questions: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    stdin: ChildStdin,
+    stdout: BufReader<ChildStdout>,
 }
 
 impl Upstream {
@@ -20,21 +20,21 @@ impl Upstream {
             .stdout(Stdio::piped())
             .spawn();
         let mut child = child.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
-        let questions = child.stdin.take().expect("it is piped");
-        let answers = BufReader::new(child.stdout.take().expect("it is piped"));
+        let stdin = child.stdin.take().expect("it is piped");
+        let stdout = BufReader::new(child.stdout.take().expect("it is piped"));
         Self {
             child,
-            questions,
-            answers,
+            stdin,
+            stdout,
         }
     }
 
     /// # Panics
     /// When the program has ended.
-    pub(crate) fn ask(&mut self, question: &Value) -> Value {
-        writeln!(self.questions, "{question}").expect("upstream's side listens");
+    pub(crate) fn call(&mut self, request: &Value) -> Value {
+        writeln!(self.stdin, "{request}").expect("upstream's side listens");
         let mut line = String::new();
-        self.answers
+        self.stdout
             .read_line(&mut line)
             .expect("upstream's side answers");
         serde_json::from_str(&line).expect("an answer is JSON")

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// What came of one question.
-pub(crate) enum Compared {
+pub(crate) enum Verdict {
     Same,
     /// Both refuse, with other fields or words.
-    OtherWords(String),
+    OtherMessages(String),
     /// One takes what the other refuses, or makes something else of it.
     Different(String),
 }
@@ -17,7 +17,7 @@ pub(crate) enum Compared {
 pub(crate) struct Report {
     known: Vec<(&'static str, &'static str)>,
     same: usize,
-    words: Vec<String>,
+    messages: Vec<String>,
     /// By reason: how many.
     explained: BTreeMap<&'static str, usize>,
     new: Vec<String>,
@@ -31,17 +31,17 @@ impl Report {
                 .filter_map(|line| line.split_once('\t'))
                 .collect(),
             same: 0,
-            words: Vec::new(),
+            messages: Vec::new(),
             explained: BTreeMap::new(),
             new: Vec::new(),
         }
     }
 
-    pub(crate) fn note(&mut self, compared: Compared) {
-        match compared {
-            Compared::Same => self.same += 1,
-            Compared::OtherWords(text) => self.words.push(text),
-            Compared::Different(text) => {
+    pub(crate) fn record(&mut self, verdict: Verdict) {
+        match verdict {
+            Verdict::Same => self.same += 1,
+            Verdict::OtherMessages(text) => self.messages.push(text),
+            Verdict::Different(text) => {
                 match self.known.iter().find(|(part, _)| text.contains(part)) {
                     Some((_, reason)) => *self.explained.entry(reason).or_default() += 1,
                     None => self.new.push(text),
@@ -54,19 +54,19 @@ impl Report {
         self.new.is_empty()
     }
 
-    pub(crate) fn text(&self, what: &str, words: bool) -> String {
+    pub(crate) fn text(&self, what: &str, messages: bool) -> String {
         let mut out = String::new();
         for text in &self.new {
             let _ = writeln!(out, "{text}\n");
         }
-        for text in self.words.iter().filter(|_| words) {
-            let _ = writeln!(out, "in other words: {text}\n");
+        for text in self.messages.iter().filter(|_| messages) {
+            let _ = writeln!(out, "different messages: {text}\n");
         }
         let _ = writeln!(
             out,
-            "{what}: {} the same, {} refused by both in other words, {} new differences",
+            "{what}: {} the same, {} rejected by both with different messages, {} new differences",
             self.same,
-            self.words.len(),
+            self.messages.len(),
             self.new.len()
         );
         for (reason, count) in &self.explained {

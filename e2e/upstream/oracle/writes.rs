@@ -11,8 +11,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use crate::known::Compared;
-use crate::upstream::Upstream;
+use super::process::Upstream;
+use super::report::Verdict;
 
 const TIME: &str = "2026-01-01T00:00:00Z";
 const WRITES_MAX: usize = 6;
@@ -110,14 +110,14 @@ fn template(random: &mut StdRng, apply: bool) -> Value {
 }
 
 /// A few writes, compared after each.
-pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Compared {
+pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
     let count = random.random_range(1..=WRITES_MAX);
     let writes: Vec<Write> = (0..count).map(|_| Write::random(random)).collect();
     let asked: Vec<Value> = writes
         .iter()
         .map(|it| json!({"manager": it.manager, "apply": it.apply, "force": it.force, "object": it.object}))
         .collect();
-    let theirs = upstream.ask(&json!({"writes": asked}));
+    let theirs = upstream.call(&json!({"writes": asked}));
     let kind = kinds::registry()
         .type_meta("v1", "PodTemplate")
         .expect("there are templates");
@@ -131,7 +131,7 @@ pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Compared 
                 .map(Value::to_string)
                 .collect::<Vec<_>>()
                 .join("\n  ");
-            Compared::Different(format!("  {before}\n  ours: {ours}\n  upstream: {theirs}"))
+            Verdict::Different(format!("  {before}\n  ours: {ours}\n  upstream: {theirs}"))
         };
         match (ours, theirs["refused"].as_str()) {
             (Err(ours), Some(theirs)) if lines(&ours) == lines(theirs) => {}
@@ -140,7 +140,7 @@ pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Compared 
             (Ok(_), Some(theirs)) => return text("taken", theirs),
             (Ok(ours), None) => {
                 let theirs = theirs["object"].clone();
-                let (seen, wanted) = (seen(kind, &ours), seen(kind, &theirs));
+                let (seen, wanted) = (normalize(kind, &ours), normalize(kind, &theirs));
                 if seen != wanted {
                     return text(&format!("{seen:?}"), &difference(&seen, &wanted));
                 }
@@ -148,13 +148,13 @@ pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Compared 
             }
         }
     }
-    Compared::Same
+    Verdict::Same
 }
 
-type Seen = (Value, BTreeMap<String, Value>);
+type Normalized = (Value, BTreeMap<String, Value>);
 
 /// In short what upstream has otherwise, for the file of known differences.
-fn difference(ours: &Seen, theirs: &Seen) -> String {
+fn difference(ours: &Normalized, theirs: &Normalized) -> String {
     let mut found = Vec::new();
     if ours.0 != theirs.0 {
         let same = sorted(ours.0.clone()) == sorted(theirs.0.clone());
@@ -172,7 +172,7 @@ fn difference(ours: &Seen, theirs: &Seen) -> String {
         .chain(theirs.1.keys())
         .collect::<BTreeSet<_>>()
     {
-        let paths = |seen: &Seen| {
+        let paths = |seen: &Normalized| {
             let set = managed::Set::from_json(seen.1.get(name).unwrap_or(&nothing));
             set.map(|set| set.paths()).unwrap_or_default()
         };
@@ -210,7 +210,7 @@ fn lines(text: &str) -> Vec<&str> {
 }
 
 /// An object without its managers, and what each of them owns.
-fn seen(kind: &ResourceDescriptor, object: &Value) -> Seen {
+fn normalize(kind: &ResourceDescriptor, object: &Value) -> Normalized {
     let mut object = object.clone();
     let managers = object["metadata"]["managedFields"].take();
     let managers = managers.as_array().cloned().unwrap_or_default();

@@ -1,38 +1,38 @@
-//! Each object of `answers.json` applied on the server, by two managers: who owns what, what they fight for, and what goes when one
-//! of them lets go. `applied-known.tsv` has the differences that are known.
+//! Each object of `data/objects.json` applied on the server, by two managers: who owns what, what they fight for, and what goes when one
+//! of them lets go. `known/apply.tsv` has the differences that are known.
 
 use anyhow::Result;
+use corten_bench::api::client::Connection;
 use serde_json::{Value, json};
 
-use super::answers::Case;
-use super::client::Connection;
-use super::known::Known;
-use super::talks::{Talk, compare_all};
+use super::differences::Differences;
+use super::objects::Case;
+use super::scripts::{Script, compare_all};
 
 /// Fails when the sides differ otherwise than is known.
 pub(super) async fn compare(cases: &[Case], ours: &Connection, theirs: &Connection) -> Result<()> {
-    let talks: Vec<Talk> = cases.iter().filter_map(talk).collect();
-    let known = Known::read(include_str!("applied-known.tsv"));
-    compare_all(&talks, known, ours, theirs).await
+    let scripts: Vec<Script> = cases.iter().filter_map(script).collect();
+    let differences = Differences::read(include_str!("../known/apply.tsv"));
+    compare_all(&scripts, differences, ours, theirs).await
 }
 
 /// None for what has no name.
-fn talk(case: &Case) -> Option<Talk> {
+fn script(case: &Case) -> Option<Script> {
     let name = case.object["metadata"]["name"].as_str()?;
     let (path, object) = (&case.path, &case.object);
-    let own = format!("{path}/{name}");
+    let object_path = format!("{path}/{name}");
     let version: Vec<&str> = path.split('/').skip(2).collect();
     let version = match path.starts_with("/api/") {
         true => version[0].to_owned(),
         false => version[..2].join("/"),
     };
-    let apply = |manager: &str, wishes: &Value| {
-        let mut wishes = wishes.clone();
-        wishes["apiVersion"] = version.as_str().into();
-        wishes["kind"] = "$KIND".into();
-        wishes["metadata"]["name"] = name.into();
+    let apply = |manager: &str, configuration: &Value| {
+        let mut configuration = configuration.clone();
+        configuration["apiVersion"] = version.as_str().into();
+        configuration["kind"] = "$KIND".into();
+        configuration["metadata"]["name"] = name.into();
         format!(
-            "PATCH {own}?fieldManager={manager} content-type=application/apply-patch+yaml {wishes}"
+            "PATCH {object_path}?fieldManager={manager} content-type=application/apply-patch+yaml {configuration}"
         )
     };
     let mut lines = vec![
@@ -46,13 +46,13 @@ fn talk(case: &Case) -> Option<Talk> {
     }
     lines.extend([
         apply("one", &json!({})),
-        format!("GET {own}"),
-        format!("DELETE {own}?gracePeriodSeconds=0"),
-        format!(r#"PATCH {own} content-type=application/merge-patch+json {{"metadata":{{"finalizers":null}}}}"#),
+        format!("GET {object_path}"),
+        format!("DELETE {object_path}?gracePeriodSeconds=0"),
+        format!(r#"PATCH {object_path} content-type=application/merge-patch+json {{"metadata":{{"finalizers":null}}}}"#),
     ]);
-    Some(Talk {
+    Some(Script {
         name: case.name.clone(),
         lines,
-        conditional: true,
+        stop_if_first_fails: true,
     })
 }

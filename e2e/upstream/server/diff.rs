@@ -12,7 +12,7 @@ const TOKEN_VOLUME: &str = "kube-api-access-";
 const SHOWN_CHARS: usize = 3000;
 
 /// Replaces what no two servers have the same; that it is there still counts.
-pub(crate) fn clean(value: &mut Value) {
+pub(crate) fn normalize(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             // Those of columns are in our words.
@@ -23,7 +23,7 @@ pub(crate) fn clean(value: &mut Value) {
             }
             // What is wrong is told once, in any order.
             if let Some(Value::Array(causes)) = fields.get_mut("causes") {
-                causes.iter_mut().for_each(clean);
+                causes.iter_mut().for_each(normalize);
                 causes.sort_by_cached_key(Value::to_string);
                 causes.dedup();
             }
@@ -52,17 +52,17 @@ pub(crate) fn clean(value: &mut Value) {
                     {
                         *value = "a time".into();
                     }
-                    _ => clean(value),
+                    _ => normalize(value),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(clean),
-        Value::String(text) => *text = neutral(text),
+        Value::Array(items) => items.iter_mut().for_each(normalize),
+        Value::String(text) => *text = normalize_string(text),
         _ => {}
     }
 }
 
-fn neutral(text: &str) -> String {
+fn normalize_string(text: &str) -> String {
     // `7s` or `2m7s`: what is compared is young.
     let is_age = |text: &str| {
         let text = text.strip_suffix('s').unwrap_or_default();
@@ -90,44 +90,49 @@ fn neutral(text: &str) -> String {
 }
 
 /// Tells every place where the two are not the same, and what they have there.
-pub(crate) fn differ(there: &Value, here: &Value, found: &mut dyn FnMut(&str, String)) {
-    differ_at("", there, here, found);
+pub(crate) fn differ(expected: &Value, actual: &Value, found: &mut dyn FnMut(&str, String)) {
+    differ_at("", expected, actual, found);
 }
 
-fn differ_at(place: &str, there: &Value, here: &Value, found: &mut dyn FnMut(&str, String)) {
-    match (there, here) {
+fn differ_at(
+    location: &str,
+    expected: &Value,
+    actual: &Value,
+    found: &mut dyn FnMut(&str, String),
+) {
+    match (expected, actual) {
         (Value::Object(theirs), Value::Object(ours)) => {
             let keys: BTreeSet<&String> = theirs.keys().chain(ours.keys()).collect();
             for key in keys {
-                let (there, here) = (theirs.get(key), ours.get(key));
-                let place = format!("{place}.{key}");
+                let (expected, actual) = (theirs.get(key), ours.get(key));
+                let location = format!("{location}.{key}");
                 differ_at(
-                    &place,
-                    there.unwrap_or(&Value::Null),
-                    here.unwrap_or(&Value::Null),
+                    &location,
+                    expected.unwrap_or(&Value::Null),
+                    actual.unwrap_or(&Value::Null),
                     found,
                 );
             }
         }
         (Value::Array(theirs), Value::Array(ours)) if theirs.len() == ours.len() => {
-            for (at, (there, here)) in theirs.iter().zip(ours).enumerate() {
-                differ_at(&format!("{place}[{at}]"), there, here, found);
+            for (at, (expected, actual)) in theirs.iter().zip(ours).enumerate() {
+                differ_at(&format!("{location}[{at}]"), expected, actual, found);
             }
         }
-        _ if there == here => {}
+        _ if expected == actual => {}
         (Value::Array(theirs), Value::Array(ours)) => {
-            let (there, here) = (short(&there.to_string()), short(&here.to_string()));
+            let (expected, actual) = (short(&expected.to_string()), short(&actual.to_string()));
             let (more, fewer) = (theirs.len(), ours.len());
             found(
-                place,
-                format!("is\n    upstream {more}: {there}\n    corten   {fewer}: {here}"),
+                location,
+                format!("is\n    upstream {more}: {expected}\n    corten   {fewer}: {actual}"),
             );
         }
         _ => {
-            let (there, here) = (short(&there.to_string()), short(&here.to_string()));
+            let (expected, actual) = (short(&expected.to_string()), short(&actual.to_string()));
             found(
-                place,
-                format!("is\n    upstream {there}\n    corten   {here}"),
+                location,
+                format!("is\n    upstream {expected}\n    corten   {actual}"),
             );
         }
     }

@@ -7,56 +7,55 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 
-use super::report::say;
-
 /// Of those that nobody knows, as many are shown.
 const SHOWN: usize = 300;
 
-pub(crate) struct Known {
-    parts: Vec<&'static str>,
-    met: BTreeSet<&'static str>,
+pub(crate) struct Differences {
+    patterns: Vec<&'static str>,
+    matched: BTreeSet<&'static str>,
     new: Vec<String>,
 }
 
-impl Known {
+impl Differences {
     pub(crate) fn read(file: &'static str) -> Self {
-        let parts = file.lines().filter_map(|line| line.split_once('\t'));
+        let patterns = file.lines().filter_map(|line| line.split_once('\t'));
         Self {
-            parts: parts.map(|(part, _)| part).collect(),
-            met: BTreeSet::new(),
+            patterns: patterns.map(|(pattern, _)| pattern).collect(),
+            matched: BTreeSet::new(),
             new: Vec::new(),
         }
     }
 
-    pub(crate) fn note(&mut self, difference: String) {
-        match self.parts.iter().find(|part| difference.contains(**part)) {
-            Some(part) => drop(self.met.insert(part)),
+    pub(crate) fn record(&mut self, difference: String) {
+        match self
+            .patterns
+            .iter()
+            .find(|pattern| difference.contains(**pattern))
+        {
+            Some(pattern) => drop(self.matched.insert(pattern)),
             None => self.new.push(difference),
         }
     }
 
     /// Shows the new ones; fails when there are any, or when known ones are gone.
-    pub(crate) fn judge(self, compared: &str) -> Result<()> {
+    pub(crate) fn verify(self, compared: &str) -> Result<()> {
         for difference in self.new.iter().take(SHOWN) {
-            say(difference);
+            eprintln!("{difference}");
         }
         let gone: Vec<_> = self
-            .parts
+            .patterns
             .iter()
-            .filter(|part| !self.met.contains(*part))
+            .filter(|pattern| !self.matched.contains(*pattern))
             .collect();
-        say(&format!(
+        eprintln!(
             "{compared}: {} new differences, besides {} known ones",
             self.new.len(),
-            self.met.len()
-        ));
-        ensure!(
-            self.new.is_empty(),
-            "{compared} differ otherwise than is known"
+            self.matched.len()
         );
+        ensure!(self.new.is_empty(), "{compared}: new differences");
         ensure!(
             gone.is_empty(),
-            "{compared}: these are known to differ and do not: {gone:?}"
+            "{compared}: known differences that no longer occur: {gone:?}"
         );
         Ok(())
     }

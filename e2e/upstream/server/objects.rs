@@ -2,27 +2,23 @@
 //!
 //! Objects are created with `dryRun`; where a case has a change, the object is created for real and the change is a merge patch
 //! with `dryRun`. Of a success the whole object counts, of a refusal its code, reason, fields and their reasons; sentences and
-//! order may differ. Then each is created for real, with its change, and seen as a row of a table. `answers.json` has the
-//! objects, `answers-known.tsv` and `rows-known.tsv` the differences that are known.
+//! order may differ. Then each is created for real, with its change, and seen as a row of a table. `data/objects.json` has the
+//! objects, `known/objects.tsv` and `known/tables.tsv` the differences that are known.
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bytes::Bytes;
+use corten_bench::api::client::{Call, Connection, Format};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::alike::{self, differ};
-use super::applied;
-use super::client::{Call, Connection, Format};
-use super::documents;
-use super::known::Known;
-use super::servers::Side;
-use super::talks;
+use super::diff::{self, differ};
+use super::differences::Differences;
 
-const CASES: &str = include_str!("answers.json");
+const CASES: &str = include_str!("../data/objects.json");
 /// Fields that no two servers have the same.
-const OWN: [&str; 6] = [
+const VOLATILE_FIELDS: [&str; 6] = [
     "uid",
     "resourceVersion",
     "creationTimestamp",
@@ -45,72 +41,59 @@ pub(super) struct Case {
     pub(super) subresource: String,
 }
 
-/// Fails when the sides differ otherwise than is known.
-pub(crate) async fn compare(sides: &[Side]) -> Result<()> {
-    let [ours, theirs] = sides else {
-        anyhow::bail!("answers are compared between two sides");
-    };
-    let cases: Vec<Case> = serde_json::from_str(CASES).context("answers.json")?;
-    let (ours, theirs) = (ours.admin.connect().await?, theirs.admin.connect().await?);
-    for side in [&ours, &theirs] {
-        // Without it both refuse all pods alike, whatever they look like.
-        let account = Bytes::from(r#"{"metadata":{"name":"default"}}"#);
-        let path = "/api/v1/namespaces/default/serviceaccounts".to_owned();
-        let (code, _) = side.ask(Call::post(path, account)).await?;
-        ensure!(code == 201, "the account of the pods: {code}");
-    }
-    let both = [&ours, &theirs];
-    let answers = Known::read(include_str!("answers-known.tsv"));
-    let rows = Known::read(include_str!("rows-known.tsv"));
-    // All are seen, whatever is wrong with the first.
-    [
-        documents::compare(&ours, &theirs).await,
-        compare_each(&cases, both, answers, "answers to", answer).await,
-        compare_each(&cases, both, rows, "tables of", row).await,
-        applied::compare(&cases, &ours, &theirs).await,
-        talks::compare(&ours, &theirs).await,
-    ]
-    .into_iter()
-    .collect()
+pub(super) fn cases() -> Result<Vec<Case>> {
+    serde_json::from_str(CASES).context("data/objects.json")
 }
 
-/// Each object by itself, as `ask` finds it at both servers.
+/// Compares dry-run writes. `sides` is ours, then upstream's.
+pub(super) async fn compare_responses(cases: &[Case], sides: [&Connection; 2]) -> Result<()> {
+    let differences = Differences::read(include_str!("../known/objects.tsv"));
+    compare_each(cases, sides, differences, "responses to", response).await
+}
+
+/// Compares the Table form of the stored objects. `sides` is ours, then upstream's.
+pub(super) async fn compare_tables(cases: &[Case], sides: [&Connection; 2]) -> Result<()> {
+    let differences = Differences::read(include_str!("../known/tables.tsv"));
+    compare_each(cases, sides, differences, "tables of", row).await
+}
+
+/// Each object by itself, as `fetch` finds it at both servers.
 async fn compare_each(
     cases: &[Case],
     sides: [&Connection; 2],
-    mut known: Known,
+    mut differences: Differences,
     what: &str,
-    ask: impl AsyncFn(&Connection, &Case) -> Result<Value>,
+    fetch: impl AsyncFn(&Connection, &Case) -> Result<Value>,
 ) -> Result<()> {
     for case in cases {
-        let (here, there) = (ask(sides[0], case).await?, ask(sides[1], case).await?);
-        differ(&there, &here, &mut |place, said| {
-            known.note(format!("{}: {place} {said}", case.name));
+        let (actual, expected) = (fetch(sides[0], case).await?, fetch(sides[1], case).await?);
+        differ(&expected, &actual, &mut |location, detail| {
+            differences.record(format!("{}: {location} {detail}", case.name));
         });
     }
-    known.judge(&format!("{what} {} objects", cases.len()))
+    differences.verify(&format!("{what} {} objects", cases.len()))
 }
 
-async fn answer(connection: &Connection, case: &Case) -> Result<Value> {
+async fn response(connection: &Connection, case: &Case) -> Result<Value> {
     let object = Bytes::from(case.object.to_string());
     let Some(change) = &case.change else {
         let path = format!("{}?dryRun=All", case.path);
-        return told(case, connection.ask(Call::post(path, object)).await?);
+        return comparable(case, connection.fetch(Call::post(path, object)).await?);
     };
     let created = connection
-        .ask(Call::post(case.path.clone(), object))
+        .fetch(Call::post(case.path.clone(), object))
         .await?;
     if created.0 >= 400 {
-        return Ok(json!({"creating": told(case, created)?}));
+        return Ok(json!({"creating": comparable(case, created)?}));
     }
     let name = case.object["metadata"]["name"].as_str().unwrap_or("");
-    let own = format!("{}/{name}", case.path);
-    let path = format!("{own}{}?dryRun=All", case.subresource);
+    let object_path = format!("{}/{name}", case.path);
+    let path = format!("{object_path}{}?dryRun=All", case.subresource);
     let call = Call::merge_patch(path, Bytes::from(change.to_string()));
-    let changed = told(case, connection.ask(call).await?)?;
+    let changed = comparable(case, connection.fetch(call).await?)?;
     // What has a finalizer stays, so no two cases share a name.
-    let delete = Call::delete(format!("{own}?gracePeriodSeconds=0"));
-    connection.ask(delete).await?;
+    let delete = Call::delete(format!("{object_path}?gracePeriodSeconds=0"));
+    connection.fetch(delete).await?;
     Ok(changed)
 }
 
@@ -118,39 +101,41 @@ async fn answer(connection: &Connection, case: &Case) -> Result<Value> {
 async fn row(connection: &Connection, case: &Case) -> Result<Value> {
     let object = Bytes::from(case.object.to_string());
     let (code, body) = connection
-        .ask(Call::post(case.path.clone(), object))
+        .fetch(Call::post(case.path.clone(), object))
         .await?;
     let created: Value = serde_json::from_slice(&body)?;
     let Some(name) = created["metadata"]["name"].as_str().filter(|_| code < 400) else {
         return Ok(Value::Null);
     };
-    let own = format!("{}/{name}", case.path);
+    let object_path = format!("{}/{name}", case.path);
     if let Some(change) = &case.change {
-        let path = format!("{own}{}", case.subresource);
+        let path = format!("{object_path}{}", case.subresource);
         connection
-            .ask(Call::merge_patch(path, Bytes::from(change.to_string())))
+            .fetch(Call::merge_patch(path, Bytes::from(change.to_string())))
             .await?;
     }
     let (_, table) = connection
-        .ask(Call::get(own.clone(), Format::Table))
+        .fetch(Call::get(object_path.clone(), Format::Table))
         .await?;
     // Nobody is there who would take them away.
     let free = Bytes::from(r#"{"metadata":{"finalizers":null}}"#);
     connection
-        .ask(Call::delete(format!("{own}?gracePeriodSeconds=0")))
+        .fetch(Call::delete(format!("{object_path}?gracePeriodSeconds=0")))
         .await?;
-    connection.ask(Call::merge_patch(own, free)).await?;
+    connection
+        .fetch(Call::merge_patch(object_path, free))
+        .await?;
     let mut table: Value = serde_json::from_slice(&table)?;
-    alike::clean(&mut table);
+    diff::normalize(&mut table);
     Ok(table)
 }
 
 /// What counts of an answer.
-fn told(case: &Case, (code, body): (u16, Bytes)) -> Result<Value> {
+fn comparable(case: &Case, (code, body): (u16, Bytes)) -> Result<Value> {
     let mut body: Value = serde_json::from_slice(&body).with_context(|| case.name.clone())?;
     if code < 400 {
         let token = token_volume(&body);
-        clean(&mut body, token.as_deref());
+        normalize(&mut body, token.as_deref());
         return Ok(json!({"code": code, "object": body}));
     }
     let causes = body["details"]["causes"].as_array();
@@ -171,10 +156,10 @@ fn token_volume(pod: &Value) -> Option<String> {
 }
 
 /// Leaves out what no two servers have the same.
-fn clean(value: &mut Value, token: Option<&str>) {
+fn normalize(value: &mut Value, token: Option<&str>) {
     match value {
-        Value::Object(fields) => clean_fields(fields, token),
-        Value::Array(items) => items.iter_mut().for_each(|item| clean(item, token)),
+        Value::Object(fields) => normalize_fields(fields, token),
+        Value::Array(items) => items.iter_mut().for_each(|item| normalize(item, token)),
         Value::String(text) if Some(text.as_str()) == token => {
             text.truncate(text.len() - RANDOM_CHARS);
         }
@@ -182,12 +167,12 @@ fn clean(value: &mut Value, token: Option<&str>) {
     }
 }
 
-fn clean_fields(fields: &mut Map<String, Value>, token: Option<&str>) {
-    fields.retain(|key, _| !OWN.contains(&key.as_str()));
+fn normalize_fields(fields: &mut Map<String, Value>, token: Option<&str>) {
+    fields.retain(|key, _| !VOLATILE_FIELDS.contains(&key.as_str()));
     for (key, value) in fields.iter_mut() {
         if key.ends_with("Time") && value.is_string() {
             *value = "some time".into();
         }
-        clean(value, token);
+        normalize(value, token);
     }
 }

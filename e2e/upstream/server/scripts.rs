@@ -1,9 +1,9 @@
 //! Whole talks with both servers, request by request: odd ways to ask, and what one request means for the next.
 //!
-//! `talks.txt` has them. A line with `==` begins a talk and names it; each other line is a request: method, path, headers as
+//! `data/scripts.txt` has them. A line with `==` begins a talk and names it; each other line is a request: method, path, headers as
 //! `name=value`, then the body. `$VERSION`, `$UID`, `$CONTINUE` and `$KIND` are those of the newest answer that had one,
 //! `$FIRST` is the version of the first. Of an answer
-//! count the code, some headers and everything in the body but what no two servers have the same. `talks-known.tsv` has the
+//! count the code, some headers and everything in the body but what no two servers have the same. `known/scripts.tsv` has the
 //! differences that are known.
 
 use std::collections::BTreeMap;
@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use corten_bench::api::client::Connection;
 use http::{Request, Response};
 use http_body_util::Full;
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
-use super::alike::{clean, differ, short};
-use super::client::Connection;
-use super::known::Known;
+use super::diff::{differ, normalize, short};
+use super::differences::Differences;
 
-const TALKS: &str = include_str!("talks.txt");
+const SCRIPTS: &str = include_str!("../data/scripts.txt");
 /// Headers of answers that clients act on.
 const HEADERS: [&str; 8] = [
     "content-type",
@@ -33,97 +33,102 @@ const HEADERS: [&str; 8] = [
     "www-authenticate",
 ];
 /// After which an answer that has not ended is none.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) struct Talk {
+pub(super) struct Script {
     pub(super) name: String,
     pub(super) lines: Vec<String>,
     /// Whether there is nothing more to say once the first request is refused.
-    pub(super) conditional: bool,
+    pub(super) stop_if_first_fails: bool,
 }
 
 /// Fails when the sides differ otherwise than is known.
 pub(crate) async fn compare(ours: &Connection, theirs: &Connection) -> Result<()> {
-    let known = Known::read(include_str!("talks-known.tsv"));
-    compare_all(&talks(), known, ours, theirs).await
+    let differences = Differences::read(include_str!("../known/scripts.tsv"));
+    compare_all(&scripts(), differences, ours, theirs).await
 }
 
 pub(super) async fn compare_all(
-    talks: &[Talk],
-    mut known: Known,
+    scripts: &[Script],
+    mut differences: Differences,
     ours: &Connection,
     theirs: &Connection,
 ) -> Result<()> {
     let mut requests = 0;
-    for talk in talks {
-        let (here, there) = (hold(ours, talk).await?, hold(theirs, talk).await?);
-        for (at, (here, there)) in here.iter().zip(&there).enumerate() {
+    for script in scripts {
+        let (actual, expected) = (
+            run_script(ours, script).await?,
+            run_script(theirs, script).await?,
+        );
+        for (at, (actual, expected)) in actual.iter().zip(&expected).enumerate() {
             requests += 1;
-            let request = format!("{} {}: {}", talk.name, at + 1, short(&talk.lines[at]));
+            let request = format!("{} {}: {}", script.name, at + 1, short(&script.lines[at]));
             // Of two different ends, only that is told.
-            let (there, here) = match there["code"] == here["code"] {
-                true => (there.clone(), here.clone()),
+            let (expected, actual) = match expected["code"] == actual["code"] {
+                true => (expected.clone(), actual.clone()),
                 false => (
-                    json!({"code": there["code"]}),
-                    json!({"code": here["code"]}),
+                    json!({"code": expected["code"]}),
+                    json!({"code": actual["code"]}),
                 ),
             };
-            differ(&there, &here, &mut |place, said| {
-                known.note(format!("{request}: {place} {said}"));
+            differ(&expected, &actual, &mut |location, detail| {
+                differences.record(format!("{request}: {location} {detail}"));
             });
         }
     }
-    let count = talks.len();
-    known.judge(&format!("answers to {requests} requests in {count} talks"))
+    let count = scripts.len();
+    differences.verify(&format!(
+        "responses to {requests} requests in {count} scripts"
+    ))
 }
 
-fn talks() -> Vec<Talk> {
-    let mut talks: Vec<Talk> = Vec::new();
-    let lines = TALKS.lines().filter(|line| !line.is_empty());
+fn scripts() -> Vec<Script> {
+    let mut scripts: Vec<Script> = Vec::new();
+    let lines = SCRIPTS.lines().filter(|line| !line.is_empty());
     for line in lines.filter(|line| !line.starts_with('#')) {
-        match (line.strip_prefix("== "), talks.last_mut()) {
-            (Some(name), _) => talks.push(Talk {
+        match (line.strip_prefix("== "), scripts.last_mut()) {
+            (Some(name), _) => scripts.push(Script {
                 name: name.to_owned(),
                 lines: Vec::new(),
-                conditional: false,
+                stop_if_first_fails: false,
             }),
-            (None, Some(talk)) => talk.lines.push(line.to_owned()),
+            (None, Some(script)) => script.lines.push(line.to_owned()),
             (None, None) => {}
         }
     }
-    talks
+    scripts
 }
 
 /// What the server answered to each line.
-async fn hold(side: &Connection, talk: &Talk) -> Result<Vec<Value>> {
+async fn run_script(side: &Connection, script: &Script) -> Result<Vec<Value>> {
     let mut found: BTreeMap<&str, String> = BTreeMap::new();
-    let mut answers = Vec::new();
-    for line in &talk.lines {
+    let mut responses = Vec::new();
+    for line in &script.lines {
         let mut line = line.clone();
         for (name, value) in &found {
             line = line.replace(name, value);
         }
-        let request = request(&line).with_context(|| format!("{}: {line}", talk.name))?;
-        let answer = match timeout(PATIENCE, side.exact(request)).await {
-            Ok(Ok(answer)) => answer,
+        let request = request(&line).with_context(|| format!("{}: {line}", script.name))?;
+        let response = match timeout(RESPONSE_TIMEOUT, side.send_raw(request)).await {
+            Ok(Ok(response)) => response,
             // A fault of the connection's is an answer too.
             Ok(Err(error)) => {
-                answers.push(format!("{error:#}").into());
+                responses.push(format!("{error:#}").into());
                 continue;
             }
             Err(_) => {
-                answers.push("no answer".into());
+                responses.push("no answer".into());
                 continue;
             }
         };
-        let body = body(answer.body());
-        for (name, place) in [
+        let body = body(response.body());
+        for (name, location) in [
             ("$VERSION", "/metadata/resourceVersion"),
             ("$UID", "/metadata/uid"),
             ("$CONTINUE", "/metadata/continue"),
             ("$KIND", "/kind"),
         ] {
-            let value = body.pointer(place).and_then(Value::as_str);
+            let value = body.pointer(location).and_then(Value::as_str);
             if let Some(value) = value.filter(|value| *value != "Status") {
                 if name == "$VERSION" {
                     found.entry("$FIRST").or_insert_with(|| value.to_owned());
@@ -131,13 +136,13 @@ async fn hold(side: &Connection, talk: &Talk) -> Result<Vec<Value>> {
                 found.insert(name, value.to_owned());
             }
         }
-        let refused = answer.status().as_u16() >= 400;
-        answers.push(told(&answer, body));
-        if talk.conditional && refused && answers.len() == 1 {
+        let refused = response.status().as_u16() >= 400;
+        responses.push(comparable(&response, body));
+        if script.stop_if_first_fails && refused && responses.len() == 1 {
             break;
         }
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// `METHOD path name=value … body`, where the body begins with the first word that is no header.
@@ -183,9 +188,9 @@ fn body(bytes: &Bytes) -> Value {
     }
 }
 
-fn told(answer: &Response<Bytes>, mut body: Value) -> Value {
-    clean(&mut body);
-    let code = answer.status().as_u16();
+fn comparable(response: &Response<Bytes>, mut body: Value) -> Value {
+    normalize(&mut body);
+    let code = response.status().as_u16();
     // The code says it all.
     if matches!(code, 405 | 406 | 415) {
         body = Value::Null;
@@ -193,7 +198,7 @@ fn told(answer: &Response<Bytes>, mut body: Value) -> Value {
     let mut all = Map::new();
     all.insert("code".to_owned(), code.into());
     for name in HEADERS {
-        let values: Vec<&str> = answer
+        let values: Vec<&str> = response
             .headers()
             .get_all(name)
             .iter()

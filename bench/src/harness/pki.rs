@@ -1,0 +1,90 @@
+//! A throwaway CA and the certificates that all sides of a comparison share.
+
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Result;
+use corten_base::pki::{self, Authority, CertRequest, Usage};
+use corten_base::tls::{self, TlsFiles};
+use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+
+/// Keys and certificates that both sides use.
+pub struct Pki(PathBuf);
+
+impl Pki {
+    /// Writes a new CA, its certificates and a service account key pair to `dir`.
+    pub fn make(dir: &Path) -> Result<Self> {
+        let pki = Self(dir.to_owned());
+        let ca = Authority::create("bench")?;
+        ca.write(dir, "ca")?;
+        let client = |name: &str, groups: &[&str]| CertRequest {
+            common_name: name.to_owned(),
+            organizations: groups.iter().map(|group| (*group).to_owned()).collect(),
+            usage: Usage::Client,
+            ..CertRequest::default()
+        };
+        let server = CertRequest {
+            common_name: "server".to_owned(),
+            ips: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
+            dns_names: vec!["localhost".to_owned()],
+            usage: Usage::Both,
+            ..CertRequest::default()
+        };
+        for (name, request) in [
+            ("server", server),
+            ("admin", client("admin", &["system:masters"])),
+            ("bench", client("bench", &[])),
+            ("controller", client("system:kube-controller-manager", &[])),
+        ] {
+            ca.issue_to_files(&request, &pki.at(name, "crt"), &pki.at(name, "key"))?;
+        }
+        let (private, public) = pki::signing_key_pair()?;
+        pki::write_private(&pki.at("sa", "key"), &private)?;
+        pki::write_public(&pki.at("sa", "pub"), &public)?;
+        Ok(pki)
+    }
+
+    pub(crate) fn at(&self, name: &str, extension: &str) -> PathBuf {
+        self.0.join(format!("{name}.{extension}"))
+    }
+
+    fn files(&self, name: &str) -> TlsFiles {
+        TlsFiles {
+            ca: self.at("ca", "crt"),
+            cert: self.at(name, "crt"),
+            key: self.at(name, "key"),
+        }
+    }
+
+    /// TLS settings of an HTTP/2 client with the certificate `name`.
+    pub(crate) fn http2_client(&self, name: &str) -> Result<Arc<rustls::ClientConfig>> {
+        let mut config = (*tls::client_config(&self.files(name))?).clone();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(Arc::new(config))
+    }
+
+    /// TLS settings of a tonic channel with the certificate `bench`.
+    pub(crate) fn grpc_client(&self) -> Result<ClientTlsConfig> {
+        let TlsFiles { ca, cert, key } = self.files("bench");
+        Ok(ClientTlsConfig::new()
+            .domain_name("localhost")
+            .ca_certificate(Certificate::from_pem(fs::read(ca)?))
+            .identity(Identity::from_pem(fs::read(cert)?, fs::read(key)?)))
+    }
+
+    /// Flags for mutual TLS with clients and peers; corten-store and etcd take the same.
+    pub(crate) fn store_flags(&self) -> Vec<String> {
+        let TlsFiles { ca, cert, key } = self.files("server");
+        let flags = ["", "peer-"].map(|prefix| {
+            [
+                format!("--{prefix}cert-file={}", cert.display()),
+                format!("--{prefix}key-file={}", key.display()),
+                format!("--{prefix}trusted-ca-file={}", ca.display()),
+                format!("--{prefix}client-cert-auth"),
+            ]
+        });
+        flags.concat()
+    }
+}
