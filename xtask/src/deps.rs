@@ -1,5 +1,5 @@
-//! The dependency policy: licences that we may ship, crates that we never link, how many packages and duplicates are borne.
-//! Reads what cargo resolved for our target; asks no network.
+//! The dependency policy: allowed licences, banned crates, and limits on packages and duplicates. Reads cargo's
+//! resolution for our target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {}
 
-/// Licences that ask for no more than a notice (MPL-2.0: changes to its own files stay open, which we make none of).
+/// Licences that require only a notice. MPL-2.0 also covers changes to its own files, and we make none.
 const LICENCES: &[&str] = &[
     "MIT",
     "MIT-0",
@@ -30,11 +30,11 @@ const LICENCES: &[&str] = &[
 ];
 /// Never linked: one TLS stack and one crypto provider is enough, and these are not it.
 const BANNED: &[&str] = &["openssl-sys", "openssl", "native-tls", "ring", "serde_yaml"];
-/// Packages that are built for Linux into what ships; the aim is fewer.
-const PACKAGES_MAX: usize = 415;
-/// Packages beside them that only tests have: kube-rs is one of the clients that must find all as it expects.
+/// Limit on third-party packages in normal and build dependencies on Linux.
+const PACKAGES_MAX: usize = 399;
+/// Limit on packages that only tests use, such as kube-rs for client compatibility.
 const TEST_PACKAGES_MAX: usize = 55;
-/// Names that come in more than one version; each is a debt.
+/// Limit on crates that occur in more than one version.
 const DUPLICATES_MAX: usize = 25;
 
 pub(crate) fn run(_args: &Args) -> Result<()> {
@@ -76,12 +76,12 @@ fn check() -> Result<Vec<String>> {
         ),
     ] {
         if count > max {
-            faults.push(format!("{count} {what}, at most {max} are borne"));
+            faults.push(format!("{count} {what}, at most {max} are allowed"));
         }
     }
     if duplicates > DUPLICATES_MAX {
         faults.push(format!(
-            "{duplicates} names come in several versions, at most {DUPLICATES_MAX} are borne"
+            "{duplicates} names come in several versions, at most {DUPLICATES_MAX} are allowed"
         ));
     }
     Ok(faults)
@@ -103,10 +103,11 @@ fn tree(edges: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// Each package once: one that was shown before is marked with (*).
+/// Each third-party package once. Cargo marks repeats with `(*)`, and our own crates with their path.
 fn packages(text: &str) -> BTreeSet<&str> {
     text.lines()
         .filter(|line| !line.trim().is_empty() && !line.contains("(*)"))
+        .filter(|line| !line.contains(" (/"))
         .collect()
 }
 
