@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 ENV := . xtask/setup/env.sh
-# When this run began: each long step is noted, and `times` tells at the end what each took.
+# When this run began: each long step is recorded, and `times` prints their durations at the end.
 export CORTEN_BEGAN := $(or $(CORTEN_BEGAN),$(shell date +%s))
 # Where the benchmarks write their TSV results and SVG plots.
 OUT := docs/plots

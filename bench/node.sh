@@ -54,7 +54,7 @@ figures="" rows=""
 # Sums of private dirty pages, proportional share and page tables, in KiB. usage: memory PID...
 memory() {
     local pid
-    # Pages of files that still wait for the disk would count as somebody's own.
+    # Unflushed file pages would count as private dirty memory.
     sync
     for pid in "$@"; do cat "/proc/$pid/smaps_rollup" "/proc/$pid/status"; done |
         awk '/^Private_Dirty:/ {dirty += $2} /^Pss:/ {share += $2} /^VmPTE:/ {tables += $2} END {print dirty, share, tables}'

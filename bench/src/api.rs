@@ -30,9 +30,9 @@ use crate::harness::report::{DETAIL, Report, print_line};
 use crate::harness::stats::Outcome;
 use crate::harness::{Options, Plan, Side};
 
-/// Between two loads, so that what one leaves to be done is not the next one's.
+/// Pause after each turn.
 const SETTLE: Duration = Duration::from_millis(1_000);
-/// Rows of the writes beside a load.
+/// Row names for the writes that are measured before and during a load.
 const WRITE_ROWS: [&str; 4] = [
     "baseline writes",
     "baseline writes, no stalls",
@@ -50,14 +50,14 @@ pub struct Args {
 
 /// The turns of each side.
 type Turns = Vec<(Side, Vec<Turn>)>;
-/// Memory of each side over a storm, in MiB, sampled.
+/// RSS samples of each side during a burst, in MiB.
 type Memory = Vec<(Side, Vec<f64>)>;
 
-/// What is told after the table.
+/// Notes that are printed after the table.
 #[derive(Default)]
 struct Remarks {
     lines: Vec<String>,
-    /// Of each storm: its name and the memory of the sides in its last turn.
+    /// Each burst's name, and the RSS samples of its last turn.
     bursts: Vec<(String, Memory)>,
 }
 
@@ -112,7 +112,7 @@ async fn compare(
     remarks: &mut Remarks,
 ) -> Result<()> {
     for plane in planes.iter_mut() {
-        // A server may end a connection that was idle while others were used.
+        // A server may have closed connections that were idle during other loads.
         plane.client = plane.bench.client(CONNECTIONS).await?;
         match scenario.needs {
             Needs::Nothing => {}
@@ -164,7 +164,7 @@ fn failure(turn: &Turn) -> Option<String> {
 /// One turn of one side.
 struct Measurement {
     main: Turn,
-    /// Among many readers or watchers: the writes beside them, as in [`WRITE_ROWS`].
+    /// For bursts and fan-outs: the write latencies, in the order of [`WRITE_ROWS`].
     beside: [Option<Turn>; 4],
     resident: Vec<f64>,
     remark: Option<String>,
@@ -212,7 +212,7 @@ async fn turn(plane: &mut ControlPlane, scenario: &Scenario) -> Result<Measureme
         (main.api_cpu, main.store_cpu) = cpu;
         resident = samples;
     }
-    // What the writes cost cannot be told from the cost of the readers, so all is counted for these.
+    // The cost of the writes cannot be separated from that of the readers, so the readers get all of it.
     let (api_peak, store_peak) = (main.api_peak, main.store_peak);
     let of_writes = |outcome| Turn {
         outcome,
@@ -241,7 +241,7 @@ async fn turn(plane: &mut ControlPlane, scenario: &Scenario) -> Result<Measureme
     })
 }
 
-/// As many connections as 250 clients each need, which is what both servers admit of streams on one.
+/// Runs a load over enough connections to stay below the servers' limit of concurrent streams.
 async fn measure_over(plane: &ControlPlane, spec: &LoadSpec) -> Result<Outcome> {
     const PER_CONNECTION: usize = 100;
     if spec.clients <= PER_CONNECTION {
@@ -252,7 +252,7 @@ async fn measure_over(plane: &ControlPlane, spec: &LoadSpec) -> Result<Outcome> 
     measure(&client, spec).await
 }
 
-/// The ConfigMaps of the first turn are those that are listed later; those of other turns are out of the way.
+/// Creates large ConfigMaps. Only the first turn's are listed later; other turns use another namespace.
 async fn big(plane: &mut ControlPlane, spec: &LoadSpec) -> Result<Outcome> {
     let namespace = if plane.big == 0 { BIG } else { BIG_UNLISTED };
     let spec = LoadSpec {
@@ -266,7 +266,7 @@ async fn big(plane: &mut ControlPlane, spec: &LoadSpec) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// What is counted up over a turn.
+/// Cumulative counters, read before and after a turn.
 struct Counters {
     api_cpu: f64,
     store_cpu: f64,

@@ -23,7 +23,7 @@ use crate::harness::{Options, Plan, Side};
 
 /// Keys of 1 KiB that lists are made of.
 const LIST_KEYS: u64 = 10_000;
-/// Between two loads, so that what one leaves to be done is not the next one's.
+/// Pause after each turn.
 const SETTLE: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
@@ -212,7 +212,7 @@ async fn turn(store: &Store, scenario: &Scenario) -> Result<Turn> {
     })
 }
 
-/// How long members take to serve again, on many keys.
+/// Measures how long the members take to accept a write after SIGKILL, with `keys` keys stored.
 async fn measure_restart(keys: u64, stores: &mut [Store]) -> Result<()> {
     print_line(&format!("\nwith {keys} keys of 1 KiB:"));
     for Store {

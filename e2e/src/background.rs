@@ -1,5 +1,5 @@
-//! A command that goes on while the test does something else: its input stays open, its output goes to a file that can be
-//! waited on. It ends with the value.
+//! A background command with an open stdin, whose output goes to a file that tests can poll. Dropping it kills the
+//! command.
 
 use std::fs::File;
 use std::io::Write;
@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use crate::cluster::Cluster;
 use crate::wait::until;
 
-/// How long a line may take to come.
+/// How long to wait for output or for the exit.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A running command.
@@ -22,7 +22,7 @@ pub struct Background {
 }
 
 impl Background {
-    /// Starts kubectl; its output goes to `<name>.out` in the test's folder.
+    /// Starts kubectl; its output goes to `<name>.out` in the test's directory.
     pub fn kubectl(cluster: &Cluster, name: &str, args: &[&str]) -> Result<Self> {
         let mut command = cluster.lab().kubectl();
         command.args(args);
@@ -48,7 +48,7 @@ impl Background {
         Ok(stdin.flush()?)
     }
 
-    /// What it has said so far.
+    /// Its output so far.
     pub fn said(&self) -> String {
         let bytes = std::fs::read(&self.out).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
@@ -66,12 +66,12 @@ impl Background {
         })
     }
 
-    /// Waits for its own end.
+    /// Waits for it to exit.
     pub fn wait(&mut self) -> Result<ExitStatus> {
         Ok(self.child.wait()?)
     }
 
-    /// Closes its input and waits for its own end.
+    /// Closes stdin and waits for it to exit.
     pub fn wait_without_input(&mut self) -> Result<ExitStatus> {
         drop(self.child.stdin.take());
         until("its end", PATIENCE, || match self.child.try_wait() {
@@ -81,7 +81,7 @@ impl Background {
         })
     }
 
-    /// Ends it.
+    /// Kills it.
     pub fn end(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;

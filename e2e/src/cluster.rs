@@ -1,4 +1,4 @@
-//! One lab for one test: made, started, driven through kubectl, and removed whatever happens.
+//! One lab per test: created, started, driven through kubectl, and always removed.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,9 @@ use serde_json::Value;
 use crate::registry::Registry;
 use crate::wait::until;
 
-/// Where labs of tests live; beside nothing that a person might use.
+/// The parent directory of test labs, separate from any that a user runs.
 const ROOT: &str = "/var/lib/corten-e2e";
-/// A cluster that is not ready by then is broken.
+/// How long a cluster may take to become ready.
 const READY: Duration = Duration::from_secs(120);
 
 /// A running lab with a registry.
@@ -83,7 +83,7 @@ impl Cluster {
         self.lab.as_ref().expect("only the destructor takes it")
     }
 
-    /// The test's folder.
+    /// The test's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -99,7 +99,7 @@ impl Cluster {
             .push(recipe, tag, &self.dir, |program| self.lab().beside(program))
     }
 
-    /// kubectl; its output whatever came of it.
+    /// Runs kubectl and returns its output, whatever the exit status.
     pub fn kubectl_output(&self, args: &[&str], input: &str) -> Result<Output> {
         let mut command = self.lab().kubectl();
         command
@@ -109,7 +109,7 @@ impl Cluster {
             .stderr(Stdio::piped());
         let mut child = command.spawn().context("cannot run kubectl")?;
         if let Some(mut stdin) = child.stdin.take() {
-            // kubectl may end without reading.
+            // kubectl may exit without reading stdin.
             let _ = stdin.write_all(input.as_bytes());
         }
         Ok(child.wait_with_output()?)
@@ -224,7 +224,7 @@ impl Cluster {
             .map(drop)
     }
 
-    /// What a URL answers from a host.
+    /// Fetches a URL from a host and returns the body.
     pub fn curl(&self, host: &str, url: &str) -> Result<String> {
         let out = self
             .lab()
@@ -240,14 +240,14 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&out.stdout).trim().to_owned())
     }
 
-    /// Waits until a URL answers from a host.
+    /// Waits until a URL can be fetched from a host.
     pub fn answers(&self, host: &str, url: &str, limit: Duration) -> Result<String> {
         until(&format!("{url} answers on {host}"), limit, || {
             self.curl(host, url).map_err(|e| e.to_string())
         })
     }
 
-    /// What a person would look at when a test fails.
+    /// Prints diagnostics after a test failure.
     fn describe_failure(&self) {
         for args in [
             &[
@@ -279,7 +279,7 @@ impl Cluster {
         }
     }
 
-    /// A role's last errors; of a role that does not run, its last words.
+    /// Prints a role's last errors, or the tail of its log if it is not running.
     fn describe_log(&self, host: &str, role: Role) {
         let Ok(path) = self.lab().log_file(host, role) else {
             return;
@@ -316,7 +316,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Says what the test is at.
+/// Prints the test's current step.
 #[expect(
     clippy::print_stderr,
     reason = "a test's progress is for whoever waits for it"

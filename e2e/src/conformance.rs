@@ -1,8 +1,6 @@
-//! Upstream's suite as the judge: a lab, a registry with the suite's images, the suite's own runner, and a table of every
-//! test with what came of it.
+//! Runs upstream's conformance suite with its own runner, against a lab and a registry of the suite's images.
 //!
-//! Knows nothing of what a test does. Invariant: a result in the table is one that the runner gave; a test that did not
-//! run is not there as passed.
+//! Invariant: every recorded result comes from the runner; a test that did not run is never recorded as passed.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,7 +16,7 @@ pub mod table;
 
 use report::Outcome;
 
-/// What the suite's clients send and ask for.
+/// The content type that the suite's clients send and accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Content {
     /// Protobuf where the kind has it, as client-go does by default.
@@ -39,20 +37,20 @@ impl Content {
     }
 }
 
-/// What is to be run.
+/// Options of a conformance run.
 #[derive(Debug)]
 pub struct Wish {
-    /// Folder of e2e.test, ginkgo, kubectl and the images' programs.
+    /// Directory of e2e.test, ginkgo, kubectl and the images' programs.
     pub programs: PathBuf,
-    /// The project's folder.
+    /// The repository root.
     pub project: PathBuf,
     /// Regular expression of names; empty for all.
     pub focus: String,
     /// Regular expression of names that are left out; empty for none.
     pub skip: String,
-    /// How clients speak.
+    /// The clients' content type.
     pub content: Content,
-    /// Tests at the same time.
+    /// Number of tests to run in parallel.
     pub procs: u8,
     /// Store members.
     pub members: u8,
@@ -87,7 +85,7 @@ impl Part {
     }
 }
 
-/// Runs what is wished for and writes the table.
+/// Runs the selected tests and records their results.
 pub fn run(wish: &Wish) -> Result<()> {
     let (all, commit) = (names(wish)?, table::commit(&wish.project)?);
     step(&format!("the suite has {} conformance tests", all.len()));
@@ -96,7 +94,7 @@ pub fn run(wish: &Wish) -> Result<()> {
         nodes: wish.nodes,
         segments: 1,
     };
-    let cluster = Cluster::prepare("judge", shape)?;
+    let cluster = Cluster::prepare("suite", shape)?;
     images::push(&cluster, &wish.programs)?;
     let cluster = cluster.run()?;
     let mut outcomes = Vec::new();
@@ -151,7 +149,7 @@ fn tempdir(name: &str) -> Result<PathBuf> {
 }
 
 fn run_part(wish: &Wish, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> {
-    // It stays when the lab is gone: the log says more than the table.
+    // This directory outlives the lab, because the log has more detail than the table.
     let dir = tempdir(part.name())?;
     let report = dir.join("report.json");
     if report.exists() {
@@ -192,7 +190,7 @@ fn run_part(wish: &Wish, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> 
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log);
-    // The runner ends with an error when a test failed: the report tells.
+    // Ignore the exit status: the report lists the failed tests.
     command.status().context("ginkgo is missing")?;
     let outcomes = report::read(&report)?;
     let ran = outcomes.into_iter().filter(|o| o.state != "skipped");

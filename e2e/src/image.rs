@@ -13,11 +13,11 @@ use sha2::{Digest, Sha256};
 pub struct Recipe {
     /// Files as (path, content); executable.
     pub files: Vec<(String, String)>,
-    /// What runs before the command.
+    /// The image's entrypoint.
     pub entrypoint: Vec<String>,
-    /// What runs.
+    /// The image's command.
     pub command: Vec<String>,
-    /// Who runs it; empty for root.
+    /// The image's user; empty for root.
     pub user: String,
     /// `NAME=value` pairs.
     pub env: Vec<String>,
@@ -25,7 +25,7 @@ pub struct Recipe {
     pub programs: Vec<&'static str>,
     /// Other files of this machine, as (path in the image, file); executable.
     pub binaries: Vec<(String, PathBuf)>,
-    /// The same, run as their owner, who is root.
+    /// Like `binaries`, but setuid root.
     pub setuid: Vec<(String, PathBuf)>,
     /// Symbolic links, as (path, target).
     pub links: Vec<(String, String)>,
@@ -41,7 +41,7 @@ pub fn web(version: &str) -> Recipe {
     let script = "#!/bin/sh\nmkdir -p /tmp/www\nln -sf /srv/cgi-bin /tmp/www/cgi-bin\necho \"$VERSION $(hostname)\" > /tmp/www/index.html\n\
                   trap 'sleep 3; exit 0' TERM\nhttpd -p 8080 -h /tmp/www\necho \"serving $VERSION\"\n\
                   while :; do sleep 1 & wait $!; done\n";
-    // What a client's address looks like from here.
+    // Responds with the client's address as the server sees it.
     let whoami = "#!/bin/sh\necho 'Content-Type: text/plain'\necho\necho \"$REMOTE_ADDR\" | sed 's/.*ffff://; s/]//'\n";
     // Debian's static busybox cannot look up names for wget. nslookup has a resolver of its own, and nc does without for
     // addresses.
@@ -72,7 +72,7 @@ while (1) {
 }
 "#;
 
-/// Asks an address again and again through one socket; a line for each try: the answer, or `-`.
+/// Sends repeatedly from one socket and prints a line per attempt: the reply, or `-`.
 const UDP_ASK: &str = r#"#!/usr/bin/perl
 $| = 1;
 $SIG{TERM} = sub { exit 0 };
@@ -107,7 +107,7 @@ pub fn tools(version: &str) -> Recipe {
     recipe
 }
 
-/// What images commonly have.
+/// The usual `PATH` of images.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Writes a docker archive of `recipe` under the name `tag`; returns its path.
@@ -234,7 +234,7 @@ fn with_libraries(programs: &[&str]) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// Owned by root, at the beginning of time, so that the same recipe gives the same image.
+/// Owner root and mtime 0, so that images are reproducible.
 fn plain_header() -> tar::Header {
     let mut header = tar::Header::new_gnu();
     header.set_uid(0);

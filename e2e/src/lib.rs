@@ -1,7 +1,6 @@
-//! The harness of the black-box tests: a lab of real processes, a real registry with images made here, real kubectl. Nothing
-//! in it knows how Corten works inside; it drives binaries and reads what they answer.
+//! The black-box test harness: a lab of real processes, a registry with locally built images, and kubectl.
 //!
-//! Each test owns its lab, by name, under its own folder, and removes it at the end, also when it fails.
+//! Each test has its own named lab and directory, and removes them even if it fails.
 
 pub mod background;
 pub mod cluster;

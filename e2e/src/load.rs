@@ -1,27 +1,27 @@
-//! Continuous requests while something happens: one shell on a host that asks again and again and notes each outcome.
+//! Background HTTP load: a shell loop on a host that records the result of each request.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 
-/// A client that asks until it is stopped.
+/// A client that sends requests until it is stopped.
 pub struct Load {
     child: Child,
     results: PathBuf,
 }
 
-/// What came of it.
+/// Request counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outcome {
-    /// Requests that were answered.
+    /// Successful requests.
     pub answered: usize,
-    /// Requests that were not.
+    /// Failed requests.
     pub failed: usize,
 }
 
 impl Load {
-    /// Asks `url` from where `shell` (a command that starts sh) runs; at most ten minutes long.
+    /// Requests `url` from `shell`, a command that starts sh, for at most ten minutes.
     pub fn start(mut shell: Command, url: &str, dir: &Path) -> Result<Self> {
         let results = dir.join("load.results");
         let script = format!(
@@ -39,7 +39,7 @@ impl Load {
         Ok(Self { child, results })
     }
 
-    /// What came so far.
+    /// The counts so far.
     pub fn so_far(&self) -> Outcome {
         let text = std::fs::read_to_string(&self.results).unwrap_or_default();
         Outcome {
@@ -48,7 +48,7 @@ impl Load {
         }
     }
 
-    /// Ends it and counts.
+    /// Stops the load and returns the counts.
     pub fn stop(mut self) -> Outcome {
         let _ = self.child.kill();
         let _ = self.child.wait();

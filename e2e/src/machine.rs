@@ -1,6 +1,6 @@
-//! One machine for `corten up`: a network namespace with an address, wired to this host, which is its way out.
+//! A machine for `corten up`: a network namespace with this host as its gateway.
 //!
-//! Invariant: all that `corten` keeps is below the machine's own folder, and it goes with the value, also when a test fails.
+//! Invariant: all of Corten's state is in the machine's directory, which is removed on drop even if the test fails.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -13,16 +13,17 @@ use crate::cluster::binary;
 /// Lines of Corten's log that are shown when a test fails.
 const LOG_LINES: usize = 60;
 
-/// The machine; removed with the value.
+/// The machine; removed on drop.
 pub struct Machine {
     name: &'static str,
-    /// The third number of the machine's addresses, `192.168.N.1` and `192.168.N.254`.
+    /// The third octet of the addresses `192.168.N.1` and `192.168.N.254`.
     net: u8,
     corten: PathBuf,
 }
 
 impl Machine {
-    /// Makes it. `name` has at most 10 letters, as an interface is named after it; `net` is the test's own.
+    /// Creates the machine. `name` has at most 10 characters, as it is part of an interface name; `net` must be unique
+    /// per test.
     pub fn make(name: &'static str, net: u8) -> Result<Self> {
         let corten = binary()?;
         let machine = Self { name, net, corten };
@@ -40,7 +41,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Everything that the machine keeps.
+    /// The machine's state directory.
     pub fn dir(&self) -> PathBuf {
         format!("/var/lib/corten-e2e/{}", self.name).into()
     }
@@ -50,7 +51,7 @@ impl Machine {
         format!("192.168.{}.1", self.net)
     }
 
-    /// This host's end of the wire.
+    /// This host's address on the veth pair.
     pub fn outside(&self) -> String {
         format!("192.168.{}.254", self.net)
     }
@@ -64,7 +65,7 @@ impl Machine {
         command
     }
 
-    /// `corten` with these arguments, on the machine's folders.
+    /// `corten` with these arguments, on the machine's directories.
     pub fn corten(&self, args: &[&str]) -> Command {
         let mut command = self.inside(&self.corten);
         command.args(args);

@@ -14,11 +14,11 @@ pub const NAME: &str = "registry.test";
 /// Its port.
 pub const PORT: u16 = 5000;
 
-/// Who may use a private registry: the only user, with the password as docker-registry wants it hashed.
+/// The user name and password of private registries.
 pub const USER: (&str, &str) = ("corten", "s3cret");
 const HTPASSWD: &str = "corten:$2b$04$j.GWzvjMDMxgHmCPzF51gOmWHrnd89wgNr2jX90/wr4ujiuwtUz5m\n";
 
-/// A running registry; ends with the value.
+/// A running registry; stopped on drop.
 pub struct Registry {
     child: Child,
     address: String,
@@ -27,8 +27,8 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Starts one at `ip` with a command that runs beside the hosts; `private` ones ask who is there. Its data is in
-    /// `<dir>/registry-<port>`.
+    /// Starts a registry at `ip` in the lab's network, with data in `<dir>/registry-<port>`. A `private` one requires
+    /// authentication.
     pub fn start(
         dir: &Path,
         (ip, port): (&str, u16),
@@ -69,7 +69,7 @@ impl Registry {
         };
         let url = format!("http://{}/v2/", registry.address);
         until("the registry answers", Duration::from_secs(10), || {
-            // A private one answers too, if only to ask for a password.
+            // A private registry is up once it asks for credentials.
             let status = beside("curl")
                 .args(["-sS", "-o", "/dev/null", &url])
                 .stderr(Stdio::null())

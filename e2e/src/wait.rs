@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// How often is asked again.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Asks until `ask` gives a value, or fails with the last reason it gave.
+/// Polls `ask` until it returns a value. On timeout, fails with its last error.
 pub fn until<T>(
     what: &str,
     limit: Duration,

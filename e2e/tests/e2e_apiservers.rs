@@ -1,5 +1,5 @@
-//! Three API servers behind which everything goes on when one is killed: writers get through within seconds, and watches that go
-//! on at another server miss nothing and see nothing twice.
+//! Failover between three API servers: when one is killed, writes succeed within seconds, and resumed watches neither
+//! miss nor repeat an event.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use serde_json::json;
 
 /// The servers' addresses, for the part that runs inside the hosts' network.
 const SERVERS: &str = "CORTEN_E2E_SERVERS";
-/// How long there is load. The killing takes less.
+/// Duration of the load, which outlasts the kills.
 const LOAD: Duration = Duration::from_secs(24);
-/// What a server is away for, and stays up before the next is killed.
+/// How long a server stays down, and then up before the next is killed.
 const PAUSE: Duration = Duration::from_secs(3);
-/// A write that takes longer than this, retries at other servers included, is one that was not served.
+/// The latency limit of a write, including retries at other servers.
 const WRITE_MAX: Duration = Duration::from_secs(5);
-/// A watcher that is told to end does so within this.
+/// How long a watcher may take to stop.
 const CATCH_UP: Duration = Duration::from_secs(20);
 const WRITERS: usize = 6;
 const WATCHERS: usize = 9;
@@ -185,8 +185,8 @@ fn counter(writer: usize) -> ConfigMap {
     }
 }
 
-/// Counts up, each number until a server has acknowledged it. A number that was written although the answer was lost is written
-/// again as the same, which is no change. Gives the last number and the longest wait for one.
+/// Writes increasing numbers, retrying each until it is acknowledged; repeating a write whose response was lost changes
+/// nothing. Returns the last number and the longest latency.
 async fn write(clients: Arc<Vec<Client>>, writer: usize) -> Result<(u64, Duration)> {
     let start = Instant::now();
     let (mut server, mut count, mut longest) = (writer, 0, Duration::ZERO);
@@ -211,7 +211,7 @@ async fn write(clients: Arc<Vec<Client>>, writer: usize) -> Result<(u64, Duratio
     Ok((count, longest))
 }
 
-/// What a watcher was told.
+/// The events that a watcher received.
 #[derive(Default)]
 struct Seen {
     values: BTreeMap<String, Vec<u64>>,
@@ -219,7 +219,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// Each number once, in order, to the last.
+    /// Checks that every number arrived exactly once, in order.
     fn check(&self, last: &BTreeMap<String, u64>) -> Result<()> {
         for (name, last) in last {
             let told = self.values.get(name).map_or(&[][..], Vec::as_slice);
@@ -237,7 +237,7 @@ impl Seen {
     }
 }
 
-/// Watches from a version on; goes on at the next server when a watch ends.
+/// Watches from a resourceVersion, and resumes at the next server when the watch closes.
 async fn watch(
     clients: Arc<Vec<Client>>,
     n: usize,
@@ -270,7 +270,7 @@ async fn watch(
     Ok(seen)
 }
 
-/// Takes note of an event; the version to go on from.
+/// Records an event and returns the resourceVersion to resume from.
 fn take(seen: &mut Seen, event: WatchEvent<ConfigMap>, before: String) -> Result<String> {
     let version = match event {
         WatchEvent::Modified(map) => {

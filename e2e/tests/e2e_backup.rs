@@ -1,5 +1,4 @@
-//! What kubectl shows, over a backup, the loss of all members, a restore, the loss of a majority, and the recovery from the
-//! survivor.
+//! Objects as kubectl sees them across a backup and restore, and across quorum loss and recovery from a survivor.
 
 use std::time::Duration;
 
@@ -129,7 +128,7 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
     for host in MEMBERS {
         cluster.lab().start_host(host, Some(Role::Store))?;
     }
-    // Also out of the API servers' caches, which had seen what was lost.
+    // Objects written after the backup must also disappear from the API servers' caches.
     shows(cluster, &["a-before"])?;
     create(cluster, "c-restored")?;
     shows(cluster, &["a-before", "c-restored"])

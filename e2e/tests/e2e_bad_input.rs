@@ -1,4 +1,4 @@
-//! Bad input over the wire, as curl sends it: each is answered with a Status that says what is wrong, and the server lives.
+//! Bad input sent with curl gets a Status that names the problem, and the server keeps running.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -79,7 +79,7 @@ const PROTOBUF: &[&str] = &[
 ];
 const STRICT: &str = "?fieldValidation=Strict";
 
-/// (what, curl arguments, path, body, HTTP code, part of the answer)
+/// (what, curl arguments, path, body, HTTP code, part of the response)
 type Case = (
     &'static str,
     &'static [&'static str],
@@ -296,7 +296,8 @@ fn run(cluster: &Cluster) -> Result<()> {
     without_quorum(cluster)
 }
 
-/// An eviction that a budget forbids: 429 that says why, and no time to wait: clients would ask again by themselves.
+/// An eviction that violates a disruption budget gets 429 with a reason, but no Retry-After, on which clients would
+/// retry.
 fn budget(cluster: &Cluster) -> Result<()> {
     step("429 for an eviction that a budget forbids");
     cluster.push(&corten_e2e::image::web("1"), "web:1")?;

@@ -1,5 +1,4 @@
-//! Losing the store's leader in a stream of writes, and a host cut off from the others: nothing that was acknowledged is
-//! lost, and what was broken heals.
+//! Leader loss during writes, and a partitioned host: no acknowledged write is lost, and the cluster recovers.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -40,8 +39,8 @@ fn leader(cluster: &Cluster) -> Result<String> {
     bail!("no member says that it leads")
 }
 
-/// One stream of writes: ConfigMaps made one after another by a shell with kubectl's raw speed (curl with the admin's
-/// certificate), each acknowledged one noted with its resourceVersion.
+/// Creates ConfigMaps in sequence with curl and the admin certificate, and logs the resourceVersion of each
+/// acknowledged one.
 fn writer(cluster: &Cluster, server: &str) -> Result<(std::process::Child, std::path::PathBuf)> {
     let pki = cluster.lab().plan().dir.join("pki");
     let out = cluster.dir().join("acknowledged");
@@ -176,7 +175,7 @@ fn cut_a_host(cluster: &Cluster) -> Result<()> {
     step("a host is cut off from the others");
     let begin = Instant::now();
     cluster.lab().cut("h3")?;
-    // kubectl talks to the first host's API server.
+    // kubectl uses the first host's API server.
     until(
         "the node is not ready and its pods are replaced",
         Duration::from_secs(150),

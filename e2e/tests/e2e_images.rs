@@ -1,5 +1,4 @@
-//! Images from other places than an open registry: one that asks for a password, mirrors that are away, and content that is
-//! not what its digest says.
+//! Image pulls with a private registry, unreachable mirrors, and content that does not match its digest.
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ const SOON: Duration = Duration::from_secs(60);
 const PRIVATE: &str = "private.test";
 
 #[test]
-fn images_come_from_private_registries_and_mirrors_and_only_whole() {
+fn pulls_use_credentials_and_mirrors_and_verify_digests() {
     let cluster = Cluster::start("images", 1, 1).expect("cluster");
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
 }
@@ -89,7 +88,7 @@ fn private_registry(cluster: &Cluster) -> Result<()> {
     cluster.apply(&pod("wrong", &image, "imagePullSecrets: [{name: wrong}]"))?;
     let why = refused(cluster, "wrong")?;
     ensure!(why.contains("refused") || why.contains("denied"), "{why}");
-    ensure!(!why.contains("guess"), "passwords are not told: {why}");
+    ensure!(!why.contains("guess"), "passwords are not disclosed: {why}");
     // The wrong one is tried first; a missing one is passed over.
     let secrets = "imagePullSecrets: [{name: absent}, {name: wrong}, {name: right}]";
     cluster.apply(&pod("right", &image, secrets))?;
@@ -129,7 +128,7 @@ fn mirrors(cluster: &Cluster, ip: &str) -> Result<()> {
     cluster.apply(&pod("two", "two.test/web:1", ""))?;
     cluster.apply(&pod("none", "none.test/web:1", ""))?;
     cluster.ready(&["one", "two"], SOON)?;
-    until("the cause is told", SOON, || {
+    until("the cause is reported", SOON, || {
         let text = cluster
             .kubectl(&["describe", "pod", "none"])
             .map_err(|e| e.to_string())?;
@@ -195,7 +194,7 @@ fn damaged(cluster: &Cluster) -> Result<()> {
         ("config", "bad:config"),
         ("manifest", "bad:manifest"),
     ] {
-        // Content of its own, or the layer would be on the node already.
+        // Use unique content, or the node would have the layer already.
         let mut recipe = web("1");
         recipe.files.push(("etc/mark".to_owned(), what.to_owned()));
         cluster.push(&recipe, tag)?;

@@ -1,5 +1,5 @@
-//! A node that runs short of memory: the pod that takes more than it asked for is evicted, the modest one stays, the node is
-//! marked and left alone by the scheduler, and recovers.
+//! Memory pressure: the pod above its request is evicted and the other stays. The node is marked, gets no new pods, and
+//! recovers.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::web;
 use corten_e2e::wait::until;
 
-/// What pods of h2 may use together.
+/// Allocatable memory of h2.
 const ALLOCATABLE_MIB: i64 = 400;
 
 const PODS: &str = "apiVersion: v1

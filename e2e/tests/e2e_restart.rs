@@ -100,7 +100,7 @@ fn pids(cluster: &Cluster) -> Vec<String> {
     found
 }
 
-#[expect(clippy::too_many_lines, reason = "one story, told in order")]
+#[expect(clippy::too_many_lines, reason = "one scenario, in order")]
 fn run(cluster: &Cluster) -> Result<()> {
     cluster.push(&ticker(), "ticker:1")?;
     cluster.push(&web("1"), "web:1")?;
@@ -195,7 +195,7 @@ fn run(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Somebody removes the bridge while the agent is away: the containers run on, and must be reached again.
+/// If the bridge is deleted while the agent is down, the containers keep running and must become reachable again.
 fn bridge_comes_back(cluster: &Cluster) -> Result<()> {
     step("an agent that finds no bridge puts running pods on the new one");
     let before = containers(cluster)?;

@@ -125,7 +125,7 @@ fn payloads(cluster: &Cluster) -> Result<()> {
             let got = cluster.exec(from, &get)?;
             ensure!(got == size, "{from} got {got} of {size} bytes from {to}");
         }
-        // A datagram that fills the MTU to the byte, and one that must be cut.
+        // Includes a datagram that exactly fills the MTU, and one that must be fragmented.
         for bytes in ["1400", "1422", "4000"] {
             let ask = ["udp-ask", &ip(cluster, to)?, "9000", bytes, "1"];
             let got = cluster.exec(from, &ask)?;

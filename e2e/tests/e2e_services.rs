@@ -1,5 +1,5 @@
-//! Services beyond the plain case: clients that stay with their endpoint, UDP clients that outlive theirs, node ports from
-//! outside and with policy Local, headless Services and SRV records.
+//! Services: session affinity, UDP endpoint changes, node ports from outside and with policy Local, headless Services
+//! and SRV records.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

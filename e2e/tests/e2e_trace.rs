@@ -1,5 +1,5 @@
-//! Spans over OTLP: a collector that the test runs gets, from a cluster that is told of it, one trace for a request on its
-//! way through the API into the store, and one for each run of a reconciler with the requests that it made.
+//! OTLP export to a collector in the test: a request is one trace from the API to the store, and so is a reconcile with
+//! its requests.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,5 @@
-//! `corten up` on one machine (a network namespace of its own): ready, the demo answers by name and by node port, a crash
-//! leaves containers running, the next start takes them over.
+//! `corten up` in a network namespace: it becomes ready and serves the demo by name and node port. Containers survive a
+//! crash, and the next start adopts them.
 
 use std::time::Duration;
 

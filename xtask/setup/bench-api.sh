@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make bench-api` behind the build: corten-apiserver on corten-store beside upstream's kube-apiserver on etcd, taking turns,
+# Implements `make bench-api`: corten-apiserver on corten-store beside upstream's kube-apiserver on etcd, taking turns,
 # in a table. Nothing here passes or fails.
 # Arguments go to the comparison (`--help` lists them): `xtask/setup/bench-api.sh --percent 5 --turns 1 --only "list of"`.
 . "$(dirname "$0")/env.sh"

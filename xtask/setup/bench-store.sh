@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make bench-store` behind the build: corten-store beside etcd, taking turns, in tables. Nothing here passes or fails.
+# Implements `make bench-store`: corten-store beside etcd, taking turns, in tables. Nothing here passes or fails.
 # Arguments go to the comparison (`--help` lists them): `xtask/setup/bench-store.sh --members 3 --only put --percent 50`.
 . "$(dirname "$0")/env.sh"
 step "building (release)"

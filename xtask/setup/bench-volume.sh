@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make bench-volume` behind the build: how latencies of corten-store hold over time, then etcd's. Nothing here passes or fails.
+# Implements `make bench-volume`: how latencies of corten-store hold over time, then etcd's. Nothing here passes or fails.
 # Arguments go to the measurement (`--help` lists them).
 . "$(dirname "$0")/env.sh"
 step "building (release)"

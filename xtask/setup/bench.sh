@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make bench` behind the build: figures of this machine, each from a fresh start. Nothing here passes or fails.
+# Implements `make bench`: figures of this machine, each from a fresh start. Nothing here passes or fails.
 . "$(dirname "$0")/env.sh"
 # Of the whole workspace, as `make up` does: one set of features, so that nothing is built twice.
 step "building (release)"

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
 # Makes the clients that the end-to-end tests try, from published packages, in the cache: kubectl of the versions beside ours, Helm
-# 3 and 4, kustomize, a program in Go, and the official libraries for Python and JavaScript; and h2spec, which judges how HTTP/2 is
-# spoken. What is there of the same sources is kept.
+# 3 and 4, kustomize, a program in Go, and the official libraries for Python and JavaScript; and h2spec, an HTTP/2 conformance
+# tester. Tools whose sources are unchanged are kept.
 . "$(dirname "$0")/env.sh"
 tools="$CORTEN_ROOT/e2e/tools"
 
-# Whether what `name` was made of has these sources still.
+# Whether `name` was built from the current sources.
 fresh() { [ "$(cat "$CORTEN_CACHE/bin/.$1.sources" 2>/dev/null)" = "$2" ] && [ -e "$CORTEN_CACHE/bin/$1" ]; }
 sources() { sha256sum "$@" | cut -d' ' -f1 | sha256sum | cut -d' ' -f1; }
 made() { echo "$2" > "$CORTEN_CACHE/bin/.$1.sources"; }
 
-# go_tool NAME FOLDER PACKAGE MODFILE [LDFLAGS]
+# go_tool NAME DIR PACKAGE MODFILE [LDFLAGS]
 go_tool() {
     local name="$1" folder="$tools/$2" package="$3" modfile="$4" flags="-s -w ${5:-}" files of
     files=("$folder/$modfile" "$folder/${modfile%.mod}.sum")

@@ -15,7 +15,7 @@ rocksdb_recipe=2
 export ROCKSDB_LIB_DIR="$CORTEN_CACHE/rocksdb-$rocksdb_sys_version-$rocksdb_recipe"
 export ROCKSDB_INCLUDE_DIR="$ROCKSDB_LIB_DIR/include"
 export ROCKSDB_STATIC=1
-# Names the long step that begins. The Makefile sets CORTEN_BEGAN; `times` then tells what each step of the run took.
+# Announces a long step. The Makefile sets CORTEN_BEGAN; `times` then prints the duration of each step.
 step() {
     [ -z "${CORTEN_BEGAN:-}" ] || echo "$(date +%s) $*" >> "$CORTEN_CACHE/steps-$CORTEN_BEGAN"
     printf '\033[1m==> %s\033[0m\n' "$*" >&2
@@ -26,9 +26,9 @@ times() {
     echo "$(date +%s)" >> "$file"
     awk 'NR > 1 { printf "  %3d:%02d  %s\n", ($1 - at) / 60, ($1 - at) % 60, text } { at = $1; text = substr($0, length($1) + 2) }
         NR == 1 { first = $1 } END { printf "  %3d:%02d  in all\n", (at - first) / 60, (at - first) % 60 }' "$file" >&2
-    # Also what runs that failed have left.
+    # Also remove the files of earlier, failed runs.
     find "$CORTEN_CACHE" -maxdepth 1 -name 'steps-*' \( -path "$file" -o -mtime +1 \) -delete
 }
-# Whether a program that may be missing tells this among its lines. Not by a pipe into `grep -q`: that ends at the first line that
-# fits, and the program, killed while it writes the next, would count as another version.
-tells() { local line="$1" all; shift; all="$("$@" 2>/dev/null)" && grep -qx "$line" <<<"$all"; }
+# Whether a command, which may be missing, prints this line. Not a pipe into `grep -q`: grep exits at the first match, and the
+# command would then fail with SIGPIPE.
+prints_line() { local line="$1" all; shift; all="$("$@" 2>/dev/null)" && grep -qx "$line" <<<"$all"; }

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Builds what answers for upstream's own packages, their validation and their apply, into the cache. One that was built from the same
-# files is kept.
+# Builds the oracle (upstream's validation and apply packages) into the cache, unless its sources are unchanged.
 . "$(dirname "$0")/env.sh"
 module="$CORTEN_ROOT/e2e/tools/oracle"
 out="$CORTEN_CACHE/bin/oracle"

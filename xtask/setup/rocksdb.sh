@@ -35,8 +35,8 @@ awk -v units="$units" '{ size[NR] = $1; file[NR] = $2; all += $1 }
 cp "$sys/build_version.cc" .
 
 if [ "$(uname -m)" = x86_64 ]; then
-    # RocksDB chooses its CRC-32C when it is compiled. Here both are, and the processor decides. Headers come before the pragma: functions
-    # that other units have too must run on every processor.
+    # RocksDB chooses its CRC-32C when it is compiled. We build both and select by CPU at run time. Headers come before the pragma: functions
+    # that other units have too must run on every CPU.
     cat > crc32c_sse42.cc <<'CC'
 #include <array>
 #include <cstring>

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make up` behind the build: starts the cluster, gives it the demo's image, applies the demo, and says what to try next.
+# Implements `make up`: starts the cluster, gives it the demo's image, applies the demo, and says what to try next.
 # Run again it changes nothing.
 . "$(dirname "$0")/env.sh"
 corten="$CARGO_TARGET_DIR/debug/corten"

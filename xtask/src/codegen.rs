@@ -23,7 +23,7 @@ const TABLE: &str = "api/src/generated/schema.tsv";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only say whether the committed table is fresh.
+    /// Only check that the committed table is up to date.
     #[arg(long)]
     check: bool,
 }

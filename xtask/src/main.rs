@@ -30,7 +30,7 @@ enum Task {
     Tidy(tidy::Args),
 }
 
-/// The folder of the workspace: what cargo says at run time, since clones that share a target folder may share this binary.
+/// The workspace root, read at run time because clones that share a target directory may share this binary.
 fn root() -> PathBuf {
     let own = std::env::var_os("CARGO_MANIFEST_DIR");
     let own = own.map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from);

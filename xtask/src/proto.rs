@@ -50,7 +50,7 @@ fn generate(proto: &Path, out: &Path) -> Result<()> {
         .context("describe etcd's .proto files")?;
     fs::write(out.join(DESCRIPTORS), descriptors)?;
     // Own messages refer to etcd's through the crate's module tree rather than generate them a second time. The
-    // services of the files they import are generated again all the same, so that run gets a folder of its own.
+    // services of the files they import are generated again all the same, so that run gets a directory of its own.
     let own_out = out.join("own");
     fs::create_dir_all(&own_out)?;
     compile(proto, &own, &own_out, &["mvccpb", "authpb", "etcdserverpb"])?;

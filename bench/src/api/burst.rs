@@ -1,8 +1,8 @@
-//! A storm: many full lists at once, again and again, while a controller creates objects at a steady pace, as it did in the calm
-//! just before; and memory over time.
+//! A burst of concurrent full lists, while a controller creates objects at a steady rate. Measures write latency
+//! against a baseline just before, and memory over time.
 //!
-//! The creates have a thread of their own, which goes before the servers, and the threads that read lists give way to these: clients are on
-//! other machines, and what a write waits for here shall be the server.
+//! Writers run at a higher priority than the servers and readers at a lower one. Real clients are on other machines, so
+//! a write should wait only for the server.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,36 +18,36 @@ use super::stalls::{self, TimedTally, Writes};
 use crate::harness::report::print_line;
 use crate::harness::stats::{Outcome, Tally};
 
-/// Tasks that create, each with a pause after each: at most 160 a second together.
+/// Writer tasks. Each pauses after every create, for at most 160 creates per second in total.
 const WRITERS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(50);
 const CREATED_BYTES: usize = 1024;
-/// A tenth of the processor time of others when all want it.
+/// About a tenth of a normal thread's CPU share under contention.
 const READER_NICE: i32 = 10;
-/// Before all others.
+/// The highest priority.
 const WRITER_NICE: i32 = -20;
-/// Between two looks at memory.
+/// Interval between RSS samples.
 const SAMPLE: Duration = Duration::from_millis(500);
-/// Watched after the storm: does memory come back?
+/// How long sampling continues after the burst, to show whether memory is released.
 const AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Burst {
-    /// Each on a connection of its own.
+    /// Concurrent readers, each on its own connection.
     pub(crate) readers: usize,
     pub(crate) path: String,
-    /// So long, after as long a calm.
+    /// Duration of the burst, and of the baseline before it.
     pub(crate) duration: Duration,
 }
 
-/// What a storm gave.
+/// The measurements of one burst.
 pub(crate) struct BurstOutcome {
     pub(crate) lists: Outcome,
-    /// In the calm and in the storm.
+    /// During the baseline and during the burst.
     pub(crate) creates: [Writes; 2],
-    /// Processor seconds of the API server and of the store; the quiet time after the storm is not in it.
+    /// CPU seconds of the API server and of the store during the burst.
     pub(crate) cpu: (f64, f64),
-    /// Resident MiB of the API server, one every half second, from before the storm to after it.
+    /// The API server's RSS in MiB, every `SAMPLE` from the start until `AFTER` the end.
     pub(crate) resident: Vec<f64>,
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn run(plane: &ControlPlane, burst: &Burst) -> Result<BurstOutc
     })
 }
 
-/// Threads for a crowd of clients, which give way to everybody else on the machine.
+/// A runtime with low-priority threads, for many concurrent readers.
 pub(crate) fn reader_runtime() -> Result<tokio::runtime::Runtime> {
     let lower_priority = || {
         if let Err(error) = rustix::process::setpriority_process(None, READER_NICE) {
@@ -130,7 +130,7 @@ fn write_all(controller: &Target, until: Instant) -> Result<TimedTally> {
     })
 }
 
-/// Does something with connections of its own on a thread of its own, which goes before all others; blocks until then.
+/// Runs `work` with its own connections on a thread of the highest priority, and blocks until it is done.
 pub(crate) fn on_priority_thread<T: Send>(
     target: &Target,
     connections: usize,

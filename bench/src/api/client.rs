@@ -23,19 +23,19 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// What Go's HTTP/2 client lets a server send ahead, on a stream and on a connection.
+/// The flow-control windows of Go's HTTP/2 client.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
-/// Of an answer that is an error, as much is shown.
+/// Error bodies are truncated to this length.
 const SHOWN_CHARS: usize = 200;
-/// Taken from a socket at a time.
+/// Size of the socket read buffer.
 const READ_BYTES: usize = 64 << 10;
 
-/// What an answer shall look like.
+/// The response format to request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
     Json,
-    /// Go's client asks for gzip unless told otherwise; both servers then compress what is larger than 128 KiB.
+    /// Go's client requests gzip by default; both servers then compress responses above 128 KiB.
     JsonGzip,
     Protobuf,
     ProtobufGzip,
@@ -57,7 +57,7 @@ impl Format {
     }
 }
 
-/// A request as the loads make it.
+/// An API request.
 pub struct Call {
     method: Method,
     path: String,
@@ -104,7 +104,7 @@ impl Call {
     }
 }
 
-/// Where a server is, who asks, and the count of bytes that all connections to this server share.
+/// A server's port, a client identity, and the byte counter that all connections to this server share.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) port: u16,
@@ -124,7 +124,7 @@ impl Target {
             stream,
             count: Arc::clone(&self.wire),
         };
-        // rustls reads 4 KiB at a time: a call of the kernel for each would be half of what a list costs the load.
+        // rustls reads 4 KiB at a time; unbuffered, the system calls would be half of the client's cost of a list.
         let counted = BufReader::with_capacity(READ_BYTES, counted);
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let stream = connector
@@ -136,7 +136,7 @@ impl Target {
             .handshake(TokioIo::new(stream))
             .await?;
         spawn("connection", TaskKind::Connection, async move {
-            // What breaks a connection is told to each of its requests.
+            // Each request reports a connection error itself.
             let _ = connection.await;
         });
         Ok(Connection {
@@ -154,7 +154,7 @@ impl Target {
     }
 }
 
-/// Several connections to one server. They end with it.
+/// A pool of connections to one server, closed on drop.
 pub(crate) struct Client(Vec<Connection>);
 
 impl Client {
@@ -171,7 +171,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// The answer's head, once it says success; the body comes as a stream.
+    /// Returns the response with a streaming body. Fails unless the status is 2xx.
     pub(crate) async fn open(&self, call: Call) -> Result<Response<Incoming>> {
         let path = call.path.clone();
         let response = self.send(call).await?;
@@ -187,7 +187,7 @@ impl Connection {
         bail!("{status} to {path}: {text}")
     }
 
-    /// The answer whatever it says: code and body.
+    /// Returns status code and body, whatever the status.
     pub async fn fetch(&self, call: Call) -> Result<(u16, Bytes)> {
         let response = self.send(call).await?;
         let code = response.status().as_u16();
@@ -210,7 +210,7 @@ impl Connection {
         self.exchange(request.body(Full::new(call.body))?).await
     }
 
-    /// Sends a request as it is, whose address is a path.
+    /// Sends a request unchanged. Its URI must be a path.
     pub async fn send_raw(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Bytes>> {
         *request.uri_mut() = format!("https://{}{}", self.authority, request.uri()).parse()?;
         let (head, body) = self.exchange(request).await?.into_parts();
@@ -223,13 +223,13 @@ impl Connection {
         Ok(sender.send_request(request).await?)
     }
 
-    /// The whole answer in memory.
+    /// Returns the whole body. Fails unless the status is 2xx.
     pub async fn call(&self, call: Call) -> Result<Bytes> {
         let response = self.open(call).await?;
         Ok(response.into_body().collect().await?.to_bytes())
     }
 
-    /// Reads an answer to its end without keeping it; returns its size.
+    /// Reads a response to its end without keeping it; returns its size.
     pub(crate) async fn drain(&self, call: Call) -> Result<usize> {
         let mut body = self.open(call).await?.into_body();
         let mut size = 0;
@@ -252,7 +252,7 @@ pub(crate) fn resource_version(json: &[u8]) -> Result<&str> {
     quoted(json, "resourceVersion").context("a response without resourceVersion")
 }
 
-/// A socket that counts.
+/// A socket that counts the bytes read and written.
 struct Counted {
     stream: TcpStream,
     count: Arc<AtomicU64>,

@@ -11,13 +11,13 @@ use super::watch::FanOut;
 /// Bytes of a large ConfigMap.
 pub(crate) const BIG_BYTES: usize = 10 << 10;
 const BIG_COUNT: usize = 10_000;
-/// Clients of the loads that ask for as much as a server gives.
+/// Clients in the loads that saturate a server.
 const MANY: usize = 64;
 const READERS: usize = 50;
-/// Watchers hear of so many changes a second.
+/// Interval between the changes of a fan-out.
 const CHANGE_PAUSE: Duration = Duration::from_millis(10);
 
-/// A row of the table, or two.
+/// A named load.
 pub(crate) struct Scenario {
     pub(crate) name: String,
     pub(crate) work: Work,
@@ -32,12 +32,12 @@ pub(crate) enum Work {
     Burst(Burst),
 }
 
-/// What has to be there before.
+/// The objects that must exist before a load runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Needs {
     Nothing,
     Pods,
-    /// So many large ConfigMaps.
+    /// This many large ConfigMaps.
     Big(usize),
 }
 

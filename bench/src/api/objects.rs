@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-/// Where the listed, read and patched pods are.
+/// Namespace of the pods that are listed, read and patched.
 pub(crate) const PODS: &str = "pods";
-/// Where creates go.
+/// Namespace for create loads.
 pub(crate) const CREATED: &str = "created";
-/// Large ConfigMaps that are listed, and those of later turns, which are not.
+/// Namespaces of the large ConfigMaps: those that are listed, and those of later turns.
 pub(crate) const BIG: &str = "big";
 pub(crate) const BIG_UNLISTED: &str = "big-spare";
-/// ConfigMaps that watchers are told of.
+/// Namespace of the watched ConfigMaps.
 pub(crate) const WATCHED: &str = "watched";
 pub(crate) const LEASES: &str = "leases";
 pub(crate) const NAMESPACES: [&str; 6] = [PODS, CREATED, BIG, BIG_UNLISTED, WATCHED, LEASES];
@@ -21,12 +21,12 @@ pub(crate) const NAMESPACES: [&str; 6] = [PODS, CREATED, BIG, BIG_UNLISTED, WATC
 pub(crate) const POD_COUNT: usize = 10_000;
 /// Nodes that they are on, so 100 each, near the usual limit of 110.
 pub(crate) const NODE_COUNT: usize = 100;
-/// ConfigMaps that are changed below watchers.
+/// Number of watched ConfigMaps.
 pub(crate) const WATCHED_COUNT: usize = 100;
-/// Words that texts are made of.
+/// Vocabulary size of generated text.
 const WORDS: usize = 1024;
 
-/// Numbers that look like chance and are the same in every run.
+/// A linear congruential generator, so that every run has the same data.
 struct Lcg(u64);
 
 impl Lcg {
@@ -89,7 +89,7 @@ pub(crate) fn namespace(name: &str) -> Bytes {
     format!(r#"{{"apiVersion":"v1","kind":"Namespace","metadata":{{"name":"{name}"}}}}"#).into()
 }
 
-/// No controller makes it here, and a pod is refused without.
+/// The default service account: pods require it, and no controller runs here.
 pub(crate) fn service_account() -> Bytes {
     Bytes::from_static(
         br#"{"apiVersion":"v1","kind":"ServiceAccount","metadata":{"name":"default"}}"#,
@@ -140,8 +140,7 @@ const POD: &str = concat!(
     r#""resources":{"requests":{"cpu":"10m","memory":"32Mi"},"limits":{"memory":"64Mi"}}}]}}"#,
 );
 
-/// May do what the loads do, and is bound to the user of the loads: so RBAC decides each request, which it would not for
-/// system:masters.
+/// The ClusterRole of the loads' user. With it RBAC evaluates every request, which `system:masters` would bypass.
 pub(crate) const ROLE: &[u8] = br#"{"apiVersion":"rbac.authorization.k8s.io/v1","kind":"ClusterRole","metadata":{"name":"bench"},"rules":[
 {"apiGroups":[""],"resources":["pods","configmaps"],"verbs":["get","list","watch","create","update","patch","delete"]},
 {"apiGroups":["coordination.k8s.io"],"resources":["leases"],"verbs":["get","list","watch","create","update","patch","delete"]}]}"#;

@@ -1,4 +1,4 @@
-//! Loads of requests: so many clients, each with one request in flight, until so many are done.
+//! Closed-loop loads: each client keeps one request in flight until the total is reached.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,26 +11,26 @@ use super::client::{Call, Client, Connection, Format, quoted, resource_version};
 use super::objects::{self, LEASES, PODS};
 use crate::harness::stats::{Outcome, Tally};
 
-/// Objects of a page, as Kubernetes' clients ask for them.
+/// The page size of Kubernetes clients.
 const PAGE: usize = 500;
-/// A list's metadata is in front of its items.
+/// A list's metadata lies within this many leading bytes.
 const LIST_HEAD: usize = 4096;
 
-/// What a client does, again and again.
+/// The operation that each client repeats.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
-    /// In this namespace, with so many bytes of data.
+    /// Namespace, and data size in bytes.
     CreateConfigMap(&'static str, usize),
     CreatePod(&'static str),
-    /// With a node, by number: what the lists are made of.
+    /// Creates a numbered pod on a node, for the list loads.
     FillPod,
     GetPod {
-        /// With resourceVersion=0: whatever the server has at hand will do.
+        /// Use resourceVersion=0, which allows a stale read from the cache.
         cached: bool,
     },
     /// A merge patch that changes a label.
     PatchPod,
-    /// PUT of the client's own Lease with the resourceVersion of its last answer, as kubelets renew theirs.
+    /// PUT of the client's own Lease with the resourceVersion of its last response, as kubelets renew theirs.
     RenewLease,
     /// A list at this path.
     List(String, Format),
@@ -40,7 +40,7 @@ pub(crate) enum Op {
     ListOfNode,
 }
 
-/// How much of what.
+/// The operation and size of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadSpec {
     pub(crate) op: Op,
@@ -114,7 +114,7 @@ impl Worker {
 
     async fn once(&mut self, turn: usize) -> Result<()> {
         let connection = &self.connection;
-        // Spread over the pods without order, the same in every run; coprime to their number, so no two at once.
+        // A fixed stride, coprime to the pod count: requests scatter, and concurrent ones hit different pods.
         let pod = || {
             let name = objects::pod_name(turn.wrapping_mul(7_919) % objects::POD_COUNT);
             format!("{}/{name}", pods_path())
@@ -216,7 +216,7 @@ async fn list_paged(connection: &Connection) -> Result<()> {
             ensure!(pages == expected, "{pages} pages, expected {expected}");
             return Ok(());
         };
-        // The three letters of base64 that mean something else in a query.
+        // Percent-encode the base64 characters that are special in a query.
         let more = more
             .replace('+', "%2B")
             .replace('/', "%2F")

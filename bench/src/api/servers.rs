@@ -1,7 +1,7 @@
-//! One side of the comparison: an API server on one store member, started for it and stopped with it.
+//! An API server on a one-member store. Dropping it kills both.
 //!
-//! Invariant: both sides have the same certificates, TLS and client certificates on every connection, RBAC, fsync, no audit
-//! log and no limit of requests at once; each keeps its own defaults for everything else.
+//! Invariant: all sides have the same certificates, mutual TLS on every connection, RBAC, fsync, no audit log and high
+//! concurrency limits, and keep their own defaults otherwise.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,22 +22,22 @@ const READY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Connections that the clients of a load share, as a few processes with client-go would.
 pub(crate) const CONNECTIONS: usize = 4;
 
-/// A running side.
+/// One side's running servers.
 pub struct ControlPlane {
     pub(crate) side: Side,
     pub(crate) api: Process,
     pub(crate) store: Cluster,
-    /// May do everything.
+    /// A member of `system:masters`.
     pub(crate) admin: Target,
     /// The user of the loads.
     pub(crate) bench: Target,
-    /// One of those whose writes keep a cluster going, and which have a priority level of their own.
+    /// The controller manager's user, which has its own priority level.
     pub(crate) controller: Target,
     /// Connections of the loads' user.
     pub(crate) client: Client,
     /// Bytes on all sockets to the API server.
     pub(crate) wire: Arc<AtomicU64>,
-    /// Large ConfigMaps that were made for the list of them.
+    /// Number of large ConfigMaps that exist for the list loads.
     pub(crate) big: usize,
     pub(crate) has_pods: bool,
 }
@@ -95,7 +95,8 @@ fn api_flags(side: Side, pki: &Pki, dir: &Path, url: &str, port: u16) -> Vec<Str
         "--advertise-address=127.0.0.1".to_owned(),
         "--service-cluster-ip-range=10.96.0.0/16".to_owned(),
         "--service-account-issuer=https://kubernetes.default.svc.cluster.local".to_owned(),
-        // The loads' user belongs to the level of everybody else, which has a twelfth of the seats: room for a thousand clients.
+        // The loads' user is in the global-default priority level with a twelfth of the seats: enough for 1,000
+        // clients.
         "--max-requests-inflight=10000".to_owned(),
         "--max-mutating-requests-inflight=5000".to_owned(),
     ];
@@ -117,9 +118,9 @@ fn api_flags(side: Side, pki: &Pki, dir: &Path, url: &str, port: u16) -> Vec<Str
             format!("--etcd-servers={url}"),
             format!("--cert-dir={}", dir.join("upstream-certs").display()),
             "--authorization-mode=Node,RBAC".to_owned(),
-            // Ours restricts nodes always.
+            // Corten always enables NodeRestriction.
             "--enable-admission-plugins=NodeRestriction".to_owned(),
-            // Ours lets pods ask for it always; Pod Security is for those that must not.
+            // Corten always allows privileged pods and leaves restrictions to Pod Security.
             "--allow-privileged=true".to_owned(),
         ]),
     }
@@ -153,7 +154,7 @@ async fn ready(process: &mut Process, target: &Target) -> Result<()> {
     }
 }
 
-/// A moment's rest, unless there is nothing to wait for any more.
+/// Sleeps before a retry. Fails if the process has exited or the deadline has passed.
 async fn pause_or_fail(process: &mut Process, until: Instant, why: &str) -> Result<()> {
     if process.has_exited()? || Instant::now() >= until {
         bail!(

@@ -1,4 +1,4 @@
-//! What has to be there before a load: namespaces, the rights of the loads' user, and the objects that are read and listed.
+//! Creates what the loads need: namespaces, RBAC permissions, and the objects that are read and listed.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +11,9 @@ use super::requests::{LoadSpec, Op, config_maps_path, measure, pods_path};
 use super::servers::ControlPlane;
 use crate::harness::stats::Outcome;
 
-/// Until a new right is seen by the authorizer.
+/// How long the authorizer or a cache may take to see a write.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
-/// Creates under way at once while objects are made.
+/// Concurrent creates while filling.
 const FILLERS: usize = 32;
 
 /// Namespaces, service accounts, roles.
@@ -21,7 +21,7 @@ pub(crate) async fn prepare(plane: &ControlPlane) -> Result<()> {
     let admin = plane.admin.connect().await?;
     let create = async |path: &str, body: Bytes| {
         let made = admin.call(Call::post(path.to_owned(), body)).await;
-        // Upstream's server is ready before all is there that its own namespaces' admission reads.
+        // kube-apiserver can report ready before everything that its admission reads exists.
         made.with_context(|| format!("cannot create at {path}"))
     };
     for name in NAMESPACES {

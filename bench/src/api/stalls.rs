@@ -1,7 +1,7 @@
-//! Moments in which the machine stood still, as virtual ones do for up to 0.1 s when all their processors are busy.
+//! Detects stalls of the whole machine: a VM can pause for up to 0.1 s when all its CPUs are busy.
 //!
-//! What a request takes at such a moment says little of the server. But the longer one takes for whatever reason, the likelier it
-//! meets such a moment: what is left looks better than it is, most of all for a slow server. So both are told.
+//! Latency during a stall says little about the server. But slow requests are more likely to overlap one, so excluding
+//! them flatters a slow server. Both figures are reported.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,20 +14,20 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use crate::harness::report::print_line;
 use crate::harness::stats::{Outcome, Tally};
 
-/// A thread on each processor looks at the clock this often.
+/// A thread on each CPU wakes at this interval.
 const TICK: Duration = Duration::from_millis(1);
-/// One that comes this much later was held up by more than other threads.
+/// A longer gap cannot be explained by other threads and counts as a stall.
 const LATE: Duration = Duration::from_millis(10);
-/// Before all others.
+/// The highest priority.
 const DETECTOR_NICE: i32 = -20;
 
 type Span = (Instant, Duration);
 
-/// Requests and when they were.
+/// A tally that also keeps when each request ran.
 #[derive(Default)]
 pub(crate) struct TimedTally {
     tally: Tally,
-    /// Of those that succeeded.
+    /// Start and duration of each successful request.
     spans: Vec<Span>,
 }
 
@@ -45,13 +45,13 @@ impl TimedTally {
     }
 }
 
-/// All writes of a time, and those that no standstill touched.
+/// All writes of a period, and those that overlapped no stall.
 pub(crate) struct Writes {
     pub(crate) all: Outcome,
     pub(crate) undisturbed: Outcome,
 }
 
-/// Looks out for standstills until it is asked what it saw.
+/// Records stalls until `classify` is called.
 pub(crate) struct Detector {
     over: Arc<AtomicBool>,
     threads: Vec<JoinHandle<Vec<Span>>>,
@@ -74,7 +74,7 @@ impl Detector {
         })
     }
 
-    /// Parts the requests of this time.
+    /// Stops recording and separates out the writes that overlapped no stall.
     pub(crate) fn classify(self, writes: TimedTally) -> Writes {
         let took = self.began.elapsed();
         self.over.store(true, Ordering::Relaxed);

@@ -1,17 +1,17 @@
-//! The tables: a row per load and side with ratios of ours to theirs, and memory over time.
+//! The API suite's report columns, and its tables of memory use.
 
 use super::servers::ControlPlane;
 use crate::harness::Side;
 use crate::harness::report::{Column, Sample, print_line};
 use crate::harness::stats::{Outcome, count};
 
-/// Rows of a table over time; more samples are thinned.
+/// Maximum rows of a timeline; longer series are downsampled.
 const TIME_ROWS: usize = 24;
 
-/// What one turn of a load gave on one side.
+/// The measurements of one turn on one side. `wire` is in bytes, peaks are in MiB.
 pub(crate) struct Turn {
     pub(crate) outcome: Outcome,
-    /// Processor seconds.
+    /// CPU times in seconds.
     pub(crate) api_cpu: f64,
     pub(crate) store_cpu: f64,
     pub(crate) load_cpu: f64,
@@ -43,7 +43,7 @@ impl Sample for Turn {
     }
 }
 
-/// Resident sizes of the API servers over a storm's time, two samples a second.
+/// Prints the API servers' RSS during a burst, from two samples per second.
 pub(crate) fn over_time(name: &str, planes: &[(Side, Vec<f64>)]) {
     let names: Vec<&str> = planes.iter().map(|(side, _)| side.name()).collect();
     print_line(&format!(
@@ -68,7 +68,7 @@ pub(crate) fn over_time(name: &str, planes: &[(Side, Vec<f64>)]) {
     }
 }
 
-/// Resident sizes now.
+/// Prints the servers' current RSS.
 pub(crate) fn memory(when: &str, planes: &[ControlPlane]) -> anyhow::Result<()> {
     for plane in planes {
         print_line(&format!(

@@ -1,8 +1,7 @@
-//! Fan-out: changes at a steady rate, many watchers of the same ConfigMaps, how long an event takes to each of them, and
-//! whether each gets each.
+//! Watch fan-out: ConfigMaps change at a steady rate under many watchers. Measures delivery latency and lost events.
 //!
-//! Invariant: a change is made at its time, whether or not earlier ones have been answered. A watch that the server ends is
-//! begun again where it was, as clients do.
+//! Invariant: changes are sent on schedule, without waiting for earlier responses. A watch that the server closes is
+//! resumed, as clients do.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -27,13 +26,13 @@ use crate::harness::stats::{Outcome, Tally, micros};
 const SEQUENCE: &str = "seq";
 /// Watches on one connection, as a client with many informers has them.
 const PER_CONNECTION: usize = 100;
-/// Connections of those who make the changes.
+/// Connections for the writes.
 const WRITERS: usize = 8;
 /// Watches that are opened at the same time.
 const OPENED_AT_ONCE: usize = 50;
-/// After the last change; what has not come by then counts as lost.
+/// An event that has not arrived this long after the last change counts as lost.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Until memory after opening has settled.
+/// Pause between opening the watches and measuring RSS.
 const SETTLE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
@@ -43,11 +42,11 @@ pub(crate) struct FanOut {
     pub(crate) pause: Duration,
 }
 
-/// What a fan-out gave.
+/// The measurements of one fan-out.
 pub(crate) struct FanOutOutcome {
-    /// Delays from before a change was asked for to its event at a watcher.
+    /// Latency from sending a change to its event at a watcher.
     pub(crate) events: Outcome,
-    /// What the changes themselves took: in the calm before, and these.
+    /// Write latency without and with the watchers.
     pub(crate) changes: [Writes; 2],
     pub(crate) remark: String,
 }
@@ -82,7 +81,7 @@ pub(crate) async fn fan_out(plane: &ControlPlane, fan: FanOut) -> Result<FanOutO
     for watcher in watchers {
         let watcher: Watcher = watcher.await?;
         reconnects += watcher.reconnects;
-        // Fewer events than changes is a loss, or the change itself had failed.
+        // Only successful changes are expected as events.
         lost += made.saturating_sub(watcher.delays.len());
         all.add(Tally {
             micros: watcher.delays,
@@ -106,7 +105,7 @@ pub(crate) async fn fan_out(plane: &ControlPlane, fan: FanOut) -> Result<FanOutO
     })
 }
 
-/// When each change was asked for, in microseconds since `began`, and one more so that 0 is never.
+/// When each change was sent, in microseconds since `began` plus one; 0 means not yet.
 struct SendTimes {
     began: Instant,
     at: Vec<AtomicU32>,
@@ -160,7 +159,7 @@ async fn open(
     Ok(watchers)
 }
 
-/// Begins a watch behind a version.
+/// Opens a watch from a resourceVersion.
 async fn begin(connection: &Connection, version: &str) -> Result<Incoming> {
     let path = format!(
         "{}?watch=true&resourceVersion={version}&allowWatchBookmarks=true",
@@ -170,7 +169,7 @@ async fn begin(connection: &Connection, version: &str) -> Result<Incoming> {
     Ok(response.into_body())
 }
 
-/// Changes `field` at the fan's pace, on a thread of its own: among the watchers it would wait for these and not for the server.
+/// Patches `field` at the fan-out's rate, on a separate thread so that the writes do not queue behind the watchers.
 async fn changes(
     plane: &ControlPlane,
     fan: FanOut,
@@ -221,7 +220,7 @@ async fn change(
 
 struct Watcher {
     connection: Connection,
-    /// Where to go on if the watch is cut.
+    /// The resourceVersion to resume from.
     version: String,
     sent: Arc<SendTimes>,
     /// Which changes were seen.
@@ -244,7 +243,7 @@ impl Watcher {
         }
     }
 
-    /// Reads until all changes have come, the time is up, or the server does not go on.
+    /// Reads until all changes have arrived, the timeout expires, or the watch cannot be resumed.
     async fn run(mut self, mut body: Incoming, mut finished: watch::Receiver<bool>) -> Self {
         loop {
             let ended = tokio::select! {

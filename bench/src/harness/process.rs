@@ -1,6 +1,6 @@
-//! A server process, and what the kernel counts for it.
+//! A server process and its resource usage from `/proc`.
 //!
-//! Invariant: it ends with its value, so nothing is left running when a comparison fails half-way.
+//! Invariant: dropping it kills the process, so a failed run leaves nothing running.
 
 use std::fs;
 use std::net::TcpListener;
@@ -9,9 +9,9 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 
-/// Of the kernel, in clock ticks per second, on every platform that Rust runs on.
+/// `USER_HZ`: the unit of CPU times in `/proc`.
 const TICKS: f64 = 100.0;
-/// Of a log, shown when its process failed.
+/// Log lines to show when a process fails.
 const LOG_LINES: usize = 20;
 
 pub(crate) struct Process {
@@ -57,7 +57,7 @@ impl Process {
         Ok(())
     }
 
-    /// The end of what it wrote.
+    /// The tail of its log.
     pub(crate) fn last_lines(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
@@ -82,7 +82,7 @@ impl Process {
     }
 
     pub(crate) fn reset_peak(&self) {
-        // Only the peak of a later load would be wrong, and visibly so.
+        // Best effort: on failure, a later load shows an earlier peak.
         let _ = fs::write(format!("/proc/{}/clear_refs", self.child.id()), "5");
     }
 
@@ -109,7 +109,7 @@ pub(crate) fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// Processor time of a process so far, its own and the kernel's for it; "self" is this one.
+/// User plus system CPU time of a process, given its PID or "self".
 pub(crate) fn cpu_seconds(process: &str) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     // The name in parentheses may hold anything; user and system time are the 12th and 13th field after it.

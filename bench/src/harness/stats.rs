@@ -1,14 +1,14 @@
-//! Latencies and what is said of them.
+//! Latency statistics.
 
 use std::time::Duration;
 
-/// What one task of a load saw.
+/// The latencies and failures that one task recorded.
 #[derive(Default)]
 pub(crate) struct Tally {
-    /// Of each request that succeeded. Four bytes each, as there are millions of events.
+    /// Latency of each successful request; `u32`, because a fan-out has millions.
     pub(crate) micros: Vec<u32>,
     pub(crate) failures: u64,
-    /// What the first failure was: one is enough to find the cause.
+    /// The first error message.
     pub(crate) first: Option<String>,
 }
 
@@ -37,7 +37,7 @@ impl Tally {
     }
 }
 
-/// The outcome of one load, its latencies in order of size.
+/// The result of one load, with sorted latencies.
 pub(crate) struct Outcome {
     tally: Tally,
     took: Duration,
@@ -96,7 +96,7 @@ pub(crate) fn count(number: usize) -> f64 {
     f64::from(u32::try_from(number).unwrap_or(u32::MAX))
 }
 
-/// The middle of several turns, so that a disturbed one does not count.
+/// The median, so that one noisy turn does not affect the result.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or_default()

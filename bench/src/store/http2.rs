@@ -1,8 +1,8 @@
-//! Clients that cost next to nothing: one task per connection writes what its clients ask, reads the answers, and asks again.
+//! A minimal HTTP/2 gRPC client with one task per connection. Every request has the same headers, which HPACK indexes
+//! after the first.
 //!
-//! A general client takes as much processor time for a request as a member does, which on one machine hides what the servers
-//! differ in. Speaks just enough HTTP/2 for that: the same headers each time, which the server remembers after the first. Invariant: every
-//! client has one request in flight, and a latency counts from when the request is due.
+//! A general client uses as much CPU per request as a member does, which on one machine hides the difference between
+//! servers. Invariant: every client has one request in flight, and its latency includes any wait for flow control.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,11 +27,11 @@ const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const HEAD_BYTES: usize = 9;
-/// The flag that a message is compressed, and its length.
+/// The gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
-/// What servers may send before they are told more: no load gets near it.
+/// Our receive window, large enough never to limit a load.
 const WINDOW: u32 = 1 << 30;
-/// What we may send until servers say more.
+/// HTTP/2's default connection window.
 const INITIAL_SEND_WINDOW: i64 = 65_535;
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -51,7 +51,7 @@ pub(crate) struct Connection {
     window: i64,
     received: u32,
     flights: HashMap<u32, InFlight>,
-    /// Held back by the window.
+    /// Messages blocked by flow control.
     waiting: Vec<(u32, Vec<u8>)>,
     latencies: Vec<Duration>,
     failures: u64,
@@ -107,7 +107,7 @@ impl Connection {
         })
     }
 
-    /// Runs its clients until they have nothing more to ask. Gives the latencies, and how many requests failed.
+    /// Runs the clients to completion. Returns the latencies and the number of failures.
     pub(crate) async fn run(
         mut self,
         mut clients: Vec<LoadClient>,
@@ -130,7 +130,7 @@ impl Connection {
         Ok((self.latencies, self.failures))
     }
 
-    /// Has a client ask for the next thing, in its stream or a new one.
+    /// Sends a client's next request, on `stream` or on a new one.
     fn send_next(&mut self, client: usize, clients: &mut [LoadClient], stream: Option<u32>) {
         let Some(message) = clients[client].next() else {
             return;
@@ -150,7 +150,7 @@ impl Connection {
         self.last_stream = if is_first { 1 } else { self.last_stream + 2 };
         let mut block = vec![0x83, if self.is_tls { 0x87 } else { 0x86 }];
         if is_first {
-            // To be remembered: names by their places in the table that both sides know, where they have one.
+            // HPACK literals with incremental indexing; names come from the static table where possible.
             let lines = [
                 (0x41, "", self.authority.as_str()),
                 (0x44, "", self.path),
@@ -161,7 +161,7 @@ impl Connection {
             for (first, name, value) in lines {
                 block.push(first);
                 for text in [name, value].into_iter().filter(|text| !text.is_empty()) {
-                    // Shorter than 127 bytes, all of them.
+                    // All are shorter than 127 bytes, so the length takes one byte.
                     block.push(u8::try_from(text.len()).expect("a short text"));
                     block.extend_from_slice(text.as_bytes());
                 }

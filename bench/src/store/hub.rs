@@ -1,6 +1,4 @@
-//! Very many watchers of one member, without a network: what they take, and what an event costs beside them.
-//!
-//! The hub alone: streams and their connections cost what they cost anywhere.
+//! Memory and per-event cost of very many watchers in the watch hub alone, without streams or connections.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +13,13 @@ use crate::harness::stats::{count, percentile};
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Watchers in all: each of a namespace's prefix or, every tenth, of a single key.
+    /// Total watchers. Every tenth watches a single key, the others a namespace prefix.
     #[arg(long, default_value_t = 1_000_000)]
     count: u32,
     /// Watchers on one stream.
     #[arg(long, default_value_t = 100)]
     per_stream: u32,
-    /// Namespaces; so many watchers share one prefix.
+    /// Number of namespace prefixes.
     #[arg(long, default_value_t = 100_000)]
     prefixes: u32,
     /// Events published one by one.

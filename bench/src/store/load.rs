@@ -1,4 +1,4 @@
-//! One load: so many clients over so many connections, until so many requests are done.
+//! Runs one closed-loop load against etcd endpoints.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -15,9 +15,9 @@ use super::requests::{LIST_PREFIX, LoadClient, Op, Shared, list};
 use crate::harness::pki::Pki;
 use crate::harness::stats::Outcome;
 
-/// A cluster that takes no write in this time is broken.
+/// How long a cluster may take to accept its first write.
 const WARM_UP: Duration = Duration::from_secs(60);
-/// Puts under way while keys are made.
+/// Concurrent puts while filling.
 const FILLERS: u64 = 64;
 /// Connections of the largest load; a multiple of the members.
 pub(crate) const CONNECTIONS: usize = 99;
@@ -31,7 +31,7 @@ pub struct Args {
     spec: LoadSpec,
 }
 
-/// How much of what.
+/// The operation and size of a load.
 #[derive(clap::Args, Clone)]
 pub(crate) struct LoadSpec {
     /// What to do.
@@ -49,12 +49,12 @@ pub(crate) struct LoadSpec {
     /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     pub(crate) val_size: usize,
-    /// Different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000)]
     pub(crate) key_space: u64,
 }
 
-/// One line, in which a script needs to look for nothing: rate, p50, p99.
+/// Runs the load and prints its rate and latencies on one line.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub async fn run(args: &Args) -> anyhow::Result<()> {
     let target = Target::new(args.endpoints.clone(), None)?;
@@ -76,11 +76,11 @@ pub async fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The servers of one cluster, and ways to them.
+/// The endpoints of one cluster and connections to them.
 pub(crate) struct Target {
     endpoints: Vec<String>,
     tls: Option<Arc<rustls::ClientConfig>>,
-    /// For what is not asked by the thousand.
+    /// tonic channels for setup, lists and watches; high-rate requests use `http2`.
     pub(crate) channels: Vec<Channel>,
 }
 
@@ -95,7 +95,7 @@ impl Target {
     }
 }
 
-/// Connections that open on first use, in turn to each endpoint.
+/// Creates lazy channels, round-robin over the endpoints.
 pub(crate) fn connect(
     endpoints: &[String],
     tls: Option<&ClientTlsConfig>,
@@ -112,7 +112,7 @@ pub(crate) fn connect(
     (0..count.max(1)).map(channel).collect()
 }
 
-/// Waits until the servers have a leader: what founding a cluster takes is not part of the figures.
+/// Waits until a write succeeds, so that the first election is not measured.
 pub(crate) async fn warm_up(channel: &Channel) -> anyhow::Result<()> {
     let mut kv = KvClient::new(channel.clone());
     let until = Instant::now() + WARM_UP;

@@ -1,4 +1,4 @@
-//! What clients do, one request at a time.
+//! The requests of the store's loads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,24 +12,24 @@ use etcd::lease_client::LeaseClient;
 use prost::Message as _;
 use tonic::transport::Channel;
 
-/// Keys of a page, as Kubernetes' clients ask for them.
+/// The page size of Kubernetes clients.
 const PAGE: i64 = 500;
-/// Where the objects for lists are.
+/// Key prefix of the list loads.
 pub(crate) const LIST_PREFIX: &str = "list/";
-/// Answers of whole lists are larger than the library's default bound.
+/// Full lists exceed tonic's default message limit.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// What a client does, again and again.
+/// The operation that each client repeats.
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Op {
     Put,
-    /// A put under the condition that the key is as this client left it, as kube-apiserver writes.
+    /// A put conditional on the key's mod revision, as kube-apiserver writes.
     CasPut,
     /// Linearizable read of one key.
     Get,
-    /// Read of one key without agreement.
+    /// Serializable read of one key.
     GetSerializable,
-    /// All keys below the list's prefix in one answer.
+    /// All keys below the list's prefix in one response.
     List,
     /// The same in pages of 500; counts as one request.
     ListPaged,
@@ -37,7 +37,7 @@ pub(crate) enum Op {
 }
 
 impl Op {
-    /// The method, for what is asked by the thousand.
+    /// The gRPC method path, for operations that use the `http2` client.
     pub(crate) fn path(self) -> Option<&'static str> {
         match self {
             Self::Put => Some("/etcdserverpb.KV/Put"),
@@ -59,14 +59,14 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The number of the next request; none: all are made.
+    /// The next request's number; `None` once the total is reached.
     fn turn(&self) -> Option<u64> {
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
         (turn < self.total).then_some(turn)
     }
 }
 
-/// A client that makes requests and reads answers, and leaves their way to others.
+/// Encodes one client's requests and checks its responses, independent of the transport.
 pub(crate) struct LoadClient {
     shared: Arc<Shared>,
     /// This client's own key and its last known revision.
@@ -75,7 +75,7 @@ pub(crate) struct LoadClient {
 }
 
 impl LoadClient {
-    /// Finds out what the load needs to know beforehand.
+    /// Reads the key's revision or grants the lease, if the operation needs one.
     pub(crate) async fn open(
         channel: &Channel,
         shared: &Arc<Shared>,
@@ -103,7 +103,7 @@ impl LoadClient {
         Ok(client)
     }
 
-    /// The next request; none: all are made.
+    /// The next encoded request; `None` once the total is reached.
     pub(crate) fn next(&mut self) -> Option<Vec<u8>> {
         let turn = self.shared.turn()?;
         // Spread over the key space without order, the same in every run.
@@ -131,7 +131,7 @@ impl LoadClient {
         })
     }
 
-    /// Reads an answer as far as the next request needs it. False: it is not what was asked for.
+    /// Processes a response. Returns whether the request succeeded.
     pub(crate) fn take(&mut self, response: &[u8]) -> bool {
         if self.shared.op != Op::CasPut {
             return !response.is_empty();
@@ -194,7 +194,7 @@ async fn read_list(kv: &mut KvClient<Channel>, limit: i64) -> anyhow::Result<()>
     loop {
         let request = etcd::RangeRequest {
             key: from,
-            // The slash and one more.
+            // '0' is the byte after '/'.
             range_end: "list0".into(),
             limit,
             ..Default::default()

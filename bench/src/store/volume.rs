@@ -1,7 +1,6 @@
-//! Much data: how latencies hold over time while many GiB are loaded, compacted and snapshotted.
+//! The volume suite: write latency over time while many GiB are loaded, compacted and snapshotted.
 //!
-//! Not a comparison of rates. Invariant: the probe's puts are due at fixed times and count from then, so that a pause
-//! shows in every put that it delays.
+//! Invariant: a probe put's latency counts from its scheduled time, which avoids coordinated omission.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,13 +22,13 @@ use crate::harness::report::{Column, Report, Sample, print_line};
 use crate::harness::stats::Outcome;
 use crate::harness::{Binaries, Options, Side};
 
-/// A row of the table.
+/// The time that one row of the timeline covers.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Between two puts of the probe.
+/// Interval between probe puts.
 const PROBE: Duration = Duration::from_millis(10);
 /// Compactions over the whole load.
 const COMPACTIONS: u64 = 10;
-/// Bytes that do not compress; values are pieces of it.
+/// Size of the incompressible buffer that values are sliced from.
 const NOISE: usize = 16 << 20;
 const MIB: f64 = 1_048_576.0;
 
@@ -37,19 +36,19 @@ const MIB: f64 = 1_048_576.0;
 pub struct Args {
     #[command(flatten)]
     options: Options,
-    /// Members of the cluster; the disk takes the load so many times.
+    /// Cluster size; every member stores the data on the same disk.
     #[arg(long, default_value_t = 1)]
     members: usize,
-    /// What is loaded.
+    /// Total GiB to write.
     #[arg(long, default_value_t = 20)]
     gib: u64,
-    /// What of it is not overwritten.
+    /// GiB of live data; the rest overwrites it.
     #[arg(long, default_value_t = 4)]
     live_gib: u64,
-    /// Size of values.
+    /// Value size in KiB.
     #[arg(long, default_value_t = 8)]
     value_kib: u64,
-    /// Clients that load.
+    /// Concurrent writers.
     #[arg(long, default_value_t = 16)]
     clients: u64,
 }
@@ -270,7 +269,7 @@ impl Run {
     }
 }
 
-/// Up to where the table goes.
+/// The totals of the rows printed so far.
 #[derive(Default)]
 struct Timeline {
     until: Duration,
@@ -342,10 +341,10 @@ fn slow_writes(metrics: &str) -> String {
     format!("\nWhere slow puts waited: {}.", parts.join(", "))
 }
 
-/// The promise is none longer.
+/// The latency target: no put should take longer.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Bytes that a folder takes.
+/// Disk usage of a directory in bytes.
 fn on_disk(dir: &Path) -> f64 {
     use std::os::unix::fs::MetadataExt;
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();

@@ -68,7 +68,7 @@ async fn open(channel: Channel, watchers: usize) -> anyhow::Result<Stream> {
     for _ in 0..watchers {
         let create = etcd::WatchCreateRequest {
             key: PREFIX.into(),
-            // The slash and one more.
+            // '0' is the byte after '/'.
             range_end: "watched0".into(),
             ..Default::default()
         };

@@ -1,4 +1,4 @@
-//! `make conformance`: upstream's own suite against a lab, and the table of what came of it.
+//! `make conformance`: runs upstream's conformance suite against a lab and records the results.
 
 use std::path::PathBuf;
 
@@ -12,19 +12,19 @@ struct Args {
     /// Where e2e.test, ginkgo, kubectl and the programs of the test images are.
     #[arg(long)]
     programs: PathBuf,
-    /// The project's folder; its table of results is written.
+    /// The repository root, where the results are recorded.
     #[arg(long)]
     project: PathBuf,
     /// Only tests whose names match this regular expression.
     #[arg(long, default_value = "")]
     focus: String,
-    /// Not the tests whose names match this one.
+    /// Skip tests whose names match this regular expression.
     #[arg(long, default_value = "")]
     skip: String,
-    /// How the suite's own clients speak.
+    /// The content type of the suite's clients.
     #[arg(long, value_enum, default_value_t = Content::Protobuf)]
     content: Content,
-    /// Tests at the same time, of those that can.
+    /// Number of tests to run in parallel.
     #[arg(long, default_value_t = 4)]
     procs: u8,
     /// Store members, each with an API server.
@@ -33,7 +33,7 @@ struct Args {
     /// Nodes.
     #[arg(long, default_value_t = 2)]
     nodes: u8,
-    /// Leaves the table as it is: for a look.
+    /// Do not record the results.
     #[arg(long)]
     look: bool,
 }

@@ -1,8 +1,7 @@
-//! The suite's images, assembled from its own programs and from Debian's packages, and served by a mirror of the registry that
-//! the suite names.
+//! Builds the suite's images from its own programs and Debian packages, and serves them from a registry mirror.
 //!
-//! They hold what the tests use of upstream's images, not the same bytes. Images that no conformance test needs, and those
-//! that need another machine, are not there: tests that ask for them fail.
+//! They contain what the tests use, not upstream's exact bytes. Images that no conformance test needs, or that need
+//! another platform, are missing; tests that pull them fail.
 
 use std::path::{Path, PathBuf};
 
@@ -87,8 +86,8 @@ fn program(programs: &Path, name: &str, place: &str) -> (String, PathBuf) {
     (place.to_owned(), programs.join(name))
 }
 
-/// bash in the place of the shell: Debian's busybox drops variables with unusual names, which upstream's images pass on, and takes
-/// its own nc and nslookup before those that the tests mean.
+/// Uses bash as the shell: Debian's busybox drops variables with unusual names, and prefers its built-in nc and
+/// nslookup to the ones that the tests expect.
 fn bash() -> (String, String) {
     ("bin/sh".to_owned(), "../usr/bin/bash".to_owned())
 }
@@ -108,7 +107,7 @@ fn hosts_first() -> (String, String) {
     ("etc/nsswitch.conf".to_owned(), text)
 }
 
-/// One program with many jobs, and the tools that tests call in its containers.
+/// The agnhost image, with the tools that tests run in it.
 fn agnhost(programs: &Path) -> Recipe {
     Recipe {
         entrypoint: words(&["/agnhost"]),
@@ -141,7 +140,7 @@ fn agnhost(programs: &Path) -> Recipe {
     }
 }
 
-/// A web server on port 80 that says it is one of nginx's.
+/// A web server on port 80 that identifies as nginx.
 fn nginx() -> Recipe {
     let page = "<html><head><title>Welcome to nginx!</title></head><body><h1>Welcome to nginx!</h1></body></html>\n";
     Recipe {

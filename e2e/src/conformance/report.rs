@@ -5,12 +5,12 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-/// What came of one test.
+/// The result of one test.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outcome {
-    /// All its texts, as the runner prints them.
+    /// The full name, as the runner prints it.
     pub name: String,
-    /// Ginkgo's word: passed, failed, skipped, timedout, panicked, interrupted, aborted.
+    /// Ginkgo's state: passed, failed, skipped, timedout, panicked, interrupted or aborted.
     pub state: String,
     /// Wall clock.
     pub seconds: f64,

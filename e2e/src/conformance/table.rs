@@ -1,7 +1,7 @@
-//! The table of every test: its newest result, how long it took, and in a word what is missing.
+//! The conformance table: each test's latest result, its duration, and the missing feature if any.
 //!
-//! `e2e/conformance/results.tsv` is the record, docs/conformance.md is made of it. Invariant: a row changes only when its
-//! test ran.
+//! docs/conformance.md is generated from `e2e/conformance/results.tsv`. Invariant: a row changes only when its test
+//! ran.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,24 +14,24 @@ use super::Content;
 use super::report::Outcome;
 
 const RECORD: &str = "e2e/conformance/results.tsv";
-/// `<part of a test's name>\t<what is missing>`; the first line that fits is told.
+/// Each line has a substring of a test name, a tab, and the missing feature. The first match is shown.
 const MISSING: &str = "e2e/conformance/missing.tsv";
 const PAGE: &str = "docs/conformance.md";
 
-/// Runs of a test, by what its clients spoke.
+/// A test's runs, by content type.
 type Row = [Run; Content::ALL.len()];
 
-/// The newest run with clients of one kind.
+/// The latest run with one content type.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Run {
     /// `passed`, `failed`, or empty when it has not run.
     result: String,
     seconds: String,
-    /// The commit that was judged.
+    /// The commit that was tested.
     commit: String,
 }
 
-/// Puts the outcomes of a commit into the record and makes the page again.
+/// Records the results of a commit and regenerates the page.
 pub fn update(
     project: &Path,
     commit: &str,
@@ -60,7 +60,7 @@ pub fn update(
     Ok(())
 }
 
-/// The commit that is checked out: asked before a run, as work may go on meanwhile.
+/// The checked-out commit. Read it before the run, since HEAD may move meanwhile.
 pub fn commit(project: &Path) -> Result<String> {
     let out = Command::new("git")
         .args(["rev-parse", "--short=9", "HEAD"])
@@ -147,7 +147,7 @@ fn row_line(name: &str, row: &Row, missing: &str) -> String {
         .filter_map(|line| line.split_once('\t'))
         .find(|(part, _)| name.contains(part))
         .map_or(String::new(), |(_, why)| {
-            // Some tests end well as soon as what they need cannot be made.
+            // Some tests pass early when they cannot create what they need.
             let early = if row.iter().any(|run| run.result == "passed") {
                 "ended early: "
             } else {
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_is_of_the_record() {
+    fn the_committed_page_matches_the_results() {
         let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let read = |path: &str| std::fs::read_to_string(project.join(path)).expect("it is there");
         let made = page(&parse(&read(RECORD)), &read(MISSING));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_as_it_was_written_and_rows_tell_what_is_missing() {
+    fn results_round_trip_and_rows_name_the_missing_feature() {
         let text = "[sig-apps] Job should run\tfailed\t2.0\tabc\tpassed\t1.0\tabd\n\
                     [sig-cli] Kubectl logs\t\t\t\tpassed\t3.0\tabd\n";
         let rows = parse(text);

@@ -27,7 +27,7 @@ struct Helm<'a> {
 }
 
 impl Helm<'_> {
-    /// The namespace of the releases, by the program's name.
+    /// Runs Helm in a namespace named after the program.
     fn call(&self, args: &[&str]) -> Result<String> {
         let mut command = client(self.cluster, self.program);
         command.args(["-n", self.program]).args(args);
@@ -95,7 +95,7 @@ impl Helm<'_> {
         self.nothing_is_left("app.kubernetes.io/instance=all")
     }
 
-    /// Not waited for: nobody provides volumes here, and then a claim stays pending, as upstream.
+    /// Does not wait: without a provisioner the claim stays Pending, as it does upstream.
     fn a_claim(&self, chart: &str) -> Result<()> {
         self.call(&["upgrade", "all", chart, "--set", "claim=true", "--no-hooks"])?;
         let phase = self.kubectl(&["get", "pvc", "all", "-o", "jsonpath={.status.phase}"])?;
@@ -103,8 +103,8 @@ impl Helm<'_> {
         Ok(())
     }
 
-    /// An image that is not there: the upgrade fails in its time, and what ran goes on running. The Deployment's only: a StatefulSet
-    /// waits for a pod that never becomes ready, also when it is rolled back, here as upstream.
+    /// An upgrade to a missing image times out and leaves the old pods running. Only the Deployment gets the image: a
+    /// StatefulSet would wait for the unready pod even after a rollback, as it does upstream.
     fn a_failing_upgrade(&self, chart: &str) -> Result<()> {
         let failed = self.call(&[
             "upgrade",
@@ -131,7 +131,7 @@ impl Helm<'_> {
         Ok(())
     }
 
-    /// Each hook's pod or Job has ended well, in the version that it is of.
+    /// Checks that each hook's pod or Job succeeded with the given version.
     fn hooks_ran(&self, hooks: &[&str], version: &str) -> Result<()> {
         for hook in hooks {
             let kind = if hook.starts_with("post") {
@@ -154,7 +154,7 @@ impl Helm<'_> {
             .filter(|kind| !kind.starts_with("events"))
             .collect();
         let args = ["get", &kinds.join(","), "-A", "-l", selector, "-o", "name"];
-        // Pods may still have their second of grace.
+        // Pods may still be in their one-second grace period.
         corten_e2e::wait::until("all is gone", std::time::Duration::from_secs(30), || {
             let left = self.cluster.kubectl(&args).map_err(|e| e.to_string())?;
             if left.is_empty() { Ok(()) } else { Err(left) }
@@ -165,7 +165,7 @@ impl Helm<'_> {
         let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/charts/large");
         let each = format!("each={EACH}");
         let size = ["--set", &each];
-        // Helm holds itself back to five requests a second after the first hundred: that would be all that is measured.
+        // Raise Helm's client-side rate limit (5 QPS after a burst of 100), which would dominate the time.
         let free = ["--wait", "--qps=200", "--burst-limit=400"];
         let timed = |args: &[&str]| -> Result<()> {
             let start = std::time::Instant::now();

@@ -78,7 +78,7 @@ fn verbs(cluster: &Cluster, version: &str, folder: &str) -> Result<()> {
     )?;
     kubectl(&["rollout", "undo", "deploy/site"])?;
     kubectl(&["rollout", "status", "deploy/site", "--timeout=60s"])?;
-    // A pod that still ends is one that `exec` and `logs` may choose.
+    // `exec` and `logs` could pick a pod that is still terminating.
     until("the old pod is gone", Duration::from_secs(20), || {
         let pods = kubectl(&["get", "pods", "-l", "app=site", "-o", "name"]);
         let pods = pods.map_err(|error| error.to_string())?;

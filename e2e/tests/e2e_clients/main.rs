@@ -1,4 +1,4 @@
-//! The clients that people have, unmodified, against one small cluster.
+//! Common Kubernetes clients, unmodified, against one small cluster.
 //!
 //! | clients | file |
 //! |---|---|
@@ -33,7 +33,7 @@ fn every_client_finds_what_it_expects() {
     }
 }
 
-/// A program of the cache, as the cluster's administrator, with its files inside the lab's folder.
+/// A command for a cached tool, with admin credentials and its files in the lab's directory.
 fn client(cluster: &Cluster, program: &str) -> Command {
     let lab = cluster.lab();
     let mut command = lab.beside(program);

@@ -1,4 +1,4 @@
-//! Programs over upstream's libraries. Each says a line per step that came out as it expects: the programs are in `e2e/tools`.
+//! Runs the programs in `e2e/tools`, which use upstream's client libraries and print a line per successful step.
 
 use std::path::PathBuf;
 
@@ -26,7 +26,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     runs(cluster, "node", &[&source], JAVASCRIPT)
 }
 
-/// A file of the cache, where `xtask/setup/clients.sh` puts what it installs: it is in the search path.
+/// Finds a file that `xtask/setup/clients.sh` installed in the cache, by way of `PATH`.
 fn installed(file: &str) -> Result<String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::{client, has, said};
 
-/// How long what is waited for may take.
+/// How long to wait for the watcher.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Runs the ignored test below inside the hosts' network, where the servers are.
@@ -22,13 +22,13 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     step("kube-rs");
     let own = std::env::current_exe()?;
     let mut command = client(cluster, &own.display().to_string());
-    command.args(["--ignored", "--exact", "rust::kube_rs_talks"]);
+    command.args(["--ignored", "--exact", "rust::kube_rs_works"]);
     has(&said(command)?, &["1 passed"])
 }
 
 #[test]
 #[ignore = "a part of the test of all clients, which starts it beside a cluster"]
-fn kube_rs_talks() {
+fn kube_rs_works() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -114,7 +114,7 @@ async fn watched(maps: Api<ConfigMap>) -> Result<()> {
     Ok(())
 }
 
-/// Aggregated discovery names the kinds and what may be done to them.
+/// Aggregated discovery lists the kinds and their verbs.
 async fn discovered(client: Client) -> Result<()> {
     let discovery = Discovery::new(client).run_aggregated().await?;
     let apps = discovery.get("apps").context("no group apps")?;

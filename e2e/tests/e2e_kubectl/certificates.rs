@@ -1,4 +1,5 @@
-//! A new person in the cluster, as guides have it: a certificate request, approved with kubectl, a kubeconfig, and rights by RBAC.
+//! Adds a user the documented way: a CertificateSigningRequest approved with kubectl, a kubeconfig, and RBAC
+//! permissions.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Jobs and CronJobs: made, waited for, read, failed, held and begun by hand.
+//! Jobs and CronJobs: create, wait, logs, failure, suspension and manual runs.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn wait(cluster: &Cluster, job: &str, condition: &str) -> Result<String> {
 }
 
 fn to_the_end(cluster: &Cluster) -> Result<()> {
-    step("create job: runs to its end, tells its pods, and goes with them");
+    step("create job: completes, reports its pods, and is deleted with them");
     let words = ["create", "job", "sums", IMAGE, "--", "echo", "done"];
     has(&cluster.kubectl(&words)?, &["job.batch/sums created"])?;
     wait(cluster, "job/sums", "complete")?;
@@ -107,7 +107,7 @@ fn from_cron(cluster: &Cluster) -> Result<()> {
     gone(cluster, &["get", "jobs", "-o", "name"])
 }
 
-/// Until a list by name is empty.
+/// Waits until the list is empty.
 fn gone(cluster: &Cluster, list: &[&str]) -> Result<()> {
     until(
         "what was owned to go",

@@ -1,5 +1,4 @@
-//! kubectl, unmodified, verb by verb, against a small cluster. Every verb that a working guide uses has at least one
-//! assertion on what it prints or changes.
+//! Unmodified kubectl against a small cluster. Every common verb has at least one assertion on its output or effect.
 //!
 //! | verbs | file |
 //! |---|---|
@@ -21,7 +20,7 @@ use anyhow::{Result, ensure};
 use corten_e2e::cluster::Cluster;
 
 #[test]
-fn every_verb_of_a_working_guide() {
+fn common_kubectl_verbs_work() {
     let cluster = Cluster::start("kubectl", 1, 2).expect("cluster");
     let steps: [fn(&Cluster) -> Result<()>; 6] = [
         objects::run,

@@ -227,7 +227,7 @@ fn may(cluster: &Cluster) -> Result<()> {
     )
 }
 
-/// What can only be created: kubectl looks whether a user defined the kind.
+/// A create-only resource: kubectl checks whether its kind is a custom resource.
 fn review(cluster: &Cluster) -> Result<()> {
     step("create -f of a review, and of a definition of a kind");
     let question = "apiVersion: authorization.k8s.io/v1\nkind: SelfSubjectAccessReview\n\

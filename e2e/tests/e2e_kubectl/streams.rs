@@ -36,7 +36,7 @@ spec:
 /// Pods that listen on their standard input, one of them at a terminal.
 const LISTENERS: &str = "apiVersion: v1
 kind: Pod
-metadata: {name: talk}
+metadata: {name: echo}
 spec:
   terminationGracePeriodSeconds: 1
   containers:
@@ -99,7 +99,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
         "pod",
         "web",
         "box",
-        "talk",
+        "echo",
         "term",
         "lines",
         "again",
@@ -223,7 +223,7 @@ fn copy(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// More than the buffers on the way hold, so that the end comes while the client still reads.
+/// Output larger than all buffers on the path, so that the command exits while the client is still reading.
 fn much(cluster: &Cluster) -> Result<()> {
     step("4 MiB by cp, and by exec again and again: all bytes, and the exit code");
     cluster.shell("box", "head -c 4194304 /dev/urandom > /tmp/much")?;
@@ -248,21 +248,21 @@ fn much(cluster: &Cluster) -> Result<()> {
 fn attach(cluster: &Cluster) -> Result<()> {
     step("attach -i, twice; run -i with a container whose input ends");
     cluster.apply(LISTENERS)?;
-    for pod in ["pod/talk", "pod/term"] {
+    for pod in ["pod/echo", "pod/term"] {
         cluster.kubectl(&["wait", "--for=condition=Ready", pod, "--timeout=60s"])?;
     }
     for word in ["hello", "again"] {
-        let mut attached = Background::kubectl(cluster, word, &["attach", "-i", "talk"])?;
+        let mut attached = Background::kubectl(cluster, word, &["attach", "-i", "echo"])?;
         attached.write(&format!("{word}\n"))?;
         attached.until_it_says(&format!("got {word}"))?;
         attached.end()?;
     }
-    let mut attached = Background::kubectl(cluster, "piped", &["attach", "-i", "talk"])?;
+    let mut attached = Background::kubectl(cluster, "piped", &["attach", "-i", "echo"])?;
     attached.write("piped\n")?;
     let status = attached.wait_without_input()?;
     ensure!(status.success(), "{status}: {}", attached.said());
     until("what was piped in", Duration::from_secs(10), || {
-        let log = cluster.kubectl(&["logs", "talk"]);
+        let log = cluster.kubectl(&["logs", "echo"]);
         let log = log.map_err(|e| e.to_string())?;
         has(&log, &["ready", "got hello", "got again", "got piped"]).map_err(|e| e.to_string())
     })?;
@@ -316,7 +316,7 @@ fn under_terminal(cluster: &Cluster, args: &str) -> Command {
     command
 }
 
-/// What a forwarded port answers.
+/// Returns the response from a forwarded port.
 pub(crate) fn forwarded(cluster: &Cluster, to: &str, ports: &str, local: u16) -> Result<String> {
     let name = format!("forward-{local}");
     let mut forward = Background::kubectl(cluster, &name, &["port-forward", to, ports])?;

@@ -1,5 +1,5 @@
-//! What a container finds around it: variables of every source, the service account's token and what it may do, names,
-//! namespaces that are shared.
+//! A container's environment: variables from every source, the service account token and its permissions, names, and
+//! shared namespaces.
 
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::{Cluster, step};

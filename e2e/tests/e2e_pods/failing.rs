@@ -190,7 +190,7 @@ fn init(cluster: &Cluster) -> Result<()> {
     )
 }
 
-/// The message of the wait, with the delay in it.
+/// The waiting state's message, which includes the back-off delay.
 fn waits(cluster: &Cluster) -> Result<(String, u64)> {
     let status = container(cluster, "crash")?;
     let waiting = &status["state"]["waiting"];
@@ -200,7 +200,7 @@ fn waits(cluster: &Cluster) -> Result<(String, u64)> {
 }
 
 fn back_off(cluster: &Cluster) -> Result<()> {
-    step("CrashLoopBackOff grows, is told once a wait, and goes on over a restart of the agent");
+    step("CrashLoopBackOff grows, is reported once per delay, and survives a restart of the agent");
     let wait_for = |delay: &str| {
         let what = format!("back-off {delay} ");
         until(&what, Duration::from_secs(60), || {

@@ -1,5 +1,4 @@
-//! Pods as users of a Kubernetes guide know them, on a real node with real containers and real kubectl: what they are given,
-//! what becomes of them when they fail, and how they are watched, helped and ended.
+//! Pod behaviour on a real node with kubectl: configuration, failures, probes, debugging and termination.
 
 mod debug;
 mod environment;
@@ -17,7 +16,7 @@ use corten_e2e::image::{tools, web};
 use corten_e2e::wait::until;
 use serde_json::Value;
 
-/// How long something may take that needs a pull, a start, or a round of the agent.
+/// Timeout for anything that needs an image pull, a container start or a sync of the agent.
 const SOON: Duration = Duration::from_secs(60);
 
 #[test]
@@ -68,7 +67,7 @@ fn until_container(
     })
 }
 
-/// Waits until a pod is over, and returns its log.
+/// Waits until a pod has terminated, and returns its log.
 fn outcome(cluster: &Cluster, pod: &str) -> Result<String> {
     until_container(cluster, pod, "over", |status| {
         status["state"]["terminated"].is_object()

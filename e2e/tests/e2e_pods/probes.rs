@@ -53,7 +53,7 @@ spec:
     readinessProbe: {exec: {command: [cat, /tmp/up]}, periodSeconds: 1}
 ";
 
-/// A server that sends its clients on: to another path of its own, and to another host.
+/// A server that redirects to another local path and to another host.
 const REDIRECTS: &str = "apiVersion: v1
 kind: ConfigMap
 metadata: {name: answer}

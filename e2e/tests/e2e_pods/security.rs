@@ -1,4 +1,4 @@
-//! Who a container is and what it may do, as the kernel sees it.
+//! Security contexts: a container's user and privileges as the kernel sees them.
 
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::{Cluster, step};

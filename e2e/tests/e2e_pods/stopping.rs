@@ -1,4 +1,4 @@
-//! The end of pods: preStop first, then TERM, KILL after the grace period; postStart; sidecars first and last.
+//! Pod termination and hooks: preStop, SIGTERM, SIGKILL after the grace period, postStart, and sidecar ordering.
 
 use std::time::{Duration, Instant};
 

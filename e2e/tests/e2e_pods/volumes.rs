@@ -136,7 +136,7 @@ fn inside(cluster: &Cluster) -> Result<()> {
     )
 }
 
-/// A pod that has a folder of the host at /v.
+/// A pod that has a directory of the host at /v.
 fn mounts(name: &str, root: &str, mode: &str) -> String {
     format!(
         "---
@@ -156,11 +156,11 @@ spec:
     )
 }
 
-/// What is mounted on one side shows on the other, as far as the pod asked for it.
+/// Mounts propagate between host and container as `mountPropagation` specifies.
 fn propagation(cluster: &Cluster) -> Result<()> {
     step("mount propagation: from the host, to the host, and neither");
     let root = cluster.dir().join("propagate").display().to_string();
-    // The host's part: a directory that is a shared mount, as under systemd everything is.
+    // On the host, make the directory a shared mount, as systemd would.
     let sh = |line: &str| cluster.on("h1", &["sh", "-ec", line]);
     sh(&format!(
         "mkdir -p {root}; mount --bind {root} {root}; mount --make-shared {root}; \

@@ -28,7 +28,7 @@ import (
 const (
 	namespace = "default"
 	objects   = 50
-	patience  = time.Minute
+	timeout   = time.Minute
 )
 
 func main() {
@@ -51,7 +51,7 @@ func main() {
 		{"leader election", elect, binary},
 		{"controller-runtime", reconcile, config},
 	} {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		if err := step.run(ctx, step.with); err != nil {
 			fail(fmt.Errorf("%s: %w", step.name, err))
 		}

@@ -44,20 +44,20 @@ const steps = {
     await assert.rejects(core.replaceNamespacedConfigMap({ namespace, name: "map-10", body: stale }), (error) => error.code === 409);
   },
 
-  // An informer holds what the server holds, and tells of changes.
+  // An informer holds what the server holds, and reports changes.
   async informers() {
     const list = () => core.listNamespacedConfigMap({ namespace });
     const informer = k8s.makeInformer(config, `/api/v1/namespaces/${namespace}/configmaps`, list);
-    const told = [];
+    const received = [];
     for (const verb of ["add", "update", "delete"]) {
-      informer.on(verb, (object) => told.push(`${verb} ${object.metadata.name}`));
+      informer.on(verb, (object) => received.push(`${verb} ${object.metadata.name}`));
     }
     await informer.start();
     await until("the first list", () => informer.list().length >= 12);
     await core.createNamespacedConfigMap({ namespace, body: { metadata: { name: "late" } } });
     await core.deleteNamespacedConfigMap({ namespace, name: "late" });
-    await until("the deletion", () => told.includes("delete late"));
-    assert(told.indexOf("add late") < told.indexOf("delete late"));
+    await until("the deletion", () => received.includes("delete late"));
+    assert(received.indexOf("add late") < received.indexOf("delete late"));
     await informer.stop();
   },
 

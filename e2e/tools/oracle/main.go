@@ -1,6 +1,6 @@
-// Command oracle tells what upstream's own packages make of objects, so that a test can compare it with what Corten makes of them.
+// Command oracle runs upstream's validation and apply packages on objects, for the comparison in e2e/upstream.
 //
-// Each line of standard input is a question in JSON, each line of standard output the answer to it:
+// Each line of standard input is a request in JSON, each line of standard output its response:
 //
 //	{"pod": {...}}                  {"faults": ["field: message", ...]}
 //	{"writes": [{"manager": "a", "apply": true, "force": false, "object": {...}}, ...]}

@@ -80,7 +80,7 @@ func (w write) over(fields *managedfields.FieldManager, live runtime.Object, mad
 	return result, err
 }
 
-// identified gives an object the uid by which updates are told from creations.
+// identified gives an object the uid that distinguishes updates from creates.
 func identified(object runtime.Object) runtime.Object {
 	if template, ok := object.(*core.PodTemplate); ok && template != nil {
 		template.UID = "1"

@@ -46,20 +46,20 @@ def objects(core):
 
 
 def watches(core):
-    """A watch from a list's version tells each change once, in order."""
+    """A watch from a list's version reports each change once, in order."""
     version = core.list_namespaced_config_map(NAMESPACE).metadata.resource_version
     for n in range(5):
         core.patch_namespaced_config_map("map-02", NAMESPACE, {"data": {"n": f"w{n}"}})
     core.delete_namespaced_config_map("map-02", NAMESPACE)
-    told = []
+    received = []
     for event in watch.Watch().stream(
         core.list_namespaced_config_map, NAMESPACE, resource_version=version, timeout_seconds=30
     ):
-        told.append((event["type"], event["object"].data["n"]))
+        received.append((event["type"], event["object"].data["n"]))
         if event["type"] == "DELETED":
             break
     expected = [("MODIFIED", f"w{n}") for n in range(5)] + [("DELETED", "w4")]
-    assert told == expected, told
+    assert received == expected, received
 
 
 def dynamically(api):

@@ -1,4 +1,4 @@
-//! Random changes of an object, led by its schema so that most of them can be read at all.
+//! Random mutations of an object, guided by its schema so that most still decode.
 
 use corten_api::schema::{Field, Shape, Type};
 use rand::Rng;
@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::{Map, Value, json};
 
-/// Texts that stand at the edges of rules for names, paths, labels, ports and enumerations.
+/// Edge cases of the rules for names, paths, labels, ports and enums.
 const TEXTS: &[&str] = &[
     "",
     " ",
@@ -86,7 +86,7 @@ struct Node {
     shape: &'static Shape,
 }
 
-/// Changes an object at a place below one of its fields; tells what was done.
+/// Mutates one node under the JSON pointer `below`. Returns a description of the change.
 pub(crate) fn mutate(
     random: &mut StdRng,
     ty: &'static Type,
@@ -175,7 +175,7 @@ fn collect(shape: &'static Shape, value: &Value, pointer: String, out: &mut Vec<
     out.push(Node { pointer, shape });
 }
 
-/// A value of the shape, with what its types demand and a little more.
+/// A random value of the shape, with all required fields and some optional ones.
 fn generate(random: &mut StdRng, shape: &Shape, depth: u32) -> Value {
     let text = |random: &mut StdRng| match random.random_range(0..20) {
         0 => "a".repeat(64).into(),

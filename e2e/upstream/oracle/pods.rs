@@ -1,4 +1,4 @@
-//! New pods: what each side refuses them for.
+//! Compares the validation errors of new pods.
 
 use corten_api::decode::{self, Encoding, FieldValidation};
 use corten_api::kinds;
@@ -13,7 +13,7 @@ use super::mutate::mutate;
 use super::process::Upstream;
 use super::report::Verdict;
 
-/// One to three changes of a pod that both take.
+/// Applies one or two mutations to a valid pod and compares the errors.
 pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
     let mut pod: Value =
         serde_json::from_str(include_str!("../data/pod.json")).expect("it is JSON");
@@ -21,7 +21,7 @@ pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
         .type_meta("v1", "Pod")
         .expect("there are pods");
     let ty = schema::lookup(&kind.gvk()).expect("pods have a type");
-    // Many changes at once hide each other; two can be wrong together.
+    // Many mutations would mask each other, but some errors need two.
     let count = [1, 1, 1, 2][random.random_range(0..4)];
     let changes: Vec<String> = (0..count)
         .map(|_| mutate(random, ty, "/spec", &mut pod))
@@ -47,7 +47,7 @@ pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
     }
 }
 
-/// What a new pod is refused for here, as causes of a Status.
+/// Our validation errors for a new pod, as `field: message`.
 fn validation_errors(pod: &Value) -> Vec<String> {
     let kind = kinds::registry()
         .type_meta("v1", "Pod")

@@ -1,4 +1,4 @@
-//! The program that answers for upstream: a question a line, an answer a line.
+//! The oracle process: one JSON request per line on stdin, one response per line on stdout.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -30,7 +30,7 @@ impl Upstream {
     }
 
     /// # Panics
-    /// When the program has ended.
+    /// If the program has exited.
     pub(crate) fn call(&mut self, request: &Value) -> Value {
         writeln!(self.stdin, "{request}").expect("upstream's side listens");
         let mut line = String::new();
@@ -43,7 +43,7 @@ impl Upstream {
 
 impl Drop for Upstream {
     fn drop(&mut self) {
-        // It is a child of ours and holds nothing.
+        // It has no state to save.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

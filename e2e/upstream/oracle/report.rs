@@ -1,16 +1,14 @@
-//! Differences, sorted into those that are known and why, and those that are not.
-//!
-//! A file of known ones has lines of a part that the text of a difference has, a tab, and the reason.
+//! Sorts the oracle's differences into known and new ones. Inputs are random, so a known one need not occur.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// What came of one question.
+/// The result of one case.
 pub(crate) enum Verdict {
     Same,
-    /// Both refuse, with other fields or words.
+    /// Both reject the input, with different fields or messages.
     OtherMessages(String),
-    /// One takes what the other refuses, or makes something else of it.
+    /// Only one rejects the input, or the results differ.
     Different(String),
 }
 
@@ -18,7 +16,7 @@ pub(crate) struct Report {
     known: Vec<(&'static str, &'static str)>,
     same: usize,
     messages: Vec<String>,
-    /// By reason: how many.
+    /// Counts of known differences, by reason.
     explained: BTreeMap<&'static str, usize>,
     new: Vec<String>,
 }

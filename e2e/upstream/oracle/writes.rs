@@ -1,5 +1,4 @@
-//! Writes to one object by several managers, by server-side apply and by updates: what becomes of it, who owns what, and which writes
-//! are refused.
+//! Applies and updates of one object by several field managers: compares the result, field ownership and rejections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +35,7 @@ impl Write {
     }
 }
 
-/// Up to `max` items, and none once in `odds`. An apply seldom names one twice: that is refused, which is seen soon enough.
+/// Up to `max` items; empty once in `odds`. Applies rarely get duplicate keys, since those are simply rejected.
 fn list(
     random: &mut StdRng,
     apply: bool,
@@ -67,7 +66,7 @@ fn word(random: &mut StdRng, words: &[&str]) -> Value {
     words[random.random_range(0..words.len())].into()
 }
 
-/// Few names and values, so that managers meet.
+/// A random PodTemplate. Few names and values, so that managers conflict.
 fn template(random: &mut StdRng, apply: bool) -> Value {
     let mut list = |bounds, item: &dyn Fn(&mut StdRng) -> Value| list(random, apply, bounds, item);
     let pair = |names: [&'static str; 3], key: &'static str, values: [&'static str; 2]| {
@@ -153,7 +152,7 @@ pub(crate) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
 
 type Normalized = (Value, BTreeMap<String, Value>);
 
-/// In short what upstream has otherwise, for the file of known differences.
+/// Summarizes how upstream's result differs, for matching against the known differences.
 fn difference(ours: &Normalized, theirs: &Normalized) -> String {
     let mut found = Vec::new();
     if ours.0 != theirs.0 {
@@ -202,7 +201,7 @@ fn sorted(value: Value) -> Value {
     }
 }
 
-/// The lines of a refusal, in any order: upstream walks over maps.
+/// The sorted lines of an error; upstream's order follows map iteration.
 fn lines(text: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_unstable();
@@ -236,7 +235,7 @@ fn normalize(kind: &ResourceDescriptor, object: &Value) -> Normalized {
     (object, owned)
 }
 
-/// The object after a write, with its managers noted in it.
+/// The object after a write, including its managedFields.
 fn written(
     kind: &'static ResourceDescriptor,
     live: &Value,

@@ -1,5 +1,4 @@
-//! Each object of `data/objects.json` applied on the server, by two managers: who owns what, what they fight for, and what goes when one
-//! of them lets go. `known/apply.tsv` has the differences that are known.
+//! Server-side apply of each object in `data/objects.json` by two managers: ownership, conflicts and field removal.
 
 use anyhow::Result;
 use corten_bench::api::client::Connection;
@@ -9,14 +8,14 @@ use super::differences::Differences;
 use super::objects::Case;
 use super::scripts::{Script, compare_all};
 
-/// Fails when the sides differ otherwise than is known.
+/// Fails unless the differences are exactly those in `known/apply.tsv`.
 pub(super) async fn compare(cases: &[Case], ours: &Connection, theirs: &Connection) -> Result<()> {
     let scripts: Vec<Script> = cases.iter().filter_map(script).collect();
     let differences = Differences::read(include_str!("../known/apply.tsv"));
     compare_all(&scripts, differences, ours, theirs).await
 }
 
-/// None for what has no name.
+/// `None` if the object has no name.
 fn script(case: &Case) -> Option<Script> {
     let name = case.object["metadata"]["name"].as_str()?;
     let (path, object) = (&case.path, &case.object);

@@ -1,4 +1,4 @@
-//! JSON of two servers compared: without what no two servers have the same, place by place.
+//! Normalizes and diffs JSON responses.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -6,28 +6,28 @@ use std::net::Ipv4Addr;
 use serde_json::Value;
 use uuid::Uuid;
 
-/// A pod's volume with its account's token has a random name.
+/// The service account token volume has a random suffix.
 const TOKEN_VOLUME: &str = "kube-api-access-";
-/// Of a difference, as much is shown of each side.
+/// Values in a report are truncated to this length.
 const SHOWN_CHARS: usize = 3000;
 
-/// Replaces what no two servers have the same; that it is there still counts.
+/// Replaces server-specific values with placeholders, so that only their presence is compared.
 pub(crate) fn normalize(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            // Those of columns are in our words.
+            // Column descriptions have our own wording.
             if let Some(Value::Array(columns)) = fields.get_mut("columnDefinitions") {
                 for column in columns.iter_mut().filter_map(Value::as_object_mut) {
                     column.remove("description");
                 }
             }
-            // What is wrong is told once, in any order.
+            // Causes are compared as a set.
             if let Some(Value::Array(causes)) = fields.get_mut("causes") {
                 causes.iter_mut().for_each(normalize);
                 causes.sort_by_cached_key(Value::to_string);
                 causes.dedup();
             }
-            // They are sorted by time.
+            // The servers sort these entries by time.
             if let Some(Value::Array(managers)) = fields.get_mut("managedFields") {
                 for manager in managers.iter_mut().filter_map(Value::as_object_mut) {
                     manager.remove("time");
@@ -45,7 +45,7 @@ pub(crate) fn normalize(value: &mut Value) {
                         *value = key.as_str().into();
                     }
                     ("time", Value::String(_)) => *value = "a time".into(),
-                    // Refusals are in our words.
+                    // Error messages have our own wording.
                     ("message", Value::String(_)) => *value = "a message".into(),
                     (key, Value::String(_))
                         if key.ends_with("Time") || key.ends_with("Timestamp") =>
@@ -63,7 +63,7 @@ pub(crate) fn normalize(value: &mut Value) {
 }
 
 fn normalize_string(text: &str) -> String {
-    // `7s` or `2m7s`: what is compared is young.
+    // `7s` or `2m7s`: the objects are at most a few minutes old.
     let is_age = |text: &str| {
         let text = text.strip_suffix('s').unwrap_or_default();
         let seconds = text.split_once('m').map_or(text, |(_, seconds)| seconds);
@@ -89,7 +89,7 @@ fn normalize_string(text: &str) -> String {
     of_words.map(word).collect()
 }
 
-/// Tells every place where the two are not the same, and what they have there.
+/// Calls `found` with the path and both values of every difference.
 pub(crate) fn differ(expected: &Value, actual: &Value, found: &mut dyn FnMut(&str, String)) {
     differ_at("", expected, actual, found);
 }

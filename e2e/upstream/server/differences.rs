@@ -1,13 +1,12 @@
-//! What is known to differ between the servers, and what is not.
+//! Matches the servers' differences against a file in `known/`.
 //!
-//! A file of known differences has lines of a part that what is said of them has in common, a tab, and why. Invariant: a
-//! difference that nobody knows, and a known one that is gone, both fail.
+//! Invariant: a new difference fails the test, and so does a known one that no longer occurs.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 
-/// Of those that nobody knows, as many are shown.
+/// Maximum number of new differences to print.
 const SHOWN: usize = 300;
 
 pub(crate) struct Differences {
@@ -37,7 +36,7 @@ impl Differences {
         }
     }
 
-    /// Shows the new ones; fails when there are any, or when known ones are gone.
+    /// Prints the new differences. Fails if there are any, or if a known one did not occur.
     pub(crate) fn verify(self, compared: &str) -> Result<()> {
         for difference in self.new.iter().take(SHOWN) {
             eprintln!("{difference}");

@@ -1,9 +1,8 @@
-//! The same objects to both servers, good and bad ones of every kind: do they answer the same?
+//! Sends valid and invalid objects of every kind (`data/objects.json`) to both servers.
 //!
-//! Objects are created with `dryRun`; where a case has a change, the object is created for real and the change is a merge patch
-//! with `dryRun`. Of a success the whole object counts, of a refusal its code, reason, fields and their reasons; sentences and
-//! order may differ. Then each is created for real, with its change, and seen as a row of a table. `data/objects.json` has the
-//! objects, `known/objects.tsv` and `known/tables.tsv` the differences that are known.
+//! Objects are created with `dryRun`. A case with a change is created for real and then merge-patched with `dryRun`. A
+//! success is compared in full; an error by code, reason and causes, ignoring messages and order. A second pass stores
+//! each object and compares its Table form.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +16,7 @@ use super::diff::{self, differ};
 use super::differences::Differences;
 
 const CASES: &str = include_str!("../data/objects.json");
-/// Fields that no two servers have the same.
+/// Fields that differ between any two servers.
 const VOLATILE_FIELDS: [&str; 6] = [
     "uid",
     "resourceVersion",
@@ -26,7 +25,7 @@ const VOLATILE_FIELDS: [&str; 6] = [
     "controller-uid",
     "batch.kubernetes.io/controller-uid",
 ];
-/// The rest of a name that the server makes up.
+/// Length of a generated name's random suffix.
 const RANDOM_CHARS: usize = 5;
 
 #[derive(Deserialize)]
@@ -36,7 +35,7 @@ pub(super) struct Case {
     pub(super) object: Value,
     /// A merge patch of the created object.
     pub(super) change: Option<Value>,
-    /// What the patch goes to, with a slash before it; empty for the object itself.
+    /// The subresource to patch, with a leading slash; empty for the object itself.
     #[serde(default)]
     pub(super) subresource: String,
 }
@@ -57,7 +56,7 @@ pub(super) async fn compare_tables(cases: &[Case], sides: [&Connection; 2]) -> R
     compare_each(cases, sides, differences, "tables of", row).await
 }
 
-/// Each object by itself, as `fetch` finds it at both servers.
+/// Compares the result of `fetch` on both servers, case by case.
 async fn compare_each(
     cases: &[Case],
     sides: [&Connection; 2],
@@ -91,13 +90,13 @@ async fn response(connection: &Connection, case: &Case) -> Result<Value> {
     let path = format!("{object_path}{}?dryRun=All", case.subresource);
     let call = Call::merge_patch(path, Bytes::from(change.to_string()));
     let changed = comparable(case, connection.fetch(call).await?)?;
-    // What has a finalizer stays, so no two cases share a name.
+    // Objects with finalizers remain, so cases must have distinct names.
     let delete = Call::delete(format!("{object_path}?gracePeriodSeconds=0"));
     connection.fetch(delete).await?;
     Ok(changed)
 }
 
-/// The object's row, once it is there with its change; null if it is refused or not kept.
+/// The Table form of the created and patched object; null if it is rejected or not stored.
 async fn row(connection: &Connection, case: &Case) -> Result<Value> {
     let object = Bytes::from(case.object.to_string());
     let (code, body) = connection
@@ -117,7 +116,7 @@ async fn row(connection: &Connection, case: &Case) -> Result<Value> {
     let (_, table) = connection
         .fetch(Call::get(object_path.clone(), Format::Table))
         .await?;
-    // Nobody is there who would take them away.
+    // No controller runs here to remove finalizers.
     let free = Bytes::from(r#"{"metadata":{"finalizers":null}}"#);
     connection
         .fetch(Call::delete(format!("{object_path}?gracePeriodSeconds=0")))
@@ -130,7 +129,7 @@ async fn row(connection: &Connection, case: &Case) -> Result<Value> {
     Ok(table)
 }
 
-/// What counts of an answer.
+/// The parts of a response that are compared.
 fn comparable(case: &Case, (code, body): (u16, Bytes)) -> Result<Value> {
     let mut body: Value = serde_json::from_slice(&body).with_context(|| case.name.clone())?;
     if code < 400 {
@@ -147,7 +146,7 @@ fn comparable(case: &Case, (code, body): (u16, Bytes)) -> Result<Value> {
     Ok(json!({"code": code, "reason": body["reason"], "causes": causes}))
 }
 
-/// The name of the volume with the token, of which each server makes up the end.
+/// The generated name of the service account token volume.
 fn token_volume(pod: &Value) -> Option<String> {
     let volumes = pod["spec"]["volumes"].as_array()?;
     let mut names = volumes.iter().filter_map(|volume| volume["name"].as_str());
@@ -155,7 +154,7 @@ fn token_volume(pod: &Value) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// Leaves out what no two servers have the same.
+/// Removes server-specific values.
 fn normalize(value: &mut Value, token: Option<&str>) {
     match value {
         Value::Object(fields) => normalize_fields(fields, token),

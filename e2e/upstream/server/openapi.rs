@@ -1,7 +1,5 @@
-//! Do both servers describe the same API? Their OpenAPI v3 documents, taken apart into facts: what each operation is called, takes and
-//! answers, and what each field of each type is. Sentences do not count, nor where a document says a thing.
-//!
-//! `known/openapi.tsv` has what is known to differ.
+//! Compares the OpenAPI v3 documents as sets of facts: each operation's name, parameters and responses, and each
+//! field's schema. Descriptions and document layout are ignored.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +11,7 @@ use super::differences::Differences;
 
 const METHODS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "patch"];
 
-/// Fails when the documents differ otherwise than is known.
+/// Fails unless the differences are exactly those in `known/openapi.tsv`.
 pub(super) async fn compare(ours: &Connection, theirs: &Connection) -> Result<()> {
     let (ours, theirs) = (facts(ours).await?, facts(theirs).await?);
     let mut differences = Differences::read(include_str!("../known/openapi.tsv"));
@@ -90,7 +88,7 @@ fn contents(location: &str, what: &str, holder: &Value, facts: &mut BTreeSet<Str
     }
 }
 
-/// Each leaf of a type's schema is a fact; of lists of words, the words in order.
+/// Adds a fact per leaf of a schema. A list of strings is one fact, sorted.
 fn describe(location: &str, value: &Value, facts: &mut BTreeSet<String>) {
     match value {
         Value::Object(parts) if parts.is_empty() => {
@@ -98,7 +96,7 @@ fn describe(location: &str, value: &Value, facts: &mut BTreeSet<String>) {
         }
         Value::Object(parts) => {
             for (name, part) in parts {
-                // A field may have any name, also this one.
+                // A property may itself be named "description".
                 if name != "description" || !part.is_string() {
                     describe(&format!("{location}.{name}"), part, facts);
                 }

@@ -1,10 +1,8 @@
-//! Whole talks with both servers, request by request: odd ways to ask, and what one request means for the next.
+//! Runs request scripts against both servers: unusual requests, and sequences that depend on earlier responses.
 //!
-//! `data/scripts.txt` has them. A line with `==` begins a talk and names it; each other line is a request: method, path, headers as
-//! `name=value`, then the body. `$VERSION`, `$UID`, `$CONTINUE` and `$KIND` are those of the newest answer that had one,
-//! `$FIRST` is the version of the first. Of an answer
-//! count the code, some headers and everything in the body but what no two servers have the same. `known/scripts.tsv` has the
-//! differences that are known.
+//! In `data/scripts.txt`, `== name` starts a script. Every other line is a request: method, path, headers as
+//! `name=value`, body. `$VERSION`, `$UID`, `$CONTINUE` and `$KIND` come from the latest response that had one; `$FIRST`
+//! is the first resourceVersion. The status code, some headers and the normalized body are compared.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +19,7 @@ use super::diff::{differ, normalize, short};
 use super::differences::Differences;
 
 const SCRIPTS: &str = include_str!("../data/scripts.txt");
-/// Headers of answers that clients act on.
+/// Response headers that clients act on.
 const HEADERS: [&str; 8] = [
     "content-type",
     "warning",
@@ -32,17 +30,17 @@ const HEADERS: [&str; 8] = [
     "vary",
     "www-authenticate",
 ];
-/// After which an answer that has not ended is none.
+/// A response that is incomplete after this time counts as missing.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Script {
     pub(super) name: String,
     pub(super) lines: Vec<String>,
-    /// Whether there is nothing more to say once the first request is refused.
+    /// Skip the remaining requests if the first is rejected.
     pub(super) stop_if_first_fails: bool,
 }
 
-/// Fails when the sides differ otherwise than is known.
+/// Fails unless the differences are exactly those in `known/scripts.tsv`.
 pub(crate) async fn compare(ours: &Connection, theirs: &Connection) -> Result<()> {
     let differences = Differences::read(include_str!("../known/scripts.tsv"));
     compare_all(&scripts(), differences, ours, theirs).await
@@ -63,7 +61,7 @@ pub(super) async fn compare_all(
         for (at, (actual, expected)) in actual.iter().zip(&expected).enumerate() {
             requests += 1;
             let request = format!("{} {}: {}", script.name, at + 1, short(&script.lines[at]));
-            // Of two different ends, only that is told.
+            // If the status codes differ, report only that.
             let (expected, actual) = match expected["code"] == actual["code"] {
                 true => (expected.clone(), actual.clone()),
                 false => (
@@ -99,7 +97,7 @@ fn scripts() -> Vec<Script> {
     scripts
 }
 
-/// What the server answered to each line.
+/// Returns the normalized response to each request.
 async fn run_script(side: &Connection, script: &Script) -> Result<Vec<Value>> {
     let mut found: BTreeMap<&str, String> = BTreeMap::new();
     let mut responses = Vec::new();
@@ -111,7 +109,7 @@ async fn run_script(side: &Connection, script: &Script) -> Result<Vec<Value>> {
         let request = request(&line).with_context(|| format!("{}: {line}", script.name))?;
         let response = match timeout(RESPONSE_TIMEOUT, side.send_raw(request)).await {
             Ok(Ok(response)) => response,
-            // A fault of the connection's is an answer too.
+            // A transport error is compared like a response.
             Ok(Err(error)) => {
                 responses.push(format!("{error:#}").into());
                 continue;
@@ -166,7 +164,7 @@ fn request(line: &str) -> Result<Request<Full<Bytes>>> {
     if !rest.is_empty() && !has_type {
         request = request.header("content-type", "application/json");
     }
-    // Lines end where they end: what has more of them says so.
+    // A request takes one line, so `¶` stands for a newline in the body.
     let body = rest.replace('¶', "\n");
     Ok(request.body(Full::new(Bytes::from(body)))?)
 }
@@ -177,7 +175,7 @@ fn body(bytes: &Bytes) -> Value {
     let Ok(mut values) = values.collect::<Result<Vec<_>, _>>() else {
         return String::from_utf8_lossy(bytes).into_owned().into();
     };
-    // Bookmarks come at any time, but for the one that ends the initial events.
+    // Bookmarks arrive at arbitrary times, except the one after the initial events.
     values.retain(|value| {
         value["type"] != "BOOKMARK" || value.to_string().contains("initial-events-end")
     });
@@ -191,7 +189,7 @@ fn body(bytes: &Bytes) -> Value {
 fn comparable(response: &Response<Bytes>, mut body: Value) -> Value {
     normalize(&mut body);
     let code = response.status().as_u16();
-    // The code says it all.
+    // For these, only the status and headers are compared.
     if matches!(code, 405 | 406 | 415) {
         body = Value::Null;
     }

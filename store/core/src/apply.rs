@@ -1,6 +1,6 @@
-//! Applying commands: one round is any number of log entries, one batch, one list of changes.
-//! Not here: transactions (`txn`); the order of entries, which the log decides.
-//! Invariant: a refused command leaves nothing behind but the applied position.
+//! Applies commands. A round applies any number of log entries as one backend batch and yields one list of changes.
+//!
+//! Transactions are in `txn`. Invariant: a rejected command changes nothing but the applied position.
 
 mod auth;
 mod leases;
@@ -56,10 +56,10 @@ pub(crate) struct Work {
     /// The highest cluster level that this member understands.
     level_max: u32,
     pub(crate) changes: Changes,
-    /// The newest versions that the round wrote.
+    /// The latest version of each key that the round wrote.
     heads: HashMap<Bytes, Newest>,
     known: Arc<Shared>,
-    /// Events of the command under way; they share the next revision.
+    /// Events of the current command; they share the next revision.
     events: Vec<Event>,
 }
 
@@ -83,13 +83,13 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Applies one command. Only a failing backend is an error; the round is then to be dropped.
+    /// Applies one command. Only a backend failure is an error, and the caller must then drop the round.
     pub fn apply(&mut self, at: Position, request: &RaftRequest) -> backend::Result<RaftReply> {
         self.skip(at);
         self.work.apply(at, request)
     }
 
-    /// Notes an entry that changes nothing here.
+    /// Advances the applied position past an entry without a command.
     pub fn skip(&mut self, at: Position) {
         assert!(
             Some(at) > self.work.state.applied,
@@ -98,7 +98,7 @@ impl<'a> Round<'a> {
         self.work.state.applied = Some(at);
     }
 
-    /// Notes an entry that changes the membership.
+    /// Applies a membership entry.
     pub fn set_membership(&mut self, at: Position, membership: Bytes) {
         self.skip(at);
         self.membership = Some(membership);
@@ -152,7 +152,7 @@ impl Work {
         if request.term != 0 && request.term != at.term {
             return Err(Error::TermPassed);
         }
-        // Before the command itself: below its level not every member can read it.
+        // Check the level first: below it, not every member can decode the command.
         if request.level > self.state.level {
             return Err(self.level_too_low(request.level));
         }
@@ -187,7 +187,7 @@ impl Work {
         }
     }
 
-    /// Not a refusal when this member does not know the level: the others go on, so it must stop.
+    /// A level that this member does not support is fatal, not a rejection: the other members apply it.
     fn raise_level(&mut self, wanted: u32) -> Result<Noop, Error> {
         if wanted > self.level_max {
             return Err(BackendError::corrupt(level::beyond(wanted, self.level_max)).into());
@@ -219,7 +219,7 @@ impl Work {
         Ok(response)
     }
 
-    /// What must hold before a put changes anything.
+    /// Checks the preconditions of a put.
     pub(crate) fn check_put(&self, request: &PutRequest) -> Result<(), Error> {
         if (request.ignore_value || request.ignore_lease) && self.latest(&request.key)?.is_none() {
             return Err(Error::KeyNotFound);
@@ -231,7 +231,7 @@ impl Work {
         Ok(())
     }
 
-    /// The revision that the command under way will get if it changes anything.
+    /// The revision that the current command gets if it changes anything.
     pub(crate) fn next_revision(&self) -> Revision {
         self.state.revision.next()
     }
@@ -256,7 +256,7 @@ impl Work {
         }
     }
 
-    /// Puts a key as part of the command under way.
+    /// Puts a key as part of the current command.
     pub(crate) fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Error> {
         let old = self.latest(&request.key)?;
         let revision = self.next_revision();
@@ -303,7 +303,7 @@ impl Work {
         Ok(response)
     }
 
-    /// Deletes what lives in a range as part of the command under way.
+    /// Deletes the live keys of a range as part of the current command.
     pub(crate) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
@@ -337,7 +337,7 @@ impl Work {
         Ok(response)
     }
 
-    /// Deletes one living key; gives what it was.
+    /// Deletes one live key and returns its previous key-value pair.
     fn delete(&mut self, key: Bytes, live: Live) -> KeyValue {
         self.attach(&key, live.lease, LeaseId::NONE);
         let prev_kv = live.into_key_value(key.clone());
@@ -375,7 +375,7 @@ impl Work {
         }
     }
 
-    /// Writes a version and its place in history, and keeps the event for the watches.
+    /// Writes a version and its history row, and queues the watch event.
     fn record(&mut self, record: Record, event: Event) {
         let revision = self.next_revision();
         let sub =
@@ -398,7 +398,7 @@ impl Work {
         self.events.push(event);
     }
 
-    /// Ends a command: if it changed anything, its revision becomes the current one.
+    /// Completes a command. If it changed anything, its revision becomes the current one.
     pub(crate) fn finish(&mut self) -> ResponseHeader {
         if !self.events.is_empty() {
             self.state.revision = self.next_revision();

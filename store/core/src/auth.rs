@@ -1,6 +1,6 @@
-//! Users, roles, and what they may do.
-//! Not who somebody is: tokens and certificates are looked at by the shell. Nor passwords: they come and stay as hashes.
-//! Invariant: the state in memory equals the rows, and every decision is a function of it and of the request alone.
+//! Users, roles and permissions. Authentication is the shell's job, and passwords are only seen as hashes.
+//!
+//! Invariant: the in-memory state equals the stored rows, and a decision depends only on it and the request.
 
 mod coverage;
 mod rows;
@@ -23,10 +23,10 @@ pub(crate) use rows::{delete_role, delete_user, load, put_head, put_role, put_us
 
 /// The user, and the role, that may do everything.
 pub const ROOT: &str = "root";
-/// What the revision is before anything was changed, as in etcd.
+/// The initial auth revision, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
-/// Users and roles at one time.
+/// Users and roles at one auth revision.
 #[derive(Debug, Clone)]
 pub struct Auth {
     pub(crate) enabled: bool,
@@ -34,11 +34,11 @@ pub struct Auth {
     pub(crate) token_key: Bytes,
     pub(crate) users: BTreeMap<String, AuthUser>,
     pub(crate) roles: BTreeMap<String, Role>,
-    /// By user; made anew with every change.
+    /// Effective permissions by user, rebuilt on every change.
     grants: BTreeMap<String, Grants>,
 }
 
-/// What the roles of a user allow together.
+/// The union of the permissions of a user's roles.
 #[derive(Debug, Clone, Default)]
 struct Grants {
     root: bool,
@@ -46,12 +46,12 @@ struct Grants {
     write: Coverage,
 }
 
-/// Who asks, and at which auth revision that was found out.
+/// The requesting user, and the auth revision at which it was authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Caller<'a> {
-    /// Empty: nobody said.
+    /// Empty if unauthenticated.
     pub user: &'a str,
-    /// 0: nobody said.
+    /// 0 if unauthenticated.
     pub revision: u64,
 }
 
@@ -69,17 +69,17 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Whether users are told apart.
+    /// Whether auth is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Counts changes.
+    /// The auth revision, which counts changes to users and roles.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// What tokens are sealed with.
+    /// The secret key for auth tokens.
     pub fn token_key(&self) -> &Bytes {
         &self.token_key
     }
@@ -111,7 +111,7 @@ impl Auth {
             .is_some_and(|user| user.roles.iter().any(|own| own == role))
     }
 
-    /// Passes whoever has said who it is.
+    /// Allows any authenticated caller.
     pub fn check_known(&self, caller: Caller<'_>) -> Result<(), Error> {
         if self.enabled && caller.user.is_empty() {
             Err(Error::UserEmpty)
@@ -120,7 +120,7 @@ impl Auth {
         }
     }
 
-    /// Passes users with the root role.
+    /// Allows users with the root role.
     pub fn check_root(&self, caller: Caller<'_>) -> Result<(), Error> {
         match self.grants(caller)? {
             Some(grants) if !grants.root => Err(Error::PermissionDenied),
@@ -128,7 +128,7 @@ impl Auth {
         }
     }
 
-    /// May all keys of a span be read?
+    /// Checks read permission for every key of the span.
     pub fn check_read(&self, caller: Caller<'_>, span: &Span) -> Result<(), Error> {
         match self.grants(caller)? {
             Some(grants) if !grants.root && !grants.read.covers(span) => {
@@ -138,7 +138,7 @@ impl Auth {
         }
     }
 
-    /// May all keys of a span be put and deleted?
+    /// Checks write permission for every key of the span.
     pub fn check_write(&self, caller: Caller<'_>, span: &Span) -> Result<(), Error> {
         match self.grants(caller)? {
             Some(grants) if !grants.root && !grants.write.covers(span) => {
@@ -148,8 +148,8 @@ impl Auth {
         }
     }
 
-    /// A put. `lease_keys` gives what hangs on a lease: who may not write all of it could not revoke the lease, and so may
-    /// not hang more on it.
+    /// Authorizes a put. `lease_keys` returns the keys attached to a lease: attaching another requires write permission
+    /// for all of them, as revoking the lease does.
     pub(crate) fn check_put(
         &self,
         caller: Caller<'_>,
@@ -167,7 +167,7 @@ impl Auth {
         Ok(())
     }
 
-    /// May all that hangs on a lease be written?
+    /// Checks write permission for every key attached to a lease.
     pub(crate) fn check_lease(
         &self,
         caller: Caller<'_>,
@@ -186,14 +186,14 @@ impl Auth {
         }
     }
 
-    /// A transaction with all of its comparisons, both branches and everything nested, whichever branch it takes.
+    /// Authorizes a transaction: its comparisons, both branches and all nested transactions.
     pub(crate) fn check_txn(
         &self,
         caller: Caller<'_>,
         txn: &TxnRequest,
         lease_keys: &dyn Fn(i64) -> Result<Vec<Bytes>, Error>,
     ) -> Result<(), Error> {
-        // Also of a transaction that does nothing at all.
+        // Even an empty transaction needs a valid caller.
         self.grants(caller)?;
         for compare in &txn.compare {
             self.check_read(caller, &Span::new(&compare.key, &compare.range_end))?;
@@ -218,7 +218,7 @@ impl Auth {
         Ok(())
     }
 
-    /// What the caller may do; none while auth is off, when everybody may do everything.
+    /// The caller's permissions; `None` while auth is disabled and everything is allowed.
     fn grants(&self, caller: Caller<'_>) -> Result<Option<&Grants>, Error> {
         if !self.enabled {
             return Ok(None);
@@ -226,7 +226,7 @@ impl Auth {
         if caller.user.is_empty() {
             return Err(Error::UserEmpty);
         }
-        // Who it is was found out in another state: the name may be another one's by now.
+        // The caller was authenticated at another auth revision, so the name may belong to a different user now.
         if caller.revision != self.revision {
             return Err(Error::AuthOldRevision);
         }
@@ -234,7 +234,7 @@ impl Auth {
         grants.map(Some).ok_or(Error::PermissionDenied)
     }
 
-    /// Works out anew what each user may do.
+    /// Recomputes each user's effective permissions.
     pub(crate) fn merge(&mut self) {
         let merged = |user: &AuthUser| {
             let held = user.roles.iter().filter_map(|role| self.roles.get(role));

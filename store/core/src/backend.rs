@@ -1,6 +1,6 @@
-//! What the core asks of a storage engine: ordered rows in named keyspaces, snapshots, atomic batches.
-//! Not here: revisions or users' keys; a backend knows only bytes.
-//! Invariant: a batch becomes visible whole or not at all, and a snapshot never changes.
+//! The storage engine interface: ordered rows in named keyspaces, snapshots and atomic batches.
+//!
+//! A backend sees only bytes. Invariant: a batch becomes visible atomically, and a snapshot never changes.
 
 mod batch;
 
@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 pub use batch::Batch;
 
-/// The last bytes of every row of `Keyspace::Key`: its revision. What is before them is the same for all versions of a key
-/// and for no other key, so that an engine may file them together.
+/// Length of the revision suffix of every row key in `Keyspace::Key`. The prefix before it is shared by exactly the
+/// versions of one key, so an engine may group by it.
 pub const REVISION_BYTES: usize = 8;
 
 /// A namespace of rows. Each is ordered by bytes on its own.
@@ -19,7 +19,7 @@ pub enum Keyspace {
     Key,
     /// (revision, number within it) to key: watch history, and the work list of compaction.
     Rev,
-    /// (lease, key) to nothing: what hangs on a lease.
+    /// (lease, key) with an empty value: the keys attached to each lease.
     Lease,
     /// State, membership, leases, alarms.
     Meta,
@@ -53,10 +53,10 @@ impl Keyspace {
 #[derive(Debug, thiserror::Error)]
 #[error("storage backend: {what}{}", said(.cause))]
 pub struct BackendError {
-    /// What was tried.
+    /// The operation that failed.
     pub what: String,
-    /// What the engine said. Printed and not linked as the source: it names the file, and most who tell of this error pass it
-    /// on as text, through consensus or to a client.
+    /// The engine's error. It is part of the message instead of the source chain, because it names the file and most
+    /// callers forward this error as text, through Raft or to a client.
     pub cause: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
@@ -79,7 +79,7 @@ impl BackendError {
         }
     }
 
-    /// Rows that cannot have been written by this code.
+    /// An error for rows that this code cannot have written.
     pub fn corrupt(what: impl Into<String>) -> Self {
         Self {
             what: what.into(),
@@ -88,7 +88,7 @@ impl BackendError {
     }
 }
 
-/// Shorthand of this module.
+/// The result of a backend operation.
 pub type Result<T> = std::result::Result<T, BackendError>;
 
 /// A position in the ordered rows of one keyspace. It borrows rows, so that skipped values are never copied.
@@ -105,9 +105,9 @@ pub trait Cursor {
     fn value_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(self.value())
     }
-    /// To the next row.
+    /// Moves to the next row.
     fn advance(&mut self) -> Result<()>;
-    /// Forward to the first row at or after `key`, within the bounds of the scan.
+    /// Moves forward to the first row at or after `key`, within the bounds of the scan.
     fn seek(&mut self, key: &[u8]) -> Result<()>;
 }
 
@@ -116,7 +116,7 @@ pub trait Read {
     /// One row.
     fn get(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// A cursor over `from..to`, standing on the first row. `to` none: to the end of the keyspace.
+    /// A cursor over `from..to`, positioned on the first row. Without `to`, it runs to the end of the keyspace.
     fn scan(&self, space: Keyspace, from: &[u8], to: Option<&[u8]>)
     -> Result<Box<dyn Cursor + '_>>;
 
@@ -135,7 +135,7 @@ pub trait Read {
     }
 }
 
-/// Looks for rows again and again in one unchanging state.
+/// Serves repeated lookups in one unchanging state.
 pub trait Seeker {
     /// The first row of `from..to`, a range within the versions of one key.
     fn first(&mut self, from: &[u8], to: &[u8]) -> Result<Option<(Bytes, Bytes)>>;
@@ -144,30 +144,29 @@ pub trait Seeker {
 /// Bytes on disk, for Status.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
-    /// What the files take.
+    /// Total size of the files.
     pub allocated: u64,
-    /// What live rows take, as far as the engine can tell.
+    /// The engine's estimate of the size of live rows.
     pub in_use: u64,
 }
 
 /// A storage engine. Reading it directly sees the newest state; only the single writer and a compaction may do that.
 pub trait Backend: Read + Send + Sync + 'static {
-    /// The present state, frozen.
+    /// A snapshot of the current state.
     fn snapshot(&self) -> Box<dyn Read + Send + '_>;
 
-    /// For many looks at the versions of single keys, where the engine has a quicker way than one by one.
+    /// A `Seeker` for many single-key lookups, if the engine has one that beats separate calls of `first`.
     fn seeker(&self) -> Result<Option<Box<dyn Seeker>>> {
         Ok(None)
     }
 
-    /// Writes all rows of the batch as one.
+    /// Writes the batch atomically.
     fn write(&self, batch: Batch) -> Result<()>;
 
     /// How large the store is.
     fn size(&self) -> Size;
 
-    /// Gives back at once what rows that are gone still take, where the engine would do it in its own time. May take long;
-    /// reads and writes go on.
+    /// Reclaims the space of deleted rows now instead of in the background. May take long; reads and writes continue.
     fn reclaim(&self) -> Result<()> {
         Ok(())
     }

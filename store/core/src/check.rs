@@ -1,6 +1,7 @@
-//! What can be refused from the request alone, before it is proposed: empty keys, contradictions, limits, duplicates.
-//! Not here: refusals that depend on the state; those come from applying.
-//! Invariant: after `txn` passes, no branch of the transaction can change one key twice.
+//! Stateless validation of requests before they are proposed: empty keys, conflicting options, limits, duplicates.
+//!
+//! Checks that depend on the state run at apply time. Invariant: no branch of a transaction that passes `txn` can
+//! change a key twice.
 
 use std::collections::BTreeSet;
 
@@ -57,8 +58,8 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
     }
 }
 
-/// How many operations a transaction counts for against a limit, as etcd counts them: the longest of its lists, and the
-/// most that anything nested adds.
+/// The size of a transaction as etcd counts it for `--max-txn-ops`: its longest list plus its largest nested
+/// transaction.
 pub fn txn_ops(request: &TxnRequest) -> usize {
     let ops = request.success.iter().chain(&request.failure);
     let nested = ops.map(|op| match &op.request {
@@ -74,7 +75,7 @@ pub fn txn_ops(request: &TxnRequest) -> usize {
     longest + nested.max().unwrap_or_default()
 }
 
-/// Checks a Txn with everything nested in it, but not how large it is: that is for whoever proposes it.
+/// Validates a Txn and its nested transactions. The proposer checks the size.
 pub fn txn(request: &TxnRequest) -> Result<(), Error> {
     shape(request)?;
     changes(&request.success)?;
@@ -95,7 +96,7 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
         })
 }
 
-/// Whether some branch of a transaction puts: what the NOSPACE alarm refuses.
+/// Whether any branch contains a put, which the NOSPACE alarm rejects.
 pub fn may_put(request: &TxnRequest) -> bool {
     request
         .success
@@ -108,7 +109,7 @@ pub fn may_put(request: &TxnRequest) -> bool {
         })
 }
 
-/// Keys, in the transaction and all that is nested in it. How deep that goes is bounded by the decoder.
+/// Validates the keys of a transaction recursively. The decoder limits the depth.
 fn shape(request: &TxnRequest) -> Result<(), Error> {
     if request
         .compare
@@ -130,7 +131,7 @@ fn shape(request: &TxnRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// What a list of operations may change.
+/// The keys that a list of operations may change.
 #[derive(Default)]
 struct Changed {
     puts: BTreeSet<Bytes>,
@@ -142,7 +143,7 @@ impl Changed {
         self.deletes.iter().any(|span| span.contains(key))
     }
 
-    /// Refuses what both sets could do to one key. Two deletions are fine: the second finds nothing.
+    /// Fails if both sets could change the same key. Two deletions are allowed: the second finds nothing.
     fn refuse_overlap(&self, other: &Self) -> Result<(), Error> {
         let clash = other
             .puts

@@ -1,6 +1,6 @@
-//! How rows are laid out in the keyspaces. Everything that reads or writes a row goes through here.
-//! Not the wire: messages are protobuf.
-//! Invariant: the order of encoded rows is the order of (key, newest revision first), whatever bytes a key holds.
+//! The row format of the keyspaces. Every read and write of a row goes through here.
+//!
+//! Invariant: encoded rows sort by key, then newest revision first, whatever bytes the key contains.
 //!
 //! ```text
 //!   key    esc(key) 00 00, !revision (8)          -> kind, created, version, lease, value
@@ -34,7 +34,7 @@ pub(crate) const META_MEMBERSHIP: &[u8] = b"m";
 pub(crate) const META_LEASE: u8 = b'l';
 /// Prefix of the meta rows of alarms.
 pub(crate) const META_ALARM: u8 = b'a';
-/// Meta row of whether users count, and of what belongs to it.
+/// Meta row of the auth header: enabled flag, revision and token key.
 pub(crate) const META_AUTH: &[u8] = b"A";
 /// Prefix of the meta rows of users.
 pub(crate) const META_USER: u8 = b'u';
@@ -91,7 +91,7 @@ pub(crate) fn push_revision(prefix: &mut Vec<u8>, revision: Revision) {
     prefix.extend_from_slice(&(!revision.bits()).to_be_bytes());
 }
 
-/// The end of all versions of a key, exclusive: the mark `00 00` counted up by one.
+/// The exclusive upper bound of a key's versions: the terminator `00 00` plus one.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
@@ -100,7 +100,7 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// Cuts a `Key` row into the shared prefix and the revision.
+/// Splits a `Key` row into the shared prefix and the revision.
 pub(crate) fn split_key_row(row: &[u8]) -> Result<(&[u8], Revision)> {
     let cut = row
         .len()
@@ -157,7 +157,7 @@ pub(crate) fn rev_row_revision(row: &[u8]) -> Result<Revision> {
     Ok(Revision::from_bits(head.get_u64()))
 }
 
-/// The number of a `Rev` row within its revision.
+/// The sub-revision of a `Rev` row.
 pub(crate) fn rev_row_sub(row: &[u8]) -> Result<u32> {
     let sub = row.get(REVISION_LEN..).and_then(|sub| sub.try_into().ok());
     let sub = sub.ok_or_else(|| BackendError::corrupt("rev row of odd length"))?;
@@ -242,7 +242,7 @@ impl Record {
         )
     }
 
-    /// Reads what is before the user's value: creation, version and lease; none for a deletion.
+    /// Decodes the header before the value: create revision, version and lease. `None` for a tombstone.
     pub(crate) fn decode_head(row: &mut impl Buf) -> Result<Option<(Revision, i64, LeaseId)>> {
         let corrupt = || BackendError::corrupt("record cannot be read");
         match row.try_get_u8().map_err(|_| corrupt())? {

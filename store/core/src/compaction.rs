@@ -1,6 +1,7 @@
-//! Giving back the space of versions that the Compact command has put out of reach, in small steps.
-//! Not the command: that only moves the compacted revision, and is what the log agrees on.
-//! Invariant: a step never removes what a read at or above the compacted revision can see.
+//! Physical compaction: deletes compacted versions in small steps. The replicated Compact command only advances the
+//! compacted revision.
+//!
+//! Invariant: a step never removes a version that is visible at or above the compacted revision.
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ impl Compaction {
         self.target
     }
 
-    /// Handles up to `rows_max` rows of history as one batch. Gives whether the run is over.
+    /// Processes up to `rows_max` history rows as one batch. Returns whether the run is complete.
     pub fn step(&mut self, rows_max: usize) -> backend::Result<bool> {
         if self.done {
             return Ok(true);
@@ -44,7 +45,7 @@ impl Compaction {
         {
             let snapshot = self.backend.snapshot();
             let mut cursor = snapshot.scan(Keyspace::Rev, &self.next, Some(&end))?;
-            // What the rows of each key begin with.
+            // The row prefix of each key.
             let mut keys = Vec::new();
             let mut rows = 0;
             while let Some(row) = cursor.key() {
@@ -55,14 +56,14 @@ impl Compaction {
                 rows += 1;
                 let revision = codec::rev_row_revision(row)?;
                 keys.push(codec::key_prefix(cursor.value()));
-                // The revision at the boundary can still be watched from; its row goes with the next run.
+                // A watch can still start at the compacted revision, so its row stays until the next run.
                 if revision < self.target {
                     batch.delete(Keyspace::Rev, cursor.key_bytes());
                 }
                 cursor.advance()?;
             }
             self.done = cursor.key().is_none();
-            // A key that changed a thousand times is looked at once, and keys beside each other are read from one block.
+            // After sorting, each key is visited once, and adjacent keys are read from the same block.
             keys.sort_unstable();
             keys.dedup();
             drop_versions(snapshot.as_ref(), &mut batch, &keys, self.target)?;
@@ -74,8 +75,8 @@ impl Compaction {
     }
 }
 
-/// Of the versions of each key up to the target, keeps the newest; not even that, if it is a deletion below the target. `keys`
-/// are what their rows begin with, in order.
+/// Keeps only each key's newest version up to the target, and drops that too if it is a tombstone below the target.
+/// `keys` are sorted row prefixes.
 fn drop_versions(
     view: &dyn backend::Read,
     batch: &mut Batch,

@@ -1,6 +1,6 @@
-//! When to compact by itself, and to where: by age of history, or by number of revisions kept.
-//! Not the compaction; and no clock: time is passed in.
-//! Invariant: what is younger than the retention is never given up, whoever led when it was written.
+//! The auto-compaction policy: when to compact and to which revision, by age or by revision count. Time is passed in.
+//!
+//! Invariant: history within the retention is never compacted, even across leader changes.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -9,37 +9,37 @@ use crate::{ids::Revision, lessor::Elapsed};
 /// What history is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Retention {
-    /// All of it, until somebody compacts.
+    /// Everything, until a client compacts.
     #[default]
     All,
-    /// What is younger than this.
+    /// History younger than this.
     Age(Duration),
-    /// So many revisions.
+    /// A fixed number of revisions.
     Revisions {
-        /// How many.
+        /// The number of revisions to keep.
         kept: u64,
-        /// How often they are counted.
+        /// The interval between checks.
         every: Duration,
     },
 }
 
-/// Looks per period of age: history is kept for at most a tenth longer than asked.
+/// Checks per retention period: history is kept at most a tenth longer than configured.
 const LOOKS_PER_PERIOD: u32 = 10;
-/// Not more often than this, however short the retention.
+/// The minimum interval between checks.
 const EVERY_MIN: Duration = Duration::from_secs(1);
 
-/// Decides on the leader; a new leader begins with nothing remembered, and so keeps history for longer, never shorter.
+/// Runs on the leader. A new leader starts without samples, so it keeps history longer, never shorter.
 #[derive(Debug)]
 pub struct Compactor {
     retention: Retention,
-    /// Revisions that were the newest at some time, oldest first.
+    /// Samples of the current revision, oldest first.
     seen: VecDeque<(Elapsed, Revision)>,
-    /// Where it compacted last.
+    /// The last compaction target.
     last: Revision,
 }
 
 impl Compactor {
-    /// One that has seen nothing.
+    /// Creates a compactor without samples.
     pub fn new(retention: Retention) -> Self {
         Self {
             retention,
@@ -48,7 +48,7 @@ impl Compactor {
         }
     }
 
-    /// How often it wants to look; none if it never compacts.
+    /// The interval at which to call `look`; `None` if auto-compaction is off.
     pub fn interval(&self) -> Option<Duration> {
         match self.retention {
             Retention::All => None,
@@ -57,12 +57,12 @@ impl Compactor {
         }
     }
 
-    /// Forgets what it has seen: this member does not lead.
+    /// Drops all samples; called when this member is not the leader.
     pub fn reset(&mut self) {
         self.seen.clear();
     }
 
-    /// Looks at the newest revision. Gives where to compact to, if that is further than before.
+    /// Samples the current revision. Returns a compaction target if it has advanced.
     pub fn look(&mut self, now: Elapsed, newest: Revision) -> Option<Revision> {
         let target = match self.retention {
             Retention::All => None,
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn by_age_it_gives_up_what_was_old_enough_then() {
+    fn age_retention_compacts_only_older_revisions() {
         let mut compactor = Compactor::new(Retention::Age(minutes(10)));
         assert_eq!(compactor.interval(), Some(minutes(1)));
         for minute in 0..10 {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn by_number_it_keeps_so_many() {
+    fn revision_retention_keeps_the_configured_count() {
         let mut compactor = Compactor::new(Retention::Revisions {
             kept: 1000,
             every: minutes(5),

@@ -1,6 +1,7 @@
-//! How many keys follow the end of a page: so that a list read page by page counts its range once, not once per page.
-//! Not a cache of keys or values, and no help for the first page: a count is what the API promises there.
-//! Invariant: what is remembered is of one revision, which never changes; so nothing here can go stale.
+//! Caches how many keys follow a page, so that a paginated list counts its range once instead of once per page.
+//!
+//! The first page still counts everything, as the API requires. Invariant: an entry belongs to one revision, so it
+//! cannot go stale.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -9,13 +10,13 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::{ids::Revision, span::Span};
 
-/// Lists under way that are remembered; the oldest is forgotten, which costs its next page a walk.
+/// Maximum number of entries. The oldest is evicted, which costs that list's next page a scan.
 const LISTS_MAX: usize = 1024;
 
-/// A rest of a range at a revision.
+/// The remainder of a range at a revision.
 type Rest = (Revision, Span);
 
-/// Counts of the rests of pages.
+/// The number of keys that remain after recently served pages.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     inner: Mutex<Inner>,
@@ -24,18 +25,18 @@ pub(crate) struct Counts {
 #[derive(Debug, Default)]
 struct Inner {
     counts: HashMap<Rest, i64>,
-    /// In order of age.
+    /// Oldest first.
     order: VecDeque<Rest>,
 }
 
 impl Counts {
-    /// The number of living keys of a span at a revision, if a page ended just before it.
+    /// The number of live keys of a span at a revision, if a page ended just before it.
     pub(crate) fn get(&self, at: Revision, span: &Span) -> Option<i64> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.counts.get(&(at, span.clone())).copied()
     }
 
-    /// Notes how many living keys of a span follow `last`.
+    /// Records how many live keys of a span follow `last`.
     pub(crate) fn note(&self, at: Revision, span: &Span, last: &[u8], count: i64) {
         let Span::Range { end, .. } = span else {
             return;
@@ -57,7 +58,7 @@ impl Counts {
     }
 }
 
-/// The first key after `key`: where clients go on.
+/// The first key after `key`, where clients start the next page.
 fn successor(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.extend_from_slice(key);

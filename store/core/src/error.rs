@@ -1,10 +1,11 @@
-//! What the store refuses, in etcd's words and gRPC codes: clients compare these texts.
-//! Not here: failures of raft or of the network; those belong to the shell.
-//! Invariant: every variant but `Backend` is the same on all members for the same state and command.
+//! The store's errors, with etcd's exact messages and gRPC codes, because clients match on them.
+//!
+//! Raft and network errors belong to the shell. Invariant: every variant except `Backend` is deterministic for a given
+//! state and command.
 
 use crate::backend::BackendError;
 
-/// A refusal by the store, or a failing backend.
+/// A rejected request, or a backend failure.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The revision asked for is no longer kept.
@@ -58,27 +59,27 @@ pub enum Error {
          learners included, runs a version that knows it and no --max-level holds it back"
     )]
     LevelTooLow {
-        /// What the command needs.
+        /// The level that the command requires.
         needed: u32,
-        /// What was agreed on.
+        /// The current cluster level.
         level: u32,
     },
     /// Auth cannot be enabled without the user root.
     #[error("etcdserver: root user does not exist")]
     RootUserNotExist,
-    /// Nor without its role.
+    /// Auth cannot be enabled unless the user root has the root role.
     #[error("etcdserver: root user does not have root role")]
     RootRoleNotExist,
-    /// A user of that name is there.
+    /// The user already exists.
     #[error("etcdserver: user name already exists")]
     UserExists,
-    /// A user without a name, or a caller that has not said who it is.
+    /// An empty user name, or an unauthenticated caller.
     #[error("etcdserver: user name is empty")]
     UserEmpty,
     /// No such user.
     #[error("etcdserver: user name not found")]
     UserNotFound,
-    /// A role of that name is there.
+    /// The role already exists.
     #[error("etcdserver: role name already exists")]
     RoleExists,
     /// No such role.
@@ -93,7 +94,7 @@ pub enum Error {
     /// A password for a user that has none.
     #[error("auth: authentication failed, password was given for no password user")]
     NoPasswordUser,
-    /// A grant of nothing.
+    /// A grant request without a permission.
     #[error("etcdserver: permission not given")]
     PermissionNotGiven,
     /// The user may not do that.
@@ -105,16 +106,16 @@ pub enum Error {
     /// Revoking a permission that the role does not have.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
-    /// Tokens are given out only while auth is enabled.
+    /// Tokens are issued only while auth is enabled.
     #[error("etcdserver: authentication is not enabled")]
     AuthNotEnabled,
-    /// The token is none of ours, too old, or void.
+    /// The token was not issued by this cluster, has expired, or was invalidated.
     #[error("etcdserver: invalid auth token")]
     InvalidAuthToken,
     /// A change that would lock everybody out, or a permission for no key.
     #[error("etcdserver: invalid auth management")]
     InvalidAuthMgmt,
-    /// Users or roles have changed since it was found out who asks.
+    /// Users or roles changed after the caller was authenticated.
     #[error("etcdserver: revision of auth store is old")]
     AuthOldRevision,
     /// A command this version does not know. Level gating should have kept it out of the log.

@@ -1,10 +1,11 @@
-//! Gives a frozen state out as another store of this API keeps it: changes in the order of revisions. `import` is the way back.
+//! Exports a snapshot in etcd's data model: changes in revision order. `import` is the inverse; the file format is
+//! elsewhere.
 //!
-//! Not the format that it is written in. Invariant: what is given is what reads at or above the compacted revision can see,
-//! each version once, whatever a compaction has still to remove.
+//! Invariant: every version visible at or above the compacted revision is exported once, regardless of physical
+//! compaction.
 //!
-//! Keys that did not change since the compacted revision have no history any more, and so no order among revisions but one that
-//! would take a sort of everything. They come first, as `settled`, in the order of their names.
+//! Keys unchanged since the compacted revision have no history rows, and ordering them by revision would need a full
+//! sort. They come first, from `settled`, in key order.
 
 use bytes::Bytes;
 use corten_proto::{
@@ -25,30 +26,30 @@ use crate::{
     store,
 };
 
-/// Changes whose versions are looked up together: in the order of keys, so that those beside each other are read once.
+/// Changes looked up together. They are sorted by key, so adjacent rows are read once.
 const WINDOW_ROWS: usize = 4096;
-/// Bytes of versions held at once for that, give or take one.
+/// Memory limit for one window; one version may exceed it.
 const WINDOW_BYTES: usize = 16 << 20;
 
-/// Reads one state, as often as it is asked to.
+/// Reads one snapshot, in any number of passes.
 pub struct Exporter<'a> {
     view: &'a dyn Read,
     state: State,
 }
 
-/// A change without its bytes: enough to know how much room it takes.
+/// A change without its key and value bytes: enough to compute its encoded size.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outline {
     /// Length of the key.
     pub key_len: usize,
     /// Length of the value.
     pub value_len: usize,
-    /// Everything else, with key and value empty; none of a deletion.
+    /// The other fields, with key and value empty; `None` for a deletion.
     pub numbers: Option<KeyValue>,
 }
 
 impl<'a> Exporter<'a> {
-    /// Of a snapshot: a state that changes meanwhile gives nonsense.
+    /// `view` must be a snapshot; concurrent changes would make the export inconsistent.
     pub fn new(view: &'a dyn Read) -> Result<Self> {
         let state = State::load(view)?;
         Ok(Self { view, state })
@@ -59,17 +60,17 @@ impl<'a> Exporter<'a> {
         self.state.revision
     }
 
-    /// Everything before it is out of reach.
+    /// The compacted revision.
     pub fn compacted(&self) -> Revision {
         self.state.compacted
     }
 
-    /// The log position that the state is of.
+    /// The last applied log position.
     pub fn applied(&self) -> Option<Position> {
         self.state.applied
     }
 
-    /// All that `settled` and `changes` will give, in another order, without looking anything up.
+    /// Visits an outline of everything that `settled` and `changes` yield, in a different order and without lookups.
     pub fn outlines<E: From<BackendError>>(
         &self,
         mut take: impl FnMut(Outline) -> std::result::Result<(), E>,
@@ -90,7 +91,7 @@ impl<'a> Exporter<'a> {
         })
     }
 
-    /// Keys that live and did not change since the compacted revision, in order.
+    /// Visits the live keys that are unchanged since the compacted revision, in key order.
     pub fn settled<E: From<BackendError>>(
         &self,
         mut take: impl FnMut(KeyValue) -> std::result::Result<(), E>,
@@ -111,7 +112,7 @@ impl<'a> Exporter<'a> {
         })
     }
 
-    /// Versions that are in reach, by key.
+    /// Visits the visible versions in key order.
     fn each<E: From<BackendError>>(
         &self,
         mut take: impl FnMut(Revision, &[u8], &[u8]) -> std::result::Result<(), E>,
@@ -127,7 +128,7 @@ impl<'a> Exporter<'a> {
         Ok(())
     }
 
-    /// Every change from the compacted revision on, with its number within the revision, in order.
+    /// Visits every change from the compacted revision on, in order, with its sub-revision.
     pub fn changes<E: From<BackendError>>(
         &self,
         mut take: impl FnMut(Revision, u32, KeyChange) -> std::result::Result<(), E>,
@@ -162,7 +163,7 @@ impl<'a> Exporter<'a> {
         }
     }
 
-    /// What some changes made of their keys; none if that is too much to hold at once.
+    /// Loads the versions that the changes wrote; `None` if they exceed `WINDOW_BYTES`.
     fn look_up(&self, changes: &[Change]) -> Result<Option<Vec<KeyChange>>> {
         let row = |change: &Change| codec::key_row(&change.key, change.revision);
         let mut wanted: Vec<_> = changes.iter().map(row).zip(0..).collect();
@@ -195,7 +196,7 @@ impl<'a> Exporter<'a> {
         lease_rows::all(self.view)
     }
 
-    /// Alarms that are on.
+    /// Active alarms.
     pub fn alarms(&self) -> Result<Vec<AlarmMember>> {
         store::alarms(self.view)
     }
@@ -237,14 +238,14 @@ struct Change {
     key: Bytes,
 }
 
-/// Users and roles with what belongs to them, each in the order of their names.
+/// The whole auth state, with users and roles sorted by name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Users {
-    /// Whether they are told apart.
+    /// Whether auth is enabled.
     pub enabled: bool,
-    /// Counts changes.
+    /// The auth revision.
     pub revision: u64,
-    /// What tokens are sealed with.
+    /// The secret key for auth tokens.
     pub token_key: Bytes,
     /// By name.
     pub users: Vec<(String, AuthUser)>,

@@ -1,6 +1,6 @@
-//! Hashes by which members compare their content.
-//! Not etcd's numbers: the layout differs, so only members of one cluster can be compared.
-//! Invariant: `kv` depends on the logical content alone, not on how far a member has come with giving back space.
+//! Hashes with which members compare their data. They differ from etcd's, because the row format does.
+//!
+//! Invariant: `kv` depends only on the logical content, not on the progress of physical compaction.
 
 use crate::{
     backend::{Keyspace, Read, Result},
@@ -12,7 +12,7 @@ use crate::{
 /// Hash of the logical content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KvHash {
-    /// CRC-32C over the versions in reach.
+    /// CRC-32C over the visible versions.
     pub hash: u32,
     /// The revision hashed.
     pub revision: Revision,
@@ -31,7 +31,7 @@ pub(crate) fn kv(view: &dyn Read, at: Revision, compacted: Revision) -> Result<K
     Ok(hasher.finish())
 }
 
-/// The hash over keys, fed row by row in the order of the keyspace: for rows that are in no engine.
+/// Computes the KV hash incrementally from rows in keyspace order, without a backend.
 #[derive(Debug)]
 pub(crate) struct KvHasher {
     at: Revision,
@@ -67,7 +67,7 @@ impl KvHasher {
     }
 }
 
-/// Hashes every row of every keyspace but the head row, which holds the applied position.
+/// Hashes every row except the state row, which holds the applied position.
 pub(crate) fn rows(view: &dyn Read) -> Result<u32> {
     let mut hash = 0;
     for space in Keyspace::ALL {

@@ -1,23 +1,22 @@
-//! The newest version of keys that were written lately, in memory: most writes change a key that was written before, and
-//! most reads of one key ask for what was just written.
+//! Caches the latest version (the head) of recently written keys, which most writes and single-key reads need. A miss
+//! goes to the backend.
 //!
-//! Not an index: what is not here is looked up in the backend. Invariant: a version that is here is the newest of its key
-//! among all published revisions. Only the writer adds, it adds every version that it writes, and it does so before the
-//! revision is published; so whoever reads at a published revision finds that version, a later one (and must look
-//! elsewhere), or nothing.
+//! Invariant: a cached version is the latest of its key among all published revisions. Only the writer inserts, and it
+//! inserts every version before publishing its revision. A reader at a published revision therefore finds the right
+//! version, a later one (treated as a miss), or nothing.
 
 use bytes::Bytes;
 use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 
 use crate::{ids::Revision, read::Live};
 
-/// What an entry takes beside its key and value: the table's slot, links, two shared counters.
+/// Overhead per entry: table slot, links and two reference counts.
 const ENTRY_BYTES: usize = 160;
-/// A larger value would push out many others to spare one look into the backend.
+/// A larger value would evict many others to save one backend lookup.
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// Readers of different keys should not meet on one lock.
+/// Keeps readers of different keys from contending for one lock.
 const SHARDS: usize = 16;
-/// Bytes per entry that the table is laid out for; it grows when they are smaller.
+/// Expected entry size, for the table's initial capacity.
 const ENTRY_BYTES_USUAL: usize = 1024;
 
 /// A key's newest version.
@@ -28,7 +27,7 @@ pub(crate) struct Newest {
     pub(crate) live: Option<Live>,
 }
 
-/// The heads that are kept.
+/// The cache, limited by bytes.
 pub(crate) struct Heads {
     cache: Cache<Bytes, Newest, Size>,
 }
@@ -69,13 +68,13 @@ impl Heads {
         self.cache.get(key).filter(|head| head.modified <= at)
     }
 
-    /// The writer's: `head` is the newest version from now on.
+    /// Records `head` as the key's latest version. Only the writer calls this.
     pub(crate) fn set(&self, key: &Bytes, head: Newest) {
         if value_len(&head) > VALUE_BYTES_MAX {
             self.cache.remove(key.as_ref());
             return;
         }
-        // Copies: the bytes are slices of whole messages, which would be kept with them.
+        // Copy the bytes: they are slices that would keep whole messages alive.
         let live = head.live.map(|live| Live {
             value: Bytes::copy_from_slice(&live.value),
             ..live
@@ -84,7 +83,7 @@ impl Heads {
         self.cache.insert(Bytes::copy_from_slice(key), head);
     }
 
-    /// The content of the backend was replaced.
+    /// Empties the cache after the backend's content was replaced.
     pub(crate) fn clear(&self) {
         self.cache.clear();
     }
@@ -111,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_from_the_future_is_not_told() {
+    fn a_version_newer_than_the_read_is_a_miss() {
         let heads = Heads::new(1 << 20);
         let key = Bytes::from_static(b"k");
         heads.set(&key, head(7, 1));
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_became_too_large_leaves_nothing_old_behind() {
+    fn an_oversized_value_evicts_the_previous_version() {
         let heads = Heads::new(1 << 20);
         let key = Bytes::from_static(b"k");
         heads.set(&key, head(1, 1));

@@ -1,6 +1,7 @@
-//! Reading what changed: the events of past revisions, for watches that start in the past or fell behind.
-//! Not the live path: new events go from the writer straight to the hub.
-//! Invariant: a chunk ends between revisions, and holds every event of interest from its start to its end.
+//! Reads the events of past revisions, for watches that start in the past or fell behind. New events go from the writer
+//! straight to the hub.
+//!
+//! Invariant: a chunk holds whole revisions, with every matching event in its range.
 
 use std::sync::Arc;
 
@@ -16,12 +17,12 @@ use crate::{
     span::Span,
 };
 
-/// Rows of history looked at in one chunk: keeps a read of the past in the low milliseconds.
+/// History rows scanned per chunk; keeps one read within a few milliseconds.
 const CHUNK_ROWS_MAX: usize = 4096;
 /// Bytes of events in one chunk.
 const CHUNK_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// All events of one revision, shared by whoever gets them.
+/// All events of one revision, shared between watchers.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RevisionEvents {
     /// The revision.
@@ -44,15 +45,15 @@ impl RevisionEvents {
     }
 }
 
-/// What an event takes in memory, near enough to bound buffers by.
+/// Approximate memory size of an event, for buffer limits.
 pub(crate) fn event_bytes(event: &Event) -> usize {
-    /// Structs and shared counters.
+    /// Structs and reference counts.
     const FIXED: usize = 96;
     let size = |kv: &Option<KeyValue>| kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
     FIXED + size(&event.kv) + size(&event.prev_kv)
 }
 
-/// A stretch of history.
+/// A contiguous range of history.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chunk {
     /// Last revision that is covered, whether or not it has an event in the chunk.

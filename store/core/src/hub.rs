@@ -1,7 +1,8 @@
-//! The watch hub: who watches what, and what each still has to get.
-//! Not here: tasks, streams, locks; reading history (`Store::history`), which the shell does between two calls.
-//! Invariant: a watcher gets every event of its span from its start on exactly once, in order of revisions, whole
-//! revisions at a time; when its buffer is full it falls back to history instead of growing.
+//! The watch hub: all watchers and their pending events. The shell owns tasks, streams and locks, and reads history
+//! (`Store::history`) between calls.
+//!
+//! Invariant: a watcher gets every event of its span from its start revision exactly once, in order, in whole
+//! revisions. When its buffer is full, it falls back to history.
 //!
 //! ```text
 //!   publish ─▶ recent (bounded) ─┬─▶ synced watcher: buffer ─▶ poll
@@ -37,7 +38,7 @@ pub struct SubscriberId(pub u64);
 pub struct WatcherId {
     /// Its stream.
     pub subscriber: SubscriberId,
-    /// Its number on the stream.
+    /// Its watch ID on the stream.
     pub watch: i64,
 }
 
@@ -50,18 +51,18 @@ pub struct Request {
     pub start: Revision,
     /// Kinds of events not wanted.
     pub filters: Filters,
-    /// Whether events carry what the key was before.
+    /// Whether events carry the previous key-value pair.
     pub prev_kv: bool,
-    /// Whether an idle watcher is told the revision now and then.
+    /// Whether an idle watcher gets periodic progress notifications.
     pub progress_notify: bool,
-    /// Whether a large answer may be cut.
+    /// Whether a large response may be fragmented.
     pub fragment: bool,
 }
 
-/// Why a watcher was not made.
+/// Why a watch request was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The client's own number is taken.
+    /// The watch ID that the client chose is in use.
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
     /// The range covers nothing.
@@ -83,10 +84,10 @@ pub enum Output {
         revision: Revision,
         /// In order; `prev_kv` is already dropped where it is not wanted.
         events: Vec<Event>,
-        /// More of the same answer follows.
+        /// More fragments of this response follow.
         fragment: bool,
     },
-    /// The watcher starts before what is kept, and is gone.
+    /// The watcher needs a compacted revision and was cancelled.
     Compacted {
         /// The watcher.
         watch: i64,
@@ -120,9 +121,9 @@ pub struct Hub {
     subscribers: BTreeMap<SubscriberId, Subscriber>,
     watchers: BTreeMap<WatcherId, Watcher>,
     next_subscriber: u64,
-    /// Watchers that are behind and have room, by what they need next.
+    /// Unsynced watchers with buffer space, ordered by the next revision they need.
     behind: BTreeSet<(Revision, WatcherId)>,
-    /// Streams that asked for their progress and have not been told.
+    /// Streams with a pending progress request.
     progress_wanted: BTreeSet<SubscriberId>,
     index: Index,
     recent: Recent,
@@ -176,7 +177,7 @@ impl Hub {
         }
     }
 
-    /// Adds a watcher; `watch` 0 lets the hub number it. Gives its number.
+    /// Adds a watcher and returns its watch ID. If `watch` is 0, the hub assigns one.
     pub fn watch(
         &mut self,
         id: SubscriberId,
@@ -195,7 +196,7 @@ impl Hub {
             while subscriber.watchers.contains(&subscriber.next_watch) {
                 subscriber.next_watch += 1;
             }
-            // Never given twice, so that a late answer of a cancelled watcher cannot be taken for another's.
+            // IDs are not reused, so a late response for a cancelled watcher is not mistaken for another's.
             subscriber.next_watch += 1;
             subscriber.next_watch - 1
         };
@@ -221,7 +222,7 @@ impl Hub {
         Ok(watch)
     }
 
-    /// Removes a watcher. Gives whether it was there.
+    /// Removes a watcher. Returns whether it existed.
     pub fn cancel(&mut self, id: SubscriberId, watch: i64) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(&id) else {
             return false;

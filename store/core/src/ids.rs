@@ -11,7 +11,7 @@ pub struct Revision(i64);
 impl Revision {
     /// Nothing compacted, nothing seen.
     pub const ZERO: Self = Self(0);
-    /// Where an empty store stands.
+    /// The revision of an empty store.
     pub const FIRST: Self = Self(1);
 
     /// Takes a revision from the wire; anything below zero means zero.
@@ -49,7 +49,7 @@ impl fmt::Display for Revision {
 pub struct LeaseId(pub i64);
 
 impl LeaseId {
-    /// The mark of keys that no lease holds.
+    /// The lease ID of keys without a lease.
     pub const NONE: Self = Self(0);
 
     /// Whether this names a lease at all.
@@ -64,7 +64,7 @@ impl fmt::Display for LeaseId {
     }
 }
 
-/// A place in the log, as much of it as the state has to remember.
+/// A position in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
     /// Term of the leader that wrote the entry.

@@ -1,6 +1,7 @@
-//! Fills an empty state with the history of another store of this API: revisions, versions and leases stay what they were.
-//! Not the format that the history comes in, nor what a new cluster needs besides (`refound`).
-//! Invariant: changes come in the order of their revisions, and a row is written for each exactly as applying it would.
+//! Imports history in etcd's data model into an empty state, preserving revisions, versions and leases. `refound` then
+//! prepares it for a new cluster.
+//!
+//! Invariant: changes arrive in revision order, and each writes the same rows as applying it would.
 
 use std::collections::{HashMap, HashSet};
 
@@ -19,15 +20,15 @@ use crate::{
     state::State,
 };
 
-/// Rows written as one.
+/// Maximum rows per batch.
 const BATCH_ROWS: usize = 4096;
-/// The same in bytes.
+/// Maximum bytes per batch.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// What a change did to its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyChange {
-    /// The key as it was from then on.
+    /// The key's new version.
     Put(KeyValue),
     /// The key is gone.
     Delete(Bytes),
@@ -41,13 +42,13 @@ pub struct Importer<'a> {
     rows: u64,
     last: Option<(Revision, u32)>,
     granted: HashSet<LeaseId>,
-    /// Of keys that live and hang on a lease.
+    /// The lease of each live key that has one.
     attached: HashMap<Bytes, LeaseId>,
     level: u32,
 }
 
 impl<'a> Importer<'a> {
-    /// Begins on a backend that holds nothing.
+    /// Starts an import into an empty backend.
     pub fn new(backend: &'a dyn Backend) -> Self {
         Self {
             backend,
@@ -61,12 +62,12 @@ impl<'a> Importer<'a> {
         }
     }
 
-    /// The level that the cluster had agreed on, where there was one: it never goes down.
+    /// Imports the cluster level, if the source has one. The level never decreases.
     pub fn level(&mut self, level: u32) {
         self.level = self.level.max(level);
     }
 
-    /// Users and roles. Where nobody ever made any, nothing is written.
+    /// Imports users and roles. Writes nothing if auth was never used.
     pub fn users(&mut self, users: Users) -> Result<()> {
         let untouched = Users {
             revision: users.revision,
@@ -94,7 +95,7 @@ impl<'a> Importer<'a> {
         Ok(())
     }
 
-    /// A lease that was granted.
+    /// Imports a lease.
     pub fn lease(&mut self, id: LeaseId, record: LeaseRecord) -> Result<()> {
         if !id.is_some() || record.ttl <= 0 || record.remaining < 0 {
             return Err(BackendError::corrupt(format!(
@@ -106,8 +107,8 @@ impl<'a> Importer<'a> {
         self.put(Keyspace::Meta, &codec::lease_row(id), record.encode())
     }
 
-    /// The next change: `sub` is its number within the revision. A put may be of an older revision than the one it comes under:
-    /// then the key has not changed since, and has no history.
+    /// Imports the next change; `sub` is its sub-revision. A put whose own revision is older than `at` is a key that
+    /// has not changed since and has no history.
     pub fn change(&mut self, at: Revision, sub: u32, change: KeyChange) -> Result<()> {
         self.pass(at, sub)?;
         let (key, modified, record) = match change {
@@ -138,7 +139,7 @@ impl<'a> Importer<'a> {
         }
         match &record {
             Record::Value { lease, .. } if self.granted.contains(lease) => {
-                // A copy: the key may be a piece of a page that holds much more.
+                // Copy the key: it may be a slice of a much larger page.
                 self.attached.insert(Bytes::copy_from_slice(&key), *lease);
             }
             _ => {
@@ -156,7 +157,7 @@ impl<'a> Importer<'a> {
         }
     }
 
-    /// A revision that was reached without a change.
+    /// Advances to a revision that has no change.
     pub fn reached(&mut self, at: Revision) -> Result<()> {
         self.pass(at, 0)
     }
@@ -172,7 +173,7 @@ impl<'a> Importer<'a> {
         Ok(())
     }
 
-    /// Ends it: what is before `compacted` is out of reach. Gives the number of rows.
+    /// Completes the import with the given compacted revision. Returns the number of rows.
     pub fn finish(mut self, compacted: Revision) -> Result<u64> {
         for (key, lease) in std::mem::take(&mut self.attached) {
             self.put(

@@ -1,6 +1,7 @@
-//! What rows say of themselves, read one after the other without an engine: the check of a backup.
-//! Not the framing of a backup, nor its checksums; those are the shell's.
-//! Invariant: rows that this code could not have written are an error, and nothing is kept of a row but counts.
+//! Validates and summarizes a stream of rows without a backend, to verify backups. The shell checks framing and
+//! checksums.
+//!
+//! Invariant: a row that this code cannot have written is an error, and rows are not retained.
 
 use bytes::Bytes;
 
@@ -17,14 +18,14 @@ use crate::{
 pub struct Inspector {
     facts: Facts,
     head: Option<State>,
-    /// The row before: keyspace and key.
+    /// Keyspace and key of the previous row.
     last: Option<(Keyspace, Bytes)>,
-    /// The key of the row before, without its revision, and its newest revision.
+    /// The highest revision seen so far.
     newest: Revision,
     hasher: Option<KvHasher>,
 }
 
-/// What a whole set of rows holds.
+/// The summary of a complete set of rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Facts {
     /// Rows of all keyspaces.
@@ -33,9 +34,9 @@ pub struct Facts {
     pub keys: u64,
     /// The newest revision.
     pub revision: Revision,
-    /// Everything before it is out of reach.
+    /// The compacted revision.
     pub compacted: Revision,
-    /// The log position that the rows are of.
+    /// The last applied log position.
     pub applied: Option<Position>,
     /// The hash over the keys, where one was asked for.
     pub hash: Option<KvHash>,
@@ -53,7 +54,7 @@ impl Inspector {
         }
     }
 
-    /// The next row.
+    /// Validates and counts the next row.
     pub fn push(&mut self, space: Keyspace, key: &Bytes, value: &Bytes) -> Result<()> {
         if let Some((before, last)) = &self.last
             && (space, key) <= (*before, last)
@@ -98,7 +99,7 @@ impl Inspector {
         }
     }
 
-    /// What all rows together are. A set without a head, or with rows from beyond it, is no state.
+    /// Returns the summary. Fails if the state row is missing or a row is newer than its revision.
     pub fn finish(self) -> Result<Facts> {
         let head = self
             .head

@@ -1,6 +1,6 @@
-//! Leases as replicated state: what was granted, and which keys hang on each.
-//! Not time: who counts down is the leader's `lessor`.
-//! Invariant: a key's record names a lease exactly when the attachment row of that pair exists.
+//! The replicated lease state: grants and attached keys. The leader's `lessor` tracks expiry.
+//!
+//! Invariant: a key's record names a lease exactly when the matching attachment row exists.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
@@ -16,11 +16,11 @@ use crate::{
 pub struct LeaseRecord {
     /// Time to live that was granted.
     pub ttl: i64,
-    /// What was left at the last checkpoint; 0 when there was none.
+    /// Remaining TTL at the last checkpoint; 0 without a checkpoint.
     pub remaining: i64,
 }
 
-/// What applying did to leases; the lessor follows it.
+/// An applied lease change, for the lessor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseChange {
     /// A new lease.
@@ -74,11 +74,11 @@ pub(crate) fn all(view: &dyn Read) -> Result<Vec<(LeaseId, LeaseRecord)>> {
     Ok(found)
 }
 
-/// Keys that hang on a lease, in order.
+/// The keys attached to a lease, in order.
 pub(crate) fn keys(view: &dyn Read, id: LeaseId) -> Result<Vec<Bytes>> {
     let from = codec::attachment_row(id, &[]);
     let to = codec::attachment_row(LeaseId(id.0.wrapping_add(1)), &[]);
-    // The id -1 is the last by bytes, so its successor is no bound.
+    // ID -1 sorts last as bytes, so its successor wraps around and cannot be the upper bound.
     let to = (to > from).then_some(to);
     let mut found = Vec::new();
     let mut cursor = view.scan(Keyspace::Lease, &from, to.as_deref())?;

@@ -1,11 +1,12 @@
-//! Counting leases down on the leader, in time that the caller passes in.
-//! Not replicated: grants, revocations and checkpoints come from the log, keep-alives never enter it.
-//! Invariant: a lease is reported expired only by the leader, and never before its time to live has passed since the
-//! last keep-alive that was answered, or the grant, whatever the wall clock does and whoever led in between.
+//! Tracks lease expiry on the leader; the caller passes in the time. Grants, revocations and checkpoints come from the
+//! log, but keep-alives never enter it.
 //!
-//! A new leader counts from the last checkpoint, if there is one: what was left of the lease then, at most. A checkpoint
-//! that a keep-alive outdates would end the lease early. So the keep-alive waits until the log has forgotten the
-//! checkpoint (`KeepAlive::Checkpointed`), which happens at most once in `checkpoint_every` for each lease.
+//! Invariant: only the leader reports a lease expired, and never before its TTL has passed since the grant or the last
+//! acknowledged keep-alive, regardless of wall clock and leader changes.
+//!
+//! A new leader resumes from the last checkpoint of the remaining TTL. A checkpoint older than a keep-alive would
+//! expire the lease early, so the keep-alive waits until the checkpoint is cleared through the log
+//! (`KeepAlive::Checkpointed`). This happens at most once per `checkpoint_every` for each lease.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,7 @@ pub const CHECKPOINTS_MAX: usize = 1000;
 /// After being reported, an expired lease is reported again if no revocation has come by then.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// Times of leases on one member.
+/// The lease timers of one member.
 #[derive(Debug)]
 pub struct Lessor {
     leases: BTreeMap<LeaseId, Entry>,
@@ -42,17 +43,17 @@ pub struct Lessor {
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     record: LeaseRecord,
-    /// When the lease runs out. Meaningful only while leading.
+    /// When the lease expires. Meaningful only on the leader.
     expires: Elapsed,
-    /// When `expired` is to look at it: the expiry, or later after a report.
+    /// When `expired` reports it next: at expiry, or at the retry time after a report.
     deadline: Elapsed,
-    /// Its place among the checkpoints.
+    /// Its key in `checkpoints`.
     checkpoint: Elapsed,
-    /// A checkpoint was given out and is not applied yet, as far as is known.
+    /// A checkpoint was handed out for proposal and has not been seen applied.
     is_checkpointing: bool,
 }
 
-/// What a lease has left.
+/// The granted and remaining TTL of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Remaining {
     /// Seconds granted.
@@ -61,19 +62,19 @@ pub struct Remaining {
     pub left: i64,
 }
 
-/// What became of a keep-alive.
+/// The result of a keep-alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepAlive {
-    /// There is no such lease, it is due, or this member does not lead.
+    /// The lease does not exist or has expired, or this member is not the leader.
     Unknown,
-    /// The lease has its full time again, in seconds.
+    /// The lease was renewed to this TTL, in seconds.
     Renewed(i64),
-    /// A checkpoint with no time left must go through the log first; then ask again.
+    /// The checkpoint must first be cleared through the log (remaining TTL 0); then retry.
     Checkpointed,
 }
 
 impl Lessor {
-    /// Starts from the leases of the state, not leading.
+    /// Creates a lessor for the stored leases, as a follower.
     pub fn new(leases: Vec<(LeaseId, LeaseRecord)>, checkpoint_every: Duration) -> Self {
         let leases = leases
             .into_iter()
@@ -88,12 +89,12 @@ impl Lessor {
         }
     }
 
-    /// Starts over from the leases of another state, not leading.
+    /// Replaces all leases and becomes a follower.
     pub fn reset(&mut self, leases: Vec<(LeaseId, LeaseRecord)>) {
         *self = Self::new(leases, self.checkpoint_every);
     }
 
-    /// Follows what was applied.
+    /// Tracks an applied lease change.
     pub fn observe(&mut self, change: &LeaseChange, now: Elapsed) {
         match *change {
             LeaseChange::Granted(id, record) => {
@@ -116,8 +117,8 @@ impl Lessor {
         }
     }
 
-    /// This member leads from now on, and has applied everything that earlier leaders committed. Every lease gets what
-    /// its checkpoint says, or else its full time, and `grace` for the time without a leader in which nobody could renew.
+    /// Call once this member is leader and has applied all earlier commits. Each lease gets its checkpointed or else
+    /// its full TTL, plus `grace` for the leaderless time in which clients could not renew.
     pub fn promote(&mut self, now: Elapsed, grace: Duration) {
         self.demote();
         self.leading = true;
@@ -147,7 +148,7 @@ impl Lessor {
 
     /// Renews a lease for its full time.
     pub fn keep_alive(&mut self, id: LeaseId, now: Elapsed) -> KeepAlive {
-        // Due means that a revocation may be in the log already: to renew it would promise what cannot be kept.
+        // An expired lease cannot be renewed: its revocation may already be in the log.
         let Some(entry) = self
             .leases
             .get(&id)
@@ -163,7 +164,7 @@ impl Lessor {
         KeepAlive::Renewed(ttl)
     }
 
-    /// What a lease has left; meaningful only while leading.
+    /// The remaining TTL of a lease; meaningful only on the leader.
     pub fn remaining(&self, id: LeaseId, now: Elapsed) -> Option<Remaining> {
         let entry = self.leases.get(&id)?;
         let left = entry.expires.saturating_sub(now).as_secs();
@@ -174,7 +175,7 @@ impl Lessor {
         })
     }
 
-    /// Leases that ran out, at most `EXPIRED_MAX`; for one revocation through the log.
+    /// Up to `EXPIRED_MAX` expired leases, for one revoke command.
     pub fn expired(&mut self, now: Elapsed) -> Vec<LeaseId> {
         let mut due = Vec::new();
         while due.len() < EXPIRED_MAX {
@@ -195,8 +196,8 @@ impl Lessor {
         due
     }
 
-    /// Leases to be checkpointed, with the seconds that they have left, rounded up; at most `CHECKPOINTS_MAX`, for one
-    /// command. From here on keep-alives of theirs wait for the log, so the command must be proposed in any case.
+    /// Up to `CHECKPOINTS_MAX` leases to checkpoint, with their remaining seconds rounded up. Their keep-alives now
+    /// wait for the log, so the caller must propose the command.
     pub fn due_checkpoints(&mut self, now: Elapsed) -> Vec<(LeaseId, i64)> {
         let mut due = Vec::new();
         while due.len() < CHECKPOINTS_MAX {
@@ -210,7 +211,7 @@ impl Lessor {
             };
             let left = entry.expires.saturating_sub(now).as_millis().div_ceil(1000);
             let left = i64::try_from(left).unwrap_or(i64::MAX);
-            // What a grace has made longer than the grant needs no checkpoint: none says as much.
+            // If the grace period left the full TTL or more, having no checkpoint means the same.
             if left > 0 && left < entry.record.ttl {
                 entry.is_checkpointing = true;
                 due.push((id, left));
@@ -219,12 +220,12 @@ impl Lessor {
         due
     }
 
-    /// When `expired` next has something, if nothing changes.
+    /// When `expired` will next return a lease, if nothing changes.
     pub fn next_deadline(&self) -> Option<Elapsed> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Gives a lease a time from now on.
+    /// Sets a lease to expire `time` after `now`.
     fn count(&mut self, id: LeaseId, time: Duration, now: Elapsed) {
         if !self.leading {
             return;

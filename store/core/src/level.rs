@@ -1,6 +1,7 @@
-//! Cluster levels: which kinds of log entries and rows every member must understand before one is made.
-//! Not the agreement on a level; the leader's shell raises it, through the log, once all members say that they know it.
-//! Invariant: the agreed level never goes down, and no entry of a level above it has an effect.
+//! Cluster levels: a kind of log entry or row may be used only once every member supports it. The leader raises the
+//! level through the log.
+//!
+//! Invariant: the cluster level never decreases, and an entry that requires a higher level has no effect.
 //!
 //! | level | since it |
 //! |---|---|
@@ -37,7 +38,7 @@ pub fn of(command: &Command) -> u32 {
     }
 }
 
-/// What a member says when the cluster is ahead of it.
+/// The error message of a member that does not support the cluster's level.
 pub fn beyond(level: u32, known: u32) -> String {
     format!(
         "the cluster has agreed on level {level} and this member knows levels up to {known}: start it with a newer version"

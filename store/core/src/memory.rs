@@ -81,7 +81,7 @@ impl Backend for MemoryBackend {
             let rows = &mut rows[space.slot()];
             let (gone, added) = match value {
                 Some(value) => (
-                    // Owned anew: a slice would pin the request buffer it came from.
+                    // Copy: a slice would pin the request buffer it came from.
                     rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)),
                     size(key, value),
                 ),

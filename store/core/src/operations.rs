@@ -1,13 +1,12 @@
-//! How many operations this member has carried out since it started, for its operators.
+//! Operation counters since this member started, for metrics. They are not replicated.
 //!
-//! Not part of the state: members that come and go count differently. Invariant: each operation that ran is counted once,
-//! with those of nested transactions; what was refused is not.
+//! Invariant: each executed operation counts once, including those in nested transactions; rejected ones do not count.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use corten_proto::etcd::etcdserverpb::{TxnResponse, response_op::Response};
 
-/// Counts of what a member has carried out.
+/// Counts of executed operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Operations {
     /// Reads of a key or range.
@@ -20,7 +19,7 @@ pub struct Operations {
     pub txns: u64,
 }
 
-/// The counts while they go on.
+/// The live counters.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     ranges: AtomicU64,
@@ -42,7 +41,7 @@ impl Tally {
         self.deletes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts what a transaction did, by its answer.
+    /// Counts a transaction's operations from its response.
     pub(crate) fn txn(&self, response: &TxnResponse) {
         let mut ran = Operations::default();
         gather(response, &mut ran);

@@ -1,5 +1,5 @@
-//! Rows as they will be once the present batch is written: the batch laid over the backend.
-//! Not a cache: nothing is kept beyond the round that owns it.
+//! A read view of the uncommitted batch on top of the backend. It lives for one round.
+//!
 //! Invariant: a read through the overlay equals a read of the backend after the batch is written.
 
 use std::{
@@ -16,7 +16,7 @@ use crate::backend::{Backend, Batch, Cursor, Keyspace, Read, Result, Seeker};
 /// A batch over a base.
 pub(crate) struct Overlay {
     base: Arc<dyn Backend>,
-    /// Of the base, which does not change in a round. Made for the first key that is looked up.
+    /// A seeker on the base, which does not change during a round. Created on the first lookup.
     seeker: OnceCell<Option<RefCell<Box<dyn Seeker>>>>,
     pub(crate) batch: Batch,
 }
@@ -42,7 +42,7 @@ impl Overlay {
         };
         if self.seeker.get().is_none() {
             let seeker = self.base.seeker()?.map(RefCell::new);
-            // Just seen to be empty.
+            // Cannot fail: the cell was just checked to be empty.
             let _ = self.seeker.set(seeker);
         }
         match self.seeker.get().and_then(Option::as_ref) {
@@ -92,7 +92,7 @@ impl Read for Overlay {
         let Some((key, written)) = self.batch.range(space, Bound::Included(from), to).next() else {
             return self.base_first(space, from, to);
         };
-        // The batch holds nothing before `key`, so a row of the base found there stands.
+        // The batch has nothing before `key`, so a base row found there is the result.
         if let Some(row) = self.base_first(space, from, Some(key))? {
             return Ok(Some(row));
         }

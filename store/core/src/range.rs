@@ -1,6 +1,6 @@
-//! The Range request: options over a walk.
-//! Not here: which revision is current; the caller passes it, so that one function serves reads and transactions.
-//! Invariant: `count` is the number of living keys in the range, whatever the limit and the filters.
+//! Executes Range requests. The caller passes the current revision, so that reads and transactions share this code.
+//!
+//! Invariant: `count` is the number of live keys in the range, regardless of limit and filters.
 
 use std::{cmp::Ordering, ops::ControlFlow};
 
@@ -23,8 +23,8 @@ use crate::{
     span::Span,
 };
 
-/// Answers a Range. `current` is the newest revision of the view, `compacted` the oldest that is whole. With `counts`, a
-/// page goes on from what the page before it counted.
+/// Executes a Range. `current` is the view's latest revision, `compacted` its oldest readable one. With `counts`, a
+/// page reuses the previous page's count.
 pub(crate) fn range(
     view: &dyn Read,
     current: Revision,
@@ -48,7 +48,7 @@ fn header(current: Revision) -> ResponseHeader {
     }
 }
 
-/// The answer to a request for one key, whose version at the revision asked for is given.
+/// Builds the response for a single key from its version at the requested revision.
 pub(crate) fn of_one(
     current: Revision,
     live: Option<Live>,
@@ -69,7 +69,7 @@ pub(crate) fn of_one(
     response
 }
 
-/// Which revision a request reads: checks it against what exists and what is kept.
+/// Resolves the revision to read; fails if it is compacted or in the future.
 pub(crate) fn read_revision(
     asked: i64,
     current: Revision,
@@ -102,7 +102,7 @@ fn many(
         response.count = count;
         return Ok(response);
     }
-    // What is left of a walk whose answer is complete is only for counting.
+    // Once the response is full, the rest of the scan only counts keys.
     let on = if known.is_some() {
         ControlFlow::Break(())
     } else {
@@ -115,7 +115,7 @@ fn many(
         .filter(|limit| *limit > 0);
     // In key order the walk itself can stop collecting; any other order needs all candidates.
     let collect_max = limit.filter(|_| order.is_natural()).unwrap_or(usize::MAX);
-    // Values are needed in the answer, or to sort by them.
+    // Values are needed in the response, or to sort by them.
     let drop_value = request.keys_only && !matches!(order, Order::By(SortTarget::Value, _));
     read::walk(view, span, at, |cursor, modified| {
         response.count += 1;
@@ -192,7 +192,7 @@ impl Filter {
     }
 }
 
-/// Order of the answer.
+/// Order of the response.
 enum Order {
     Natural,
     By(SortTarget, SortOrder),

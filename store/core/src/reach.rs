@@ -1,7 +1,6 @@
-//! Which versions of keys can still be read, told row by row.
+//! Decides row by row which versions are still readable, for hashing and export.
 //!
-//! Not what is done with them: hashing them, or writing them to a file. Invariant: the answer depends on the logical content
-//! alone, not on how far a compaction has come with giving back space.
+//! Invariant: the result depends only on the logical content, not on the progress of physical compaction.
 
 use crate::{
     backend::Result,
@@ -9,19 +8,19 @@ use crate::{
     ids::Revision,
 };
 
-/// Fed with all rows of `Keyspace::Key`, in order.
+/// Must be fed all rows of `Keyspace::Key`, in order.
 #[derive(Debug)]
 pub(crate) struct Reach {
     compacted: Revision,
     at: Revision,
-    /// What the versions of the key before begin with.
+    /// The row prefix of the previous key.
     prefix: Vec<u8>,
-    /// A version at or below the boundary has been seen for this key.
+    /// This key had a version at or below the compacted revision.
     below: bool,
 }
 
 impl Reach {
-    /// Of reads between `compacted` and `at`.
+    /// For reads between `compacted` and `at`.
     pub(crate) fn new(compacted: Revision, at: Revision) -> Self {
         Self {
             compacted,
@@ -31,7 +30,7 @@ impl Reach {
         }
     }
 
-    /// The revision of a version, if it is in reach.
+    /// The version's revision, if it is visible.
     pub(crate) fn of(&mut self, row: &[u8], value: &[u8]) -> Result<Option<Revision>> {
         let (key, revision) = codec::split_key_row(row)?;
         if key != self.prefix.as_slice() {
@@ -39,7 +38,8 @@ impl Reach {
             self.prefix.extend_from_slice(key);
             self.below = false;
         }
-        // At or below the boundary only the newest version is in reach, and a deletion only at the boundary itself.
+        // Up to the compacted revision only the newest version is visible, and a tombstone only at exactly that
+        // revision.
         let in_reach = revision > self.compacted
             || (!self.below && (!Record::is_tombstone(value) || revision == self.compacted));
         if revision > self.at {

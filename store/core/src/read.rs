@@ -1,6 +1,6 @@
-//! Walking versions: the newest version of each key at a revision.
-//! Not here: what a request wants of them (`range`), or what changed between revisions (`history`).
-//! Invariant: at a revision that is not compacted, a walk sees each living key once, in order.
+//! MVCC reads: finds the version of each key at a revision. `range` applies request options on top.
+//!
+//! Invariant: at an uncompacted revision, a scan sees each live key once, in order.
 
 use std::ops::ControlFlow;
 
@@ -17,7 +17,7 @@ use crate::{
 /// Old versions of one key to step over before a seek is cheaper.
 const STEPS_BEFORE_SEEK: u32 = 8;
 
-/// A living key at some revision.
+/// A live key at some revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Live {
     pub(crate) modified: Revision,
@@ -58,7 +58,7 @@ impl Live {
     }
 }
 
-/// The version of one key at a revision, unless it does not live then.
+/// The version of a key at a revision; `None` if the key does not exist then.
 pub(crate) fn get(view: &dyn Read, key: &[u8], at: Revision) -> Result<Option<Live>> {
     let mut from = codec::key_prefix(key);
     let to = codec::prefix_end(&from);
@@ -70,7 +70,7 @@ pub(crate) fn get(view: &dyn Read, key: &[u8], at: Revision) -> Result<Option<Li
     Ok(Live::from_record(Record::decode(value)?, modified))
 }
 
-/// Calls `visit` for every living key of the span at a revision. The cursor stands on the row; nothing is copied yet.
+/// Calls `visit` for every live key of the span at a revision, with the cursor on its row. Copies nothing.
 pub(crate) fn walk(
     view: &dyn Read,
     span: &Span,

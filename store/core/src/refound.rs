@@ -1,6 +1,6 @@
-//! Makes a restored state the beginning of another cluster.
-//! Not the restoring of rows, nor of leases' times; those are the shell's.
-//! Invariant: of the old cluster's log, members and alarms nothing is left; keys, revisions and leases stay.
+//! Turns a restored state into the initial state of a new cluster.
+//!
+//! Invariant: the old log position, membership and alarms are dropped; keys, revisions and leases stay.
 
 use bytes::Bytes;
 
@@ -12,19 +12,19 @@ use crate::{
     store,
 };
 
-/// The position of the entry that founds a cluster. A restored state stands in its place.
+/// The log position of a cluster's bootstrap entry. A restored state takes its place.
 pub const FOUNDING: Position = Position { term: 0, index: 0 };
 
-/// What a new cluster may need to differ in.
+/// Revision adjustments for the new cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Refounding {
-    /// Added to the revision, so that what clients remember from after the backup is not taken for something else.
+    /// Added to the revision, so that revisions which clients saw after the backup are not reused.
     pub bump_revision: u64,
-    /// Puts everything before the new revision out of reach, so that clients' watches start over.
+    /// Marks everything before the new revision as compacted, so that watching clients relist.
     pub mark_compacted: bool,
 }
 
-/// Rewrites the head of a state that nobody uses. Gives the revision at which the new cluster begins.
+/// Rewrites the metadata of a state that is not in use. Returns the new cluster's first revision.
 pub fn refound(backend: &dyn Backend, membership: Bytes, how: Refounding) -> Result<Revision> {
     let mut state = State::load(backend)?;
     state.applied = Some(FOUNDING);

@@ -1,5 +1,5 @@
-//! What a (key, range_end) pair of the API covers.
-//! Not a query: limits, filters and revisions are with the reader.
+//! The keys that a `(key, range_end)` pair of the API covers.
+//!
 //! Invariant: `contains` agrees with the rows between `row_bounds`.
 
 use bytes::Bytes;
@@ -13,9 +13,9 @@ pub enum Span {
     Key(Bytes),
     /// `start <= key < end`; no end: everything from `start` on.
     Range {
-        /// First key that may be covered.
+        /// Inclusive start.
         start: Bytes,
-        /// First key that is not.
+        /// Exclusive end.
         end: Option<Bytes>,
     },
 }
@@ -24,7 +24,7 @@ pub enum Span {
 const OPEN_END: &[u8] = &[0];
 
 impl Span {
-    /// Reads the pair as etcd does: no end is one key, a single zero byte is no end.
+    /// Interprets the pair as etcd does: an empty `range_end` means one key, a single zero byte an open range.
     pub fn new(key: &Bytes, range_end: &Bytes) -> Self {
         if range_end.is_empty() {
             Self::Key(key.clone())

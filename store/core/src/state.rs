@@ -1,6 +1,6 @@
-//! The few numbers that are the head of the state: position, revisions, level.
-//! Not the membership or the leases; those have rows of their own.
-//! Invariant: the row is written in the same batch as what it describes.
+//! The state row: applied position, revisions and cluster level.
+//!
+//! Invariant: it is written in the same batch as the changes it describes.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
@@ -12,7 +12,7 @@ use crate::{
 
 const FORMAT: u8 = 1;
 
-/// Head of the state.
+/// The contents of the state row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct State {
     /// None until the first entry is applied.

@@ -1,6 +1,7 @@
-//! Reading the store: any number of cheap handles beside the single writer.
-//! Not here: linearizability; the shell waits for its read barrier first.
-//! Invariant: every read sees exactly one revision, however many rows it takes.
+//! Read access to the store: any number of cheap handles beside the single writer. For linearizability, the shell waits
+//! for its read barrier first.
+//!
+//! Invariant: every read sees exactly one revision.
 
 use std::sync::{
     Arc,
@@ -63,12 +64,12 @@ pub(crate) struct Shared {
     /// Bytes of rows written since the start.
     written: AtomicU64,
     no_space: AtomicBool,
-    /// Whether the CORRUPT alarm is on for anybody.
+    /// Whether any member has the CORRUPT alarm.
     corrupt: AtomicBool,
     revision: AtomicI64,
     compacted: AtomicI64,
     level: AtomicU32,
-    /// Whether users are told apart: what every request asks.
+    /// Whether auth is enabled; every request checks this.
     auth_enabled: AtomicBool,
     auth: RwLock<Arc<Auth>>,
 }
@@ -101,7 +102,7 @@ impl Shared {
 }
 
 impl Store {
-    /// `open_with` the usual options.
+    /// Calls `open_with` with the default options.
     pub fn open(backend: Arc<dyn Backend>) -> backend::Result<(Self, Writer)> {
         Self::open_with(backend, StoreOptions::default())
     }
@@ -147,26 +148,26 @@ impl Store {
         self.shared.backend.size()
     }
 
-    /// Bytes of rows written by this process: between two looks at `size`, the store has grown by no more.
+    /// Bytes of rows written by this process: an upper limit for the growth between two calls of `size`.
     pub fn written(&self) -> u64 {
         self.shared.written.load(Ordering::Relaxed)
     }
 
-    /// What this process has carried out.
+    /// The operations that this process has executed.
     pub fn operations(&self) -> Operations {
         self.shared.tally.so_far()
     }
 
-    /// Whether the NOSPACE alarm is on, of any member.
+    /// Whether any member has the NOSPACE alarm.
     pub fn no_space(&self) -> bool {
         self.shared.no_space.load(Ordering::Acquire)
     }
 
-    /// Whether the CORRUPT alarm is on for a member. Costs nothing while it is on for nobody.
+    /// Whether this member has the CORRUPT alarm. Reads no row unless some member has it.
     pub fn is_corrupt(&self, member: u64) -> bool {
         let is_it =
             |alarm: &AlarmMember| alarm.member_id == member && alarm.alarm() == AlarmType::Corrupt;
-        // A state that cannot be read is no better than a corrupt one.
+        // An unreadable state counts as corrupt.
         self.shared.corrupt.load(Ordering::Acquire)
             && self
                 .alarms()
@@ -178,7 +179,7 @@ impl Store {
         self.shared.level.load(Ordering::Acquire)
     }
 
-    /// Whether users are told apart. Costs one load.
+    /// Whether auth is enabled. Costs one atomic load.
     pub fn auth_enabled(&self) -> bool {
         self.shared.auth_enabled.load(Ordering::Acquire)
     }
@@ -188,13 +189,13 @@ impl Store {
         Arc::clone(&self.shared.auth.read())
     }
 
-    /// Whether a transaction that only reads is allowed.
+    /// Authorizes a read-only transaction.
     pub fn check_txn(&self, caller: Caller<'_>, request: &TxnRequest) -> Result<(), Error> {
         let lease_keys = |id| self.lease_keys(LeaseId(id));
         self.auth().check_txn(caller, request, &lease_keys)
     }
 
-    /// Whether the caller may write all that hangs on a lease.
+    /// Checks write permission for every key attached to a lease.
     pub fn check_lease_write(&self, caller: Caller<'_>, id: LeaseId) -> Result<(), Error> {
         self.auth().check_lease(caller, || self.lease_keys(id))
     }
@@ -204,7 +205,7 @@ impl Store {
         &self.shared.backend
     }
 
-    /// Answers a Range at one revision.
+    /// Executes a Range at one revision.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let response = match self.range_of_head(request) {
             Some(response) => response,
@@ -217,7 +218,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Answers for one key at the newest revision, if its newest version is in memory.
+    /// Serves a single-key read at the latest revision from the head cache, if possible.
     fn range_of_head(&self, request: &RangeRequest) -> Option<RangeResponse> {
         if !request.range_end.is_empty() || request.revision > 0 {
             return None;
@@ -227,7 +228,7 @@ impl Store {
         Some(range::of_one(revision, head.live, request))
     }
 
-    /// Answers a transaction that only reads.
+    /// Executes a read-only transaction.
     pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let response = self.consistently(|view, revision, compacted| {
             txn::read(view, revision, compacted, request)
@@ -260,7 +261,7 @@ impl Store {
         Ok(lease_rows::all(self.shared.backend.snapshot().as_ref())?)
     }
 
-    /// Keys that hang on a lease.
+    /// The keys attached to a lease.
     pub fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Error> {
         Ok(lease_rows::keys(
             self.shared.backend.snapshot().as_ref(),
@@ -268,7 +269,7 @@ impl Store {
         )?)
     }
 
-    /// Alarms that are on.
+    /// Active alarms.
     pub fn alarms(&self) -> Result<Vec<AlarmMember>, Error> {
         Ok(alarms(self.shared.backend.snapshot().as_ref())?)
     }
@@ -286,12 +287,12 @@ impl Store {
         Ok(hash::rows(self.shared.backend.snapshot().as_ref())?)
     }
 
-    /// Begins to give back the space of what is compacted. Steps may run beside the writer.
+    /// Starts a physical compaction. Its steps may run concurrently with the writer.
     pub fn compaction(&self) -> Compaction {
         Compaction::new(Arc::clone(&self.shared.backend), self.compacted())
     }
 
-    /// Runs a read against a snapshot that holds `revision` whole: a compaction that slips in between is noticed.
+    /// Runs a read on a snapshot that contains all of `revision`, detecting a concurrent compaction.
     fn consistently<T>(
         &self,
         read: impl Fn(&dyn Read, Revision, Revision) -> Result<T, Error>,

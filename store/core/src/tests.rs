@@ -1,5 +1,6 @@
-//! Tests of the core: tables for the rules of etcd, properties against a model.
-//! Invariant under test: what the model says, the store says, however entries are batched and space is given back.
+//! Tests of the core: tables for etcd's rules, and property tests against a model.
+//!
+//! The store must match the model however entries are batched and compacted.
 
 mod auth;
 mod decoders;

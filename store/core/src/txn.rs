@@ -1,7 +1,7 @@
-//! Transactions: compare, choose, check, then execute.
-//! Not here: refusals from the request alone (`check`).
-//! Invariant: all comparisons, nested ones included, see the state before the transaction, and nothing is written
-//! until every operation that will run is known to succeed.
+//! Transactions: compare, choose the branch, check, then execute. Stateless validation is in `check`.
+//!
+//! Invariant: all comparisons, including nested ones, see the state before the transaction, and nothing is written
+//! until every operation is known to succeed.
 
 use std::ops::ControlFlow;
 

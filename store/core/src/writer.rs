@@ -1,6 +1,6 @@
-//! The single writer of a state: opens rounds, commits them, keeps the head.
-//! Not the commands themselves: see `apply`.
-//! Invariant: the head in memory equals the head row of the backend after every commit.
+//! The single writer: opens and commits rounds, and holds the state's metadata in memory. Commands are in `apply`.
+//!
+//! Invariant: after every commit, the metadata in memory equals that in the backend.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -34,14 +34,14 @@ pub struct Writer {
     membership: Option<Bytes>,
 }
 
-/// What is kept in memory of the state, and what a round makes of it.
+/// The state's in-memory metadata, which a round updates.
 pub(crate) struct Head {
     pub(crate) state: State,
     pub(crate) alarms: Alarms,
     pub(crate) auth: Arc<Auth>,
 }
 
-/// What a committed round changed, for those who follow the state.
+/// The changes of a committed round, for the watch hub and the lessor.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Newest revision after the round.
@@ -54,7 +54,7 @@ pub struct Changes {
     pub compacted: Option<Revision>,
 }
 
-/// Alarms that are on.
+/// Active alarms.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Alarms(pub(crate) BTreeSet<(u64, i32)>);
 
@@ -92,7 +92,7 @@ impl Writer {
         })
     }
 
-    /// Reads everything anew: after the backend's content was replaced by a snapshot of another member.
+    /// Reloads the state after a snapshot from another member replaced the backend's content.
     pub fn reload(&mut self) -> backend::Result<()> {
         self.shared.heads.clear();
         let level_max = self.level_max;
@@ -103,8 +103,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Takes this member for one that knows levels up to `max`, at most those of this version. Fails when the state is
-    /// beyond that: then this version must not touch it.
+    /// Limits the cluster level that this member supports to `max`. Fails if the state is already above it, in which
+    /// case the member must not use it.
     pub fn limit_level(&mut self, max: u32) -> backend::Result<()> {
         self.level_max = max.min(level::KNOWN);
         if self.state.level > self.level_max {
@@ -129,7 +129,7 @@ impl Writer {
         self.state.level
     }
 
-    /// The membership that was set last; its meaning is the shell's.
+    /// The latest membership; opaque to the core.
     pub fn membership(&self) -> Option<&Bytes> {
         self.membership.as_ref()
     }

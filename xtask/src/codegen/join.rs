@@ -10,12 +10,12 @@ use super::openapi::{Definition, Field};
 use super::protobuf::{self, Markers, Message};
 use super::rust_type::RustType;
 
-/// Structs embedded in embedded structs end here.
+/// Maximum depth of embedded structs.
 const EMBEDDED_MAX: usize = 2;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 
-/// Definitions that are values of their own, not sets of fields, and their letters in the table.
+/// Definitions that are scalar values, and their type letters in the table.
 const SCALARS: [(&str, &str); 10] = [
     ("io.k8s.apimachinery.pkg.api.resource.Quantity", "quantity"),
     ("io.k8s.apimachinery.pkg.util.intstr.IntOrString", "intstr"),
@@ -125,7 +125,7 @@ fn section(
     Ok(text)
 }
 
-/// Where a field stands in the messages: its tag, and the inlined messages on the way.
+/// A field's location in protobuf: its tag, and those of the embedded messages that lead to it.
 struct Place<'a> {
     tags: String,
     markers: &'a Markers,

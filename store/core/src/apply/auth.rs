@@ -1,7 +1,7 @@
-//! The commands of users and roles, and the check of everything that a user asks for.
-//! Not tokens, not passwords: a password is a hash before it comes here.
-//! Invariant: what is decided here is decided on the state in which the entry is applied, so that a permission revoked by
-//! an earlier entry is revoked, whatever the proposer knew.
+//! Applies user and role commands, and authorizes every other command. Passwords arrive already hashed.
+//!
+//! Invariant: authorization uses the state at apply time, so a permission that an earlier entry revoked is denied even
+//! if the proposer still saw it.
 
 use bytes::Bytes;
 use corten_proto::{
@@ -30,8 +30,8 @@ use crate::{
 };
 
 impl Work {
-    /// Whether who asks may have this done. Called only while auth is on. What members do on their own account (leases
-    /// that ran out, checkpoints, alarms, compaction by itself) names nobody; services check a client's before.
+    /// Authorizes a command; called only while auth is enabled. Commands that members issue themselves (lease expiry,
+    /// checkpoints, alarms, auto-compaction) carry no user, so the services authorize a client's before proposing them.
     pub(super) fn authorize(&self, request: &RaftRequest, command: &Command) -> Result<(), Error> {
         let caller = Caller {
             user: &request.user,
@@ -51,7 +51,7 @@ impl Work {
             }
             Command::Txn(txn) => auth.check_txn(caller, txn, &lease_keys),
             Command::LeaseGrant(_) => auth.check_known(caller),
-            // Expiry is the leader's own; nobody's service sets it.
+            // Only the leader sets `expired`; no client request can.
             Command::LeaseRevoke(revoke) if revoke.expired => Ok(()),
             Command::LeaseRevoke(revoke) => revoke
                 .ids
@@ -66,7 +66,8 @@ impl Work {
         }
     }
 
-    /// Changes users and roles. As in etcd each change counts, but for enabling and for granting what is granted.
+    /// Changes users and roles. As in etcd, every change bumps the auth revision, except enabling auth and repeated
+    /// grants.
     pub(super) fn auth_command(&mut self, command: &AuthCommand) -> Result<(), Error> {
         use auth_command::Command as C;
         match command.command.as_ref().ok_or(Error::UnknownCommand)? {
@@ -89,12 +90,12 @@ impl Work {
             C::RoleGrantPermission(request) => self.role_grant(request),
             C::RoleRevokePermission(request) => self.role_revoke(request),
         }?;
-        // The head is small, and one place that writes it cannot be forgotten.
+        // Always rewrite the small auth header here, so that no command can forget to.
         auth::put_head(&mut self.view.batch, &self.auth);
         Ok(())
     }
 
-    /// The state to change, already at its next revision.
+    /// Bumps the auth revision and returns the auth state for modification.
     fn auth_changed(&mut self) -> &mut Auth {
         let auth = Arc::make_mut(&mut self.auth);
         auth.revision += 1;
@@ -156,7 +157,7 @@ impl Work {
 
     fn user_grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Result<(), Error> {
         let mut user = self.known_user(&request.user)?;
-        // The root role need not be there to be granted.
+        // The root role can be granted without existing.
         if request.role != ROOT {
             self.known_role(&request.role)?;
         }

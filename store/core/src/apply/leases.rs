@@ -1,6 +1,6 @@
-//! The commands of leases: grant, revoke, checkpoint.
-//! Not time, and not keep-alives: those never enter the log.
-//! Invariant: revoking deletes every attached key in one revision, in order of keys.
+//! Applies lease commands: grant, revoke, checkpoint. Keep-alives never enter the log.
+//!
+//! Invariant: a revocation deletes all attached keys in one revision, in key order.
 
 use corten_proto::{
     corten::store::v1::{LeaseGrant, LeaseRevoke},
@@ -96,7 +96,7 @@ impl Work {
     ) -> Result<LeaseCheckpointResponse, Error> {
         for checkpoint in &request.checkpoints {
             let id = LeaseId(checkpoint.id);
-            // Revoked meanwhile: nothing to note.
+            // The lease may have been revoked since the checkpoint was proposed.
             let Some(mut record) = lease_rows::get(&self.view, id)? else {
                 continue;
             };

@@ -1,7 +1,7 @@
-//! Which keys a set of grants covers together.
-//! Not who has them, nor what for.
-//! Invariant: intervals are in order and neither overlap nor touch, so that a range is covered exactly when one of them
-//! holds it whole.
+//! The set of keys that several permissions cover together.
+//!
+//! Invariant: intervals are sorted and neither overlap nor touch, so a range is covered exactly when one interval
+//! contains it.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 

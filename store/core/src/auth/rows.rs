@@ -1,6 +1,6 @@
-//! Users and roles as rows of the backend.
-//! Not what they mean.
-//! Invariant: what is loaded is what was put; a state without any of these rows is one where auth was never touched.
+//! Stores users and roles as backend rows.
+//!
+//! Invariant: loading returns what was stored; without any of these rows, auth is in its initial state.
 
 use bytes::Bytes;
 use corten_proto::{
@@ -15,7 +15,7 @@ use crate::{
     codec,
 };
 
-/// Reads everything.
+/// Loads the whole auth state.
 pub(crate) fn load(view: &dyn Read) -> Result<Auth> {
     let mut auth = Auth::default();
     if let Some(row) = view.get(Keyspace::Meta, codec::META_AUTH)? {
@@ -53,7 +53,7 @@ fn each(
     Ok(())
 }
 
-/// Writes what is neither user nor role.
+/// Writes the auth header: enabled flag, revision and token key.
 pub(crate) fn put_head(batch: &mut Batch, auth: &Auth) {
     let head = AuthHead {
         enabled: auth.enabled,

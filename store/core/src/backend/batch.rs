@@ -1,5 +1,5 @@
-//! Rows to write as one, ordered, so that the same batch also serves reads of what is not committed yet.
-//! Not a log of operations: the last write to a row wins.
+//! An atomic write batch. It is sorted, so it also serves reads of uncommitted data; the last write to a row wins.
+//!
 //! Invariant: iteration is ordered by keyspace, then by key.
 
 use std::{collections::BTreeMap, ops::Bound};
@@ -25,7 +25,7 @@ impl Batch {
         self.rows[space.slot()].insert(key.into(), None);
     }
 
-    /// What the batch says about a row: nothing, deleted, or a value.
+    /// Returns `None` if the batch does not touch the row, and `Some(None)` if it deletes it.
     pub fn get(&self, space: Keyspace, key: &[u8]) -> Option<Option<&Bytes>> {
         self.rows[space.slot()].get(key).map(Option::as_ref)
     }

@@ -1,6 +1,7 @@
-//! Watchers that are behind: brought up from recent events, from history, or told that it is too late.
-//! Not the reading of history; the shell does that between `catch_up` and `supply`.
-//! Invariant: a watcher is in `behind` exactly when it is not synced, has room, and is not told that it is too late.
+//! Catches up unsynced watchers from recent events or history, or cancels them as compacted. The shell reads history
+//! between `catch_up` and `supply`.
+//!
+//! Invariant: a watcher is in `behind` exactly when it is unsynced, has buffer space, and is not marked compacted.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +12,10 @@ use crate::{
     span::Span,
 };
 
-/// Watchers brought up in one read of history.
+/// Watchers served by one history read.
 const CATCH_UP_WATCHERS_MAX: usize = 512;
 
-/// A read of history that would bring watchers further. Give the result to `supply`.
+/// A history read that unsynced watchers need. Pass its result to `supply`.
 #[derive(Debug, Clone)]
 pub struct CatchUp {
     /// Where the read starts.
@@ -23,7 +24,7 @@ pub struct CatchUp {
 }
 
 impl CatchUp {
-    /// What is wanted of the history: since when, and which keys.
+    /// The start revision and span of each watcher to serve.
     pub fn interest(&self) -> Vec<(Revision, &Span)> {
         self.watchers
             .iter()
@@ -33,7 +34,7 @@ impl CatchUp {
 }
 
 impl Hub {
-    /// Notes that revisions below are no longer kept. Watchers that still need them are told by `catch_up`.
+    /// Records the compacted revision. `catch_up` cancels the watchers that need older ones.
     pub fn compact(&mut self, compacted: Revision) {
         self.compacted = self.compacted.max(compacted);
     }
@@ -61,13 +62,13 @@ impl Hub {
         }
     }
 
-    /// Whether some watcher is behind and has room.
+    /// Whether an unsynced watcher has buffer space.
     pub fn is_behind(&self) -> bool {
         !self.behind.is_empty()
     }
 
-    /// Brings watchers up from recent events, tells those that need what is compacted, and gives the read of history
-    /// that the rest need. Streams with something to send are added to `woken`.
+    /// Serves watchers from recent events, cancels those that need compacted revisions, and returns the history read
+    /// for the rest. Streams with output are added to `woken`.
     pub fn catch_up(&mut self, woken: &mut BTreeSet<SubscriberId>) -> Option<CatchUp> {
         let mut plan: Option<CatchUp> = None;
         let behind: Vec<_> = self
@@ -97,11 +98,12 @@ impl Hub {
         plan
     }
 
-    /// Takes what `catch_up` asked for. History may be ahead of what was published here; that part will come by itself.
+    /// Delivers the history that `catch_up` requested. Revisions not yet published here are skipped; `publish` delivers
+    /// them.
     pub fn supply(&mut self, plan: &CatchUp, chunk: &Chunk, woken: &mut BTreeSet<SubscriberId>) {
         let through = chunk.through.min(self.revision);
         for (id, since, _) in &plan.watchers {
-            // Cancelled meanwhile, or replaced by another watcher of the same number at another place.
+            // The watcher was cancelled, or its ID now belongs to a watcher at another revision.
             if !self.behind.contains(&(*since, *id)) || *since > through {
                 continue;
             }
@@ -120,7 +122,7 @@ impl Hub {
         self.feed(id, changes, self.revision, woken);
     }
 
-    /// Gives a watcher that is behind the changes from its `next` through `through`, as far as they fit.
+    /// Buffers the changes from an unsynced watcher's `next` to `through`, as far as they fit.
     fn feed(
         &mut self,
         id: WatcherId,

@@ -1,6 +1,6 @@
-//! Which watchers cover a key: a map for single keys, an interval tree over the distinct ranges.
-//! Not the watchers themselves.
-//! Invariant: `find` names exactly the watchers whose span contains the key.
+//! Finds the watchers of a key: a map for single keys, an interval tree for the distinct ranges.
+//!
+//! Invariant: `find` yields exactly the watchers whose span contains the key.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

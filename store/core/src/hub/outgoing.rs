@@ -1,15 +1,15 @@
-//! What a stream has to send: events, refusals that came late, progress.
-//! Not the sending itself, and no waiting: a stream is woken when there is something.
-//! Invariant: progress of a stream is told only when all its watchers are up to date and nothing of them is buffered.
+//! A stream's output: events, cancellations and progress notifications. The shell sends it.
+//!
+//! Invariant: a stream's progress is reported only when all its watchers are synced and their buffers are empty.
 
 use super::{Hub, Output, Subscriber, SubscriberId, WatcherId};
 use crate::ids::Revision;
 
-/// Bytes of one answer, beyond which a watcher that allows it gets fragments: etcd's request limit and some slack.
+/// Response size above which a watcher that allows it gets fragments: etcd's request limit plus slack.
 const FRAGMENT_BYTES: usize = 2 * 1024 * 1024;
 
 impl Hub {
-    /// Takes what a stream has to send, about `bytes_max` of it. Gives also whether `catch_up` has new work.
+    /// Takes about `bytes_max` of a stream's output. Also returns whether `catch_up` has new work.
     pub fn poll(&mut self, id: SubscriberId, bytes_max: usize) -> (Vec<Output>, bool) {
         let mut out = Vec::new();
         let (mut bytes, mut behind) = (0, false);
@@ -53,7 +53,7 @@ impl Hub {
         (out, behind)
     }
 
-    /// A stream wants to know how far it is; answered by `poll` once all its watchers are up to date.
+    /// Records a progress request; `poll` responds once all the stream's watchers are synced.
     pub fn request_progress(&mut self, id: SubscriberId) {
         if self.subscribers.contains_key(&id) {
             self.progress_wanted.insert(id);
@@ -95,7 +95,7 @@ impl Hub {
         Some(self.revision)
     }
 
-    /// Periodic: progress of the watchers of a stream that asked for it and got nothing since the last call.
+    /// Periodic progress notifications for watchers that want them and had no event since the last call.
     pub fn idle_progress(&mut self, id: SubscriberId) -> Vec<Output> {
         let Some(subscriber) = self.subscribers.get(&id) else {
             return Vec::new();

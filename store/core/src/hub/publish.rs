@@ -1,6 +1,7 @@
-//! New revisions on their way to the watchers that are up to date.
-//! Not those behind; they get theirs by `catch_up`.
-//! Invariant: revisions come one by one; a watcher whose buffer is full falls back to history at that very revision.
+//! Delivers new revisions to synced watchers; `catch_up` serves the others.
+//!
+//! Invariant: revisions arrive in sequence, and a watcher whose buffer is full falls back to history at exactly that
+//! revision.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use super::{Hub, SubscriberId, WatcherId, watcher};
 use crate::history::RevisionEvents;
 
 impl Hub {
-    /// Takes the events of new revisions, in order and without gaps. Gives the streams that now have something.
+    /// Publishes new revisions, which must be in order and without gaps. Returns the streams that now have output.
     pub fn publish(&mut self, changes: &[RevisionEvents]) -> Vec<SubscriberId> {
         let mut woken = BTreeSet::new();
         for change in changes {

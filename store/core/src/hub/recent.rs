@@ -1,6 +1,6 @@
-//! The last few revisions, so that a watcher that is nearly up to date needs no read of history.
-//! Not a cache of the store: bounded by count and bytes, whatever happens.
-//! Invariant: holds every revision from its first to the hub's newest.
+//! Buffers the last few revisions, limited by count and bytes, so that a nearly synced watcher needs no history read.
+//!
+//! Invariant: it holds every revision from its first to the hub's latest.
 
 use std::collections::VecDeque;
 

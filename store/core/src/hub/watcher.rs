@@ -1,6 +1,6 @@
-//! One watcher: its buffer, and where it stands.
-//! Not how it gets events; the hub decides that.
-//! Invariant: the buffer holds whole revisions, and is within its bounds unless one revision alone exceeds them.
+//! One watcher's buffer and position.
+//!
+//! Invariant: the buffer holds whole revisions and stays within its limits, unless a single revision exceeds them.
 
 use std::collections::VecDeque;
 
@@ -45,14 +45,14 @@ pub(super) struct Watcher {
     pub(super) synced: bool,
     /// While not synced: the first revision that is neither sent nor buffered.
     pub(super) next: Revision,
-    /// To be told that it is too late.
+    /// A "compacted" response is pending.
     pub(super) compacted: bool,
     buffer: VecDeque<Event>,
     buffer_bytes: usize,
     idle: bool,
 }
 
-/// What became of a revision's events.
+/// The result of offering a revision's events to a watcher.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Accepted {
     Nothing,
@@ -74,13 +74,13 @@ impl Watcher {
         }
     }
 
-    /// Whether progress to this revision is true of it. One that waits for a later revision is not told of an earlier
-    /// one: its client may know more than this member, and would go back (etcd 20221).
+    /// Whether progress up to `revision` may be reported. Not if the watcher starts later: its client may be ahead of
+    /// this member and would move backwards (etcd issue 20221).
     pub(super) fn has_all_until(&self, revision: Revision) -> bool {
         self.synced && self.start <= revision.next()
     }
 
-    /// Buffers what the watcher wants of a revision: all of it, or nothing.
+    /// Buffers a revision's matching events, either all or none.
     pub(super) fn accept(&mut self, change: &RevisionEvents) -> Accepted {
         let wants = |event: &&Event| {
             self.request.filters.passes(event)
@@ -114,7 +114,7 @@ impl Watcher {
         Accepted::Buffered
     }
 
-    /// Empties the buffer into answers. Gives the bytes.
+    /// Drains the buffer into responses and returns their size in bytes.
     pub(super) fn drain(
         &mut self,
         watch: i64,

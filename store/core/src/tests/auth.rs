@@ -1,5 +1,4 @@
-//! Users and roles: the rules one by one, what they allow against a naive model, and that it is decided where the entry
-//! is applied.
+//! Auth tests: etcd's rules, permissions against a naive model, and authorization at apply time.
 
 use bytes::Bytes;
 use corten_proto::corten::store::v1::{
@@ -88,7 +87,7 @@ fn enable() -> Change {
     Change::Enable(AuthEnable { token_key })
 }
 
-/// Runs a command for a user, found out at the present auth revision.
+/// Runs a command as a user authenticated at the current auth revision.
 fn by(store: &mut Harness, user: &str, command: Command) -> Result<raft_reply::Result, String> {
     let revision = store.store.auth().revision();
     by_at(store, user, revision, command)
@@ -145,7 +144,7 @@ fn users_need_a_cluster_level() {
     assert_eq!(store.store.auth().users().count(), 0);
     raise(&mut store);
     store.run(change(user_add("root"))).unwrap();
-    // It never goes down.
+    // The level never decreases.
     let lower = Command::ClusterLevel(ClusterLevel { level: 0 });
     store.run(lower).unwrap();
     assert_eq!(store.store.level(), 1);
@@ -155,7 +154,7 @@ fn users_need_a_cluster_level() {
 fn an_entry_of_a_level_that_was_not_agreed_on_has_no_effect_anywhere() {
     let mut store = Harness::new();
     raise(&mut store);
-    // Also where the command itself could be read: members that cannot read it must decide the same.
+    // Even a decodable command is rejected: members that cannot decode it must reach the same result.
     let request = RaftRequest {
         level: 9,
         command: Some(Command::Put(put("k", "v"))),
@@ -183,7 +182,7 @@ fn a_member_that_does_not_know_the_level_stops_instead_of_refusing() {
     let error = round.apply(at, &request).expect_err("it must stop");
     assert!(error.to_string().contains("start it with a newer version"));
     drop(round);
-    // And it does not come back over a state that is beyond it.
+    // Nor does the member start on a state above its level.
     let mut store = Harness::new();
     raise(&mut store);
     let mut again = Harness::open(store.backend.clone());
@@ -192,7 +191,7 @@ fn a_member_that_does_not_know_the_level_stops_instead_of_refusing() {
     assert!(error.to_string().contains("knows levels up to 0"));
 }
 
-/// Changes in order, each with its refusal; none: it goes through.
+/// Changes in order, each with its expected error; empty means success.
 fn cases() -> Vec<(Change, &'static str)> {
     vec![
         (enable(), "etcdserver: root user does not exist"),
@@ -206,7 +205,7 @@ fn cases() -> Vec<(Change, &'static str)> {
         (role_add("r"), ""),
         (role_add("r"), "etcdserver: role name already exists"),
         (grant_role("root", "root"), ""),
-        // Twice is once.
+        // Granting is idempotent.
         (grant_role("root", "root"), ""),
         (grant_role("root", "r"), ""),
         (
@@ -367,7 +366,7 @@ fn a_user_does_no_more_than_its_roles_allow() {
 }
 
 #[test]
-fn a_full_store_still_asks_for_permission() {
+fn permissions_are_checked_under_the_nospace_alarm() {
     let mut store = with_ada();
     by(&mut store, "root", Command::Put(put("z", "1"))).unwrap();
     let alarm = AlarmRequest {
@@ -407,7 +406,7 @@ fn a_user_does_what_its_roles_allow() {
         by(&mut store, "root", change(one)).unwrap();
     }
     by(&mut store, "ada", Command::Put(put("x", "1"))).unwrap();
-    // What was there before is a read, also within a transaction.
+    // Returning the previous value needs read permission, also in a transaction.
     let nested = txn(vec![op_delete("x", "")]);
     for command in [put_prev("x"), delete("x", "", true), nested] {
         assert_eq!(refusal(by(&mut store, "ada", command)), DENIED);
@@ -416,7 +415,7 @@ fn a_user_does_what_its_roles_allow() {
 }
 
 #[test]
-fn a_lease_belongs_to_those_who_may_write_all_of_it() {
+fn a_lease_requires_write_permission_for_all_its_keys() {
     let mut store = with_ada();
     let id = 7;
     let lease = Command::LeaseGrant(LeaseGrant {
@@ -458,7 +457,7 @@ fn a_lease_belongs_to_those_who_may_write_all_of_it() {
         revision: auth.revision(),
     };
     assert!(store.store.check_lease_write(ada, LeaseId(id)).is_err());
-    // Time asks nobody.
+    // Expiry needs no permission.
     store.run(revoke(true)).unwrap();
     assert_eq!(store.list(), "");
 }
@@ -516,8 +515,8 @@ fn span() -> impl Strategy<Value = Span> {
     (key(2), end).prop_map(|(key, end)| Span::new(&key, &end))
 }
 
-/// All keys of up to three letters. Bounds have two, and a single key ends one letter later: so wherever something is
-/// missing, it is missing from one of these on.
+/// All keys of up to three letters. Range bounds have two, and a single key's range ends one letter later, so every gap
+/// in coverage starts at one of these keys.
 fn universe() -> Vec<Bytes> {
     let mut all = vec![Vec::new()];
     for len in 0..3 {
@@ -533,7 +532,7 @@ fn universe() -> Vec<Bytes> {
 
 proptest! {
     #[test]
-    fn grants_cover_what_their_keys_do(
+    fn range_coverage_matches_per_key_permissions(
         granted in prop::collection::vec(span(), 0..6),
         asked in span(),
     ) {

@@ -1,4 +1,4 @@
-//! Bytes from a disk that lies: every decoder of rows says no, and none panics.
+//! Row decoders must reject corrupt bytes without panicking.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -38,7 +38,7 @@ proptest! {
     }
 
     #[test]
-    fn keys_survive_their_rows(key in prop::collection::vec(any::<u8>(), 0..20), revision in 0i64..i64::MAX) {
+    fn keys_round_trip_through_the_row_format(key in prop::collection::vec(any::<u8>(), 0..20), revision in 0i64..i64::MAX) {
         let revision = Revision::new(revision);
         let row = Bytes::from(codec::key_row(&key, revision));
         prop_assert_eq!(codec::split_key_row(&row).unwrap().1, revision);

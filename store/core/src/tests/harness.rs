@@ -1,4 +1,4 @@
-//! One store in memory with short calls for tests.
+//! An in-memory store with helpers for tests.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl Harness {
         (replies.remove(0), changes)
     }
 
-    /// A command that was meant for a term; entries are of term 1.
+    /// Applies a command that is valid only in `term`; the entries have term 1.
     pub(super) fn apply_in_term(&mut self, command: Command, term: u64) -> (RaftReply, Changes) {
         let (mut replies, changes) = self.apply_requests(&[RaftRequest {
             term,
@@ -83,7 +83,7 @@ impl Harness {
         (replies, round.commit().unwrap())
     }
 
-    /// The reply, or the text of the refusal.
+    /// Returns the reply or the error message.
     pub(super) fn run(&mut self, command: Command) -> Result<raft_reply::Result, String> {
         match self.apply(command).0.result.unwrap() {
             raft_reply::Result::Refusal(refusal) => Err(refusal.message),
@@ -122,7 +122,7 @@ impl Harness {
         words(&self.range(&request).unwrap().kvs)
     }
 
-    /// Gives back all compacted space.
+    /// Runs physical compaction to completion.
     pub(super) fn reclaim(&self) {
         let mut compaction = self.store.compaction();
         while !compaction.step(3).unwrap() {}

@@ -298,7 +298,7 @@ proptest! {
 }
 
 #[test]
-fn a_watcher_that_starts_before_the_compaction_is_told() {
+fn a_watch_from_a_compacted_revision_is_cancelled() {
     let mut world = World::new();
     for _ in 0..200 {
         world.publish(&[(0, false)]);
@@ -345,7 +345,7 @@ fn a_slow_watcher_holds_bounded_memory_and_loses_nothing() {
 }
 
 #[test]
-fn large_answers_are_cut_for_those_who_allow_it() {
+fn large_responses_are_fragmented_on_request() {
     let mut hub = Hub::new(Revision::FIRST, Revision::ZERO);
     let stream = hub.subscribe();
     let mut wanted = request(span(3), 0);
@@ -387,7 +387,7 @@ fn progress_waits_for_watchers_that_are_behind() {
 
 /// The client knows of revisions that this member does not have yet.
 #[test]
-fn etcd_20221_a_watch_of_the_future_is_told_of_nothing_before() {
+fn etcd_20221_a_future_watch_gets_no_earlier_revision() {
     let mut hub = Hub::new(Revision::new(10), Revision::ZERO);
     let stream = hub.subscribe();
     let mut wanted = request(span(0), 14);
@@ -418,14 +418,14 @@ fn etcd_20221_a_watch_of_the_future_is_told_of_nothing_before() {
 }
 
 #[test]
-fn etcd_17529_a_slow_watcher_that_the_compaction_overtakes_is_told() {
+fn etcd_17529_a_slow_watcher_overtaken_by_compaction_is_cancelled() {
     let mut world = World::new();
     world.watch(0, 0);
     for _ in 0..2000 {
         world.publish(&[(0, false)]);
     }
     world.hub.compact(Revision::new(1_900));
-    // What it had buffered is whole; after that comes the word, and no later event.
+    // The buffered events are complete; the cancellation follows, and no later event.
     let mut next = 2;
     let compacted = loop {
         let (outputs, _) = world.hub.poll(world.stream, usize::MAX);

@@ -1,4 +1,4 @@
-//! Leases: what is replicated, and what is counted.
+//! Lease tests: replicated state and expiry.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn keys(store: &Harness, id: i64) -> Vec<String> {
 }
 
 #[test]
-fn keys_hang_on_their_last_lease() {
+fn keys_are_attached_to_their_latest_lease() {
     let mut store = Harness::new();
     for id in [1, -1, i64::MAX] {
         store.run(grant(id, 10)).unwrap();
@@ -169,7 +169,7 @@ fn only_a_leader_expires_and_a_new_one_gives_full_time() {
 }
 
 #[test]
-fn a_new_leader_goes_on_from_the_checkpoint() {
+fn a_new_leader_resumes_from_the_checkpoint() {
     let mut old = lessor(&[(1, record(600)), (2, record(30))]);
     old.promote(seconds(0), seconds(0));
     assert!(old.due_checkpoints(seconds(59)).is_empty());
@@ -194,7 +194,7 @@ fn a_new_leader_goes_on_from_the_checkpoint() {
 }
 
 #[test]
-fn a_keep_alive_waits_until_its_checkpoint_is_forgotten() {
+fn a_keep_alive_waits_until_its_checkpoint_is_cleared() {
     let mut lessor = lessor(&[(1, record(600))]);
     lessor.promote(seconds(0), seconds(0));
     let checkpoint = |remaining| {
@@ -205,7 +205,7 @@ fn a_keep_alive_waits_until_its_checkpoint_is_forgotten() {
         LeaseChange::Checkpointed(LeaseId(1), record)
     };
     assert_eq!(lessor.due_checkpoints(seconds(60)), [(LeaseId(1), 540)]);
-    // On its way into the log: it could be applied after the answer.
+    // The checkpoint is in flight and could be applied after the keep-alive's response.
     assert_eq!(
         lessor.keep_alive(LeaseId(1), seconds(61)),
         KeepAlive::Checkpointed

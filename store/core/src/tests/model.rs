@@ -1,7 +1,6 @@
-//! The store against a model that keeps a whole map for every revision, and the leases of the moment.
+//! Tests the store against a model (`reference`) with random `requests`.
 //!
-//! Not the model (`reference`) nor what is asked for (`requests`). Invariant: answers, refusals, events and histories are
-//! those of the model, whatever is kept in memory and however many commands share a batch.
+//! Responses, errors, events and history must match for any cache size and batching.
 
 mod reference;
 mod requests;
@@ -55,13 +54,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Reads a range, and the pages after it down to its end.
+/// Reads a range page by page.
 fn read(store: &Harness, model: &Model, revision: i64, key: Bytes, range_end: Bytes, limit: i64) {
     let request = RangeRequest {
         key: key.clone(),
         range_end: range_end.clone(),
         limit,
-        // The newest goes by no number as well, and then by what is in memory.
+        // The latest revision can also be requested as 0, which uses the head cache.
         revision: if revision == model.revision() && limit % 2 == 0 {
             0
         } else {
@@ -129,7 +128,7 @@ fn replay(store: &Harness, model: &Model, from: i64, key: &Bytes, range_end: &By
         .filter(wanted)
         .cloned()
         .collect();
-    // What a key was before the boundary is out of reach for events at the boundary itself.
+    // Events at the compacted revision have no previous value.
     let compacted = model.compacted;
     for (got, expected) in got.iter().zip(&mut expected) {
         if expected.kv.as_ref().unwrap().mod_revision == compacted && got.prev_kv.is_none() {
@@ -143,9 +142,9 @@ fn is_done(reply: &RaftReply) -> bool {
     !matches!(reply.result, Some(raft_reply::Result::Refusal(_)))
 }
 
-/// One command that changes keys, which the store must answer as the model does.
+/// Applies one write and checks the response against the model.
 fn apply(store: &mut Harness, model: &mut Model, command: &Command) -> RaftReply {
-    // What only reads is answered beside the log as well.
+    // A read-only transaction is also run outside the log.
     let aside = match command {
         Command::Txn(txn) if check::is_read_only(txn) => Some(store.store.read_txn(txn)),
         _ => None,
@@ -280,11 +279,11 @@ fn run(steps: Vec<Step>, round_max: usize, head_cache_bytes: usize) {
 }
 
 proptest! {
-    // What is rare (an old lease that a put keeps) has to meet what is rare; a thousand take two seconds.
+    // Rare cases (a put that keeps an old lease) have to coincide; a thousand runs take two seconds.
     #![proptest_config(ProptestConfig::with_cases(1024))]
     #[test]
     fn the_store_does_what_the_model_does(steps in prop::collection::vec(step(), 1..80), round_max in 1usize..9,
-        // Nothing is kept, some is pushed out, all is kept.
+        // A cache that holds nothing, some keys, or all.
         head_cache_bytes in prop::sample::select(vec![1, 4 << 10, 1 << 20])) {
         run(steps, round_max, head_cache_bytes);
     }

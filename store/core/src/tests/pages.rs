@@ -1,4 +1,4 @@
-//! Lists read page by page: the same answers as in one piece, without counting the range again for each page.
+//! Paginated lists return the same results as whole ones, without recounting the range for each page.
 
 use std::cell::Cell;
 
@@ -86,7 +86,7 @@ fn pages_count_what_is_left_of_the_range() {
         assert_eq!((response.count, response.more), (100 - given, true));
         assert_eq!(response.kvs.len(), 30);
         from = after(&response);
-        // Writes meanwhile are not of this revision; deletions neither.
+        // Later writes and deletions are not visible at this revision.
         store.delete(&format!("k/{:03}", given + 90), "");
         store.put(&format!("k/{:03}x", given + 95), "v");
     }
@@ -106,7 +106,7 @@ fn pages_count_what_is_left_of_the_range() {
 }
 
 #[test]
-fn a_page_after_the_first_walks_no_further_than_itself() {
+fn later_pages_scan_only_their_own_keys() {
     let mut store = Harness::new();
     for number in 0..1000 {
         store.put(&format!("k/{number:04}"), "v");

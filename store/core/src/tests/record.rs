@@ -1,5 +1,5 @@
-//! Entries of etcd's record of faults that one store in memory can show, each named after its issue there.
-//! The others have their tests with members (`store/tests/cluster`); `docs/testing.md` has the whole list.
+//! Regression tests for bugs from etcd's robustness track record, named after their etcd issues. Those that need a
+//! cluster are in `store/tests/cluster`.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use corten_proto::etcd::mvccpb::event::EventType;
 use super::harness::{Harness, b, op, op_delete, op_put, op_txn, words};
 use crate::{Revision, Span, memory::MemoryBackend};
 
-/// What a watcher of all keys is told from a revision on: `revision:key` words, deletions with a minus.
+/// The events of a watch on all keys from a revision, as `revision:key`; deletions have a minus sign.
 fn told(store: &Harness, from: i64) -> Result<String, String> {
     let from = Revision::new(from);
     let all = Span::Range {
@@ -47,7 +47,7 @@ fn txn(success: Vec<RequestOp>) -> Command {
     })
 }
 
-/// The newest revision belonged to a deletion, and went with it.
+/// In etcd, compacting the tombstone at the latest revision lost that revision.
 #[test]
 fn etcd_17780_a_restart_in_a_compaction_does_not_lower_the_revision() {
     for steps in 0..6 {
@@ -71,7 +71,7 @@ fn etcd_17780_a_restart_in_a_compaction_does_not_lower_the_revision() {
 }
 
 #[test]
-fn etcd_18089_and_19179_a_watch_from_the_compacted_revision_is_told_its_deletion() {
+fn etcd_18089_and_19179_a_watch_from_the_compacted_revision_gets_its_deletion() {
     let mut store = Harness::new();
     store.put("k", "1");
     let deleted = store.delete("k", "");
@@ -92,7 +92,7 @@ fn etcd_18089_and_19179_a_watch_from_the_compacted_revision_is_told_its_deletion
 }
 
 #[test]
-fn etcd_17247_a_transaction_is_told_once_whatever_it_reads() {
+fn etcd_17247_a_transaction_with_reads_emits_its_events_once() {
     let mut store = Harness::new();
     store.put("d", "1");
     let newest = store.put("e", "1");

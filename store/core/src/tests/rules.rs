@@ -133,7 +133,7 @@ fn range_options() {
 }
 
 #[test]
-fn revisions_out_of_reach() {
+fn compacted_and_future_revisions_are_rejected() {
     let mut store = Harness::new();
     for value in ["1", "2", "3"] {
         store.put("k", value);
@@ -436,7 +436,7 @@ fn limits_of_requests() {
     );
 }
 
-/// Members of an earlier version refuse them when they apply them, so that before the cluster's level all must.
+/// Older members reject large transactions at apply time, so all members must until the cluster level allows them.
 #[test]
 fn large_transactions_wait_for_their_level() {
     let mut store = Harness::new();

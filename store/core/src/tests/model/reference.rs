@@ -1,6 +1,6 @@
-//! What etcd's API means, said as plainly as possible: a whole map for every revision, and the leases of the moment.
+//! A naive model of etcd's API: a full map per revision, and the current leases.
 //!
-//! Shares no code with the store, its reading of spans included. Invariant: a refused command leaves nothing behind.
+//! It shares no code with the store. Invariant: a rejected command changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) struct Model {
 struct Work {
     state: State,
     events: Vec<Event>,
-    /// Of the command, if it changes anything.
+    /// The command's revision, if it changes anything.
     revision: i64,
 }
 
@@ -51,7 +51,7 @@ fn header(revision: i64) -> Option<ResponseHeader> {
     })
 }
 
-/// Whether a pair of the API covers a key: no end is one key, a single zero byte is no end.
+/// Whether a `(key, range_end)` pair covers a key.
 pub(super) fn covers(key: &[u8], range_end: &[u8], candidate: &[u8]) -> bool {
     match range_end {
         [] => candidate == key,
@@ -82,7 +82,7 @@ impl Model {
         &self.states[usize::try_from(revision - 1).unwrap()]
     }
 
-    /// Keys that hang on a lease now.
+    /// The keys currently attached to a lease.
     pub(super) fn attached(&self, lease: i64) -> Vec<Bytes> {
         let now = self.at(self.revision()).values();
         now.filter(|kv| kv.lease == lease)
@@ -104,7 +104,7 @@ impl Model {
         self.commit(work);
     }
 
-    /// What a put, a deletion or a transaction answers; it is done, unless it is refused in these words.
+    /// Executes a put, delete or transaction. Returns its response or the error message.
     pub(super) fn write(&mut self, command: &Command) -> Result<raft_reply::Result, &'static str> {
         use raft_reply::Result as R;
         let mut work = self.begin();
@@ -141,7 +141,7 @@ impl Model {
         Ok(result)
     }
 
-    /// What must hold before a command changes anything.
+    /// Checks the preconditions of an operation.
     fn admits(&self, op: &Request) -> Result<(), &'static str> {
         match op {
             Request::RequestRange(range) if range.revision > self.revision() => {
@@ -179,7 +179,7 @@ impl Model {
         }
     }
 
-    /// Does what the branch says that holds `before` the whole transaction.
+    /// Executes the branch chosen by the state `before` the outermost transaction.
     fn run(&self, work: &mut Work, before: &State, request: &TxnRequest) -> TxnResponse {
         let (succeeded, ops) = branch(before, request);
         let mut responses = Vec::new();
@@ -263,7 +263,7 @@ fn executed<'a>(before: &State, request: &'a TxnRequest) -> Vec<&'a Request> {
     all
 }
 
-/// For every key of the span; for a span without keys, for a key whose every number is 0 and that has no value.
+/// A comparison must hold for every key of the span. An empty span compares as a key with zero fields and no value.
 fn holds(before: &State, compare: &Compare) -> bool {
     let found = in_span(before, &compare.key, &compare.range_end);
     if found.is_empty() {
@@ -274,7 +274,7 @@ fn holds(before: &State, compare: &Compare) -> bool {
 
 fn compares(compare: &Compare, kv: &KeyValue) -> bool {
     use TargetUnion as U;
-    // A number of another target than the one that is compared counts as 0.
+    // An operand that does not match the compare target counts as 0.
     let own = match (compare.target(), compare.target_union.clone()) {
         (CompareTarget::Version, Some(U::Version(wanted))) => kv.version.cmp(&wanted),
         (CompareTarget::Create, Some(U::CreateRevision(wanted))) => kv.create_revision.cmp(&wanted),

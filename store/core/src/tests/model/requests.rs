@@ -1,7 +1,6 @@
-//! Requests at random: whatever etcd's API has for puts, deletions and transactions, nested ones included.
+//! Random puts, deletes and transactions, including nested ones. Few keys and values, so that they collide.
 //!
-//! Few keys, values and numbers, so that they meet. Invariant: no request is refused for its shape alone, but for keys that
-//! it could change twice.
+//! Invariant: every request passes stateless validation, except for duplicate keys.
 
 use bytes::Bytes;
 use corten_proto::corten::store::v1::raft_request::Command;
@@ -13,12 +12,12 @@ use proptest::prelude::*;
 
 /// Ids of leases that may exist.
 pub(super) const LEASES: std::ops::Range<i64> = 1..4;
-/// Revisions that are compared with, and read: most runs come to some of them, and pass them.
+/// Revisions to compare with and read at; most runs reach some of them.
 const REVISIONS: std::ops::Range<i64> = 1..24;
-/// Transactions within transactions.
+/// Nesting depth of transactions.
 const DEPTH: u32 = 2;
 
-/// Keys with zeros and prefixes of each other: what an escaping could get wrong. Most are of four that come again and again.
+/// Keys with zero bytes and shared prefixes, to exercise escaping. Four keys make up most draws.
 pub(super) fn key() -> impl Strategy<Value = Bytes> {
     let letters = |len| prop::collection::vec(prop::sample::select(vec![0u8, 1, b'a', 0xff]), len);
     prop_oneof![3 => letters(1..2), 2 => letters(1..4)].prop_map(Bytes::from)
@@ -85,7 +84,7 @@ fn compare() -> impl Strategy<Value = Compare> {
         REVISIONS.prop_map(|n| (2, TargetUnion::ModRevision(n))),
         value().prop_map(|value| (3, TargetUnion::Value(value))),
         (0i64..4).prop_map(|id| (4, TargetUnion::Lease(id))),
-        // A number of another target than the one that is compared.
+        // An operand that does not match the compare target.
         (0i32..5).prop_map(|target| (target, TargetUnion::Version(1))),
     ];
     (span(), target, 0i32..4).prop_map(|((key, range_end), (target, union), result)| Compare {
@@ -128,7 +127,7 @@ fn txn(depth: u32) -> BoxedStrategy<TxnRequest> {
         .boxed()
 }
 
-/// What changes keys.
+/// Any command that changes keys.
 pub(super) fn write() -> impl Strategy<Value = Command> {
     prop_oneof![
         4 => put().prop_map(Command::Put),
