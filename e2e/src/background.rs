@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::wait::until;
 
 /// How long to wait for output or for the exit.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running command.
 pub struct Background {
@@ -56,7 +56,7 @@ impl Background {
 
     /// Waits until its output contains `what`.
     pub fn until_it_says(&self, what: &str) -> Result<()> {
-        until(&format!("{what:?}"), PATIENCE, || {
+        until(&format!("{what:?}"), TIMEOUT, || {
             let text = self.said();
             if text.contains(what) {
                 Ok(())
@@ -74,7 +74,7 @@ impl Background {
     /// Closes stdin and waits for it to exit.
     pub fn wait_without_input(&mut self) -> Result<ExitStatus> {
         drop(self.child.stdin.take());
-        until("its end", PATIENCE, || match self.child.try_wait() {
+        until("its end", TIMEOUT, || match self.child.try_wait() {
             Ok(Some(status)) => Ok(status),
             Ok(None) => Err("it still runs".to_owned()),
             Err(error) => Err(error.to_string()),

@@ -286,14 +286,14 @@ impl Cluster {
         };
         let text = std::fs::read_to_string(path).unwrap_or_default();
         let runs = matches!(self.lab().role_pid(host, role), Ok(Some(_)));
-        let told: Vec<&str> = text
+        let reported: Vec<&str> = text
             .lines()
             .filter(|line| !runs || line.contains("ERROR") || line.contains("panicked"))
             .collect();
         if !runs {
             eprintln!("{host} {} does not run", role.name());
         }
-        for line in &told[told.len().saturating_sub(10)..] {
+        for line in &reported[reported.len().saturating_sub(10)..] {
             eprintln!("{host} {}: {line}", role.name());
         }
     }

@@ -39,7 +39,7 @@ impl Content {
 
 /// Options of a conformance run.
 #[derive(Debug)]
-pub struct Wish {
+pub struct Options {
     /// Directory of e2e.test, ginkgo, kubectl and the images' programs.
     pub programs: PathBuf,
     /// The repository root.
@@ -86,20 +86,20 @@ impl Part {
 }
 
 /// Runs the selected tests and records their results.
-pub fn run(wish: &Wish) -> Result<()> {
-    let (all, commit) = (names(wish)?, table::commit(&wish.project)?);
+pub fn run(options: &Options) -> Result<()> {
+    let (all, commit) = (names(options)?, table::commit(&options.project)?);
     step(&format!("the suite has {} conformance tests", all.len()));
     let shape = Shape {
-        members: wish.members,
-        nodes: wish.nodes,
+        members: options.members,
+        nodes: options.nodes,
         segments: 1,
     };
     let cluster = Cluster::prepare("suite", shape)?;
-    images::push(&cluster, &wish.programs)?;
+    images::push(&cluster, &options.programs)?;
     let cluster = cluster.run()?;
     let mut outcomes = Vec::new();
     for part in [Part::Parallel, Part::Serial] {
-        outcomes.extend(run_part(wish, &cluster, part)?);
+        outcomes.extend(run_part(options, &cluster, part)?);
     }
     let count = |state: &str| outcomes.iter().filter(|o| o.state == state).count();
     step(&format!(
@@ -112,17 +112,17 @@ pub fn run(wish: &Wish) -> Result<()> {
         step(&format!("{}: {}", outcome.state, outcome.name));
         step(&format!("    {}", outcome.reason));
     }
-    if wish.keep {
-        table::update(&wish.project, &commit, &all, &outcomes, wish.content)?;
+    if options.keep {
+        table::update(&options.project, &commit, &all, &outcomes, options.content)?;
     }
     Ok(())
 }
 
 /// The names of all tests, from the suite itself.
-fn names(wish: &Wish) -> Result<Vec<String>> {
+fn names(options: &Options) -> Result<Vec<String>> {
     let dir = tempdir("names")?;
     let report = dir.join("report.json");
-    let out = Command::new(wish.programs.join("e2e.test"))
+    let out = Command::new(options.programs.join("e2e.test"))
         .args([
             "--ginkgo.dry-run",
             "--ginkgo.label-filter=Conformance",
@@ -148,7 +148,7 @@ fn tempdir(name: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-fn run_part(wish: &Wish, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> {
+fn run_part(options: &Options, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> {
     // This directory outlives the lab, because the log has more detail than the table.
     let dir = tempdir(part.name())?;
     let report = dir.join("report.json");
@@ -156,7 +156,11 @@ fn run_part(wish: &Wish, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> 
         std::fs::remove_file(&report)?;
     }
     let log = std::fs::File::create(dir.join("log"))?;
-    let procs = if part == Part::Serial { 1 } else { wish.procs };
+    let procs = if part == Part::Serial {
+        1
+    } else {
+        options.procs
+    };
     step(&format!(
         "{} tests; the runner's words go to {}",
         part.name(),
@@ -164,8 +168,8 @@ fn run_part(wish: &Wish, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> 
     ));
     let mut command = cluster.lab().beside("env");
     command
-        .arg(search_path(&wish.programs))
-        .arg(wish.programs.join("ginkgo"))
+        .arg(search_path(&options.programs))
+        .arg(options.programs.join("ginkgo"))
         .args([
             "--timeout=12h",
             "--no-color",
@@ -176,15 +180,15 @@ fn run_part(wish: &Wish, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> 
         .arg(format!("--label-filter={}", part.labels()))
         .arg(format!("--output-dir={}", dir.display()))
         .arg("--json-report=report.json");
-    for (flag, expression) in [("focus", &wish.focus), ("skip", &wish.skip)] {
+    for (flag, expression) in [("focus", &options.focus), ("skip", &options.skip)] {
         if !expression.is_empty() {
             command.arg(format!("--{flag}={expression}"));
         }
     }
     command
-        .arg(wish.programs.join("e2e.test"))
+        .arg(options.programs.join("e2e.test"))
         .arg("--")
-        .args(suite_args(wish, cluster))
+        .args(suite_args(options, cluster))
         .env("HOME", cluster.dir())
         .current_dir(&dir)
         .stdin(Stdio::null())
@@ -197,12 +201,15 @@ fn run_part(wish: &Wish, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> 
     Ok(ran.collect())
 }
 
-fn suite_args(wish: &Wish, cluster: &Cluster) -> Vec<String> {
+fn suite_args(options: &Options, cluster: &Cluster) -> Vec<String> {
     vec![
         format!("--kubeconfig={}", cluster.lab().kubeconfig().display()),
         "--provider=local".to_owned(),
-        format!("--kube-api-content-type={}", wish.content.media_type()),
-        format!("--kubectl-path={}", wish.programs.join("kubectl").display()),
+        format!("--kube-api-content-type={}", options.content.media_type()),
+        format!(
+            "--kubectl-path={}",
+            options.programs.join("kubectl").display()
+        ),
         "--dump-logs-on-failure=false".to_owned(),
         "--disable-log-dump=true".to_owned(),
     ]

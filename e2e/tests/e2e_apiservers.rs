@@ -74,8 +74,8 @@ fn run(cluster: &Cluster) -> Result<()> {
     let ended = load.wait()?;
     let said = std::fs::read_to_string(cluster.dir().join("load.log"))?;
     ensure!(ended.success() && said.contains("1 passed"), "{said}");
-    let told = said.lines().filter(|line| line.starts_with("== "));
-    told.for_each(|line| step(line.trim_start_matches("== ")));
+    let reported = said.lines().filter(|line| line.starts_with("== "));
+    reported.for_each(|line| step(line.trim_start_matches("== ")));
     Ok(())
 }
 
@@ -213,24 +213,24 @@ async fn write(clients: Arc<Vec<Client>>, writer: usize) -> Result<(u64, Duratio
 
 /// The events that a watcher received.
 #[derive(Default)]
-struct Seen {
+struct Received {
     values: BTreeMap<String, Vec<u64>>,
     resumed: usize,
 }
 
-impl Seen {
+impl Received {
     /// Checks that every number arrived exactly once, in order.
     fn check(&self, last: &BTreeMap<String, u64>) -> Result<()> {
         for (name, last) in last {
-            let told = self.values.get(name).map_or(&[][..], Vec::as_slice);
-            let wrong = told
+            let reported = self.values.get(name).map_or(&[][..], Vec::as_slice);
+            let wrong = reported
                 .iter()
                 .zip(1..)
-                .find(|(told, expected)| *told != expected);
+                .find(|(reported, expected)| *reported != expected);
             ensure!(
-                wrong.is_none() && told.len() as u64 == *last,
+                wrong.is_none() && reported.len() as u64 == *last,
                 "{name}: {} events for {last} writes, first wrong: {wrong:?}",
-                told.len()
+                reported.len()
             );
         }
         Ok(())
@@ -243,8 +243,8 @@ async fn watch(
     n: usize,
     from: String,
     over: Arc<AtomicBool>,
-) -> Result<Seen> {
-    let (mut server, mut version, mut seen) = (n, from, Seen::default());
+) -> Result<Received> {
+    let (mut server, mut version, mut seen) = (n, from, Received::default());
     let params = WatchParams::default().labels("is=counter");
     while !over.load(Ordering::Relaxed) {
         let maps = api(&clients, server);
@@ -271,7 +271,7 @@ async fn watch(
 }
 
 /// Records an event and returns the resourceVersion to resume from.
-fn take(seen: &mut Seen, event: WatchEvent<ConfigMap>, before: String) -> Result<String> {
+fn take(seen: &mut Received, event: WatchEvent<ConfigMap>, before: String) -> Result<String> {
     let version = match event {
         WatchEvent::Modified(map) => {
             let n = map.data.as_ref().context("no data")?["n"].parse()?;

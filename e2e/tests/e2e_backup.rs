@@ -7,7 +7,7 @@ use corten::roles::Role;
 use corten_e2e::cluster::{Cluster, binary, step};
 use corten_e2e::wait::until;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MEMBERS: [&str; 3] = ["h1", "h2", "h3"];
 
 #[test]
@@ -51,7 +51,7 @@ fn corten(cluster: &Cluster, args: &[&str]) -> Result<String> {
 
 /// Waits until kubectl shows exactly these ConfigMaps of ours.
 fn shows(cluster: &Cluster, names: &[&str]) -> Result<()> {
-    until("the objects", PATIENCE, || {
+    until("the objects", TIMEOUT, || {
         let list = cluster.list("configmaps", "kept=yes");
         let list = list.map_err(|error| format!("{error:#}"))?;
         let mut found: Vec<String> = list
@@ -71,7 +71,7 @@ fn create(cluster: &Cluster, name: &str) -> Result<()> {
     let text = format!(
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}, labels: {{kept: \"yes\"}}}}\ndata: {{a: b}}\n"
     );
-    until("a write", PATIENCE, || {
+    until("a write", TIMEOUT, || {
         let done = cluster.apply(&text).map(drop);
         done.map_err(|error| format!("{error:#}"))
     })

@@ -9,7 +9,7 @@ use corten_e2e::registry::{Registry, USER};
 use corten_e2e::wait::until;
 use serde_json::Value;
 
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PRIVATE: &str = "private.test";
 
 #[test]
@@ -46,7 +46,7 @@ fn run(cluster: &Cluster) -> Result<()> {
 
 /// Waits until a pod cannot pull, and returns why.
 fn refused(cluster: &Cluster, pod: &str) -> Result<String> {
-    until(&format!("{pod} backs off"), SOON, || {
+    until(&format!("{pod} backs off"), TIMEOUT, || {
         let status =
             cluster.get("pod", pod).map_err(|e| e.to_string())?["status"]["containerStatuses"][0]
                 .clone();
@@ -92,12 +92,12 @@ fn private_registry(cluster: &Cluster) -> Result<()> {
     // The wrong one is tried first; a missing one is passed over.
     let secrets = "imagePullSecrets: [{name: absent}, {name: wrong}, {name: right}]";
     cluster.apply(&pod("right", &image, secrets))?;
-    cluster.ready(&["right"], SOON)?;
+    cluster.ready(&["right"], TIMEOUT)?;
     let patch = r#"{"imagePullSecrets": [{"name": "right"}]}"#;
     cluster.kubectl(&["create", "serviceaccount", "puller"])?;
     cluster.kubectl(&["patch", "serviceaccount", "puller", "-p", patch])?;
     cluster.apply(&pod("account", &image, "serviceAccountName: puller"))?;
-    cluster.ready(&["account"], SOON)?;
+    cluster.ready(&["account"], TIMEOUT)?;
     let id = cluster.field("pod", "right", "/status/containerStatuses/0/imageID")?;
     ensure!(
         id.starts_with(&format!("{PRIVATE}/team/web@sha256:")),
@@ -127,8 +127,8 @@ fn mirrors(cluster: &Cluster, ip: &str) -> Result<()> {
     cluster.apply(&pod("one", "one.test/web:1", ""))?;
     cluster.apply(&pod("two", "two.test/web:1", ""))?;
     cluster.apply(&pod("none", "none.test/web:1", ""))?;
-    cluster.ready(&["one", "two"], SOON)?;
-    until("the cause is reported", SOON, || {
+    cluster.ready(&["one", "two"], TIMEOUT)?;
+    until("the cause is reported", TIMEOUT, || {
         let text = cluster
             .kubectl(&["describe", "pod", "none"])
             .map_err(|e| e.to_string())?;
@@ -173,7 +173,7 @@ fn by_digest(cluster: &Cluster) -> Result<()> {
     let (_, digest) = manifest(cluster, "web:1")?;
     let image = format!("registry.test/web@{digest}");
     cluster.apply(&pod("digest", &image, ""))?;
-    cluster.ready(&["digest"], SOON)?;
+    cluster.ready(&["digest"], TIMEOUT)?;
     ensure!(
         cluster.field("pod", "digest", "/status/containerStatuses/0/imageID")? == image,
         "its id is that digest"
@@ -243,7 +243,7 @@ fn damaged(cluster: &Cluster) -> Result<()> {
         cluster.apply(&pod(&name, &image, ""))?;
         let why = refused(cluster, &name)?;
         step(&format!("{what}: {why}"));
-        let told = [
+        let reported = [
             "digest",
             "Digest",
             "sha256",
@@ -251,7 +251,10 @@ fn damaged(cluster: &Cluster) -> Result<()> {
             "corrupt",
             "unpack",
         ];
-        ensure!(told.iter().any(|word| why.contains(word)), "{what}: {why}");
+        ensure!(
+            reported.iter().any(|word| why.contains(word)),
+            "{what}: {why}"
+        );
         let started = cluster.field("pod", &name, "/status/containerStatuses/0/containerID")?;
         ensure!(started.is_empty(), "nothing of it ran");
         cluster.kubectl(&["delete", "pod", &name, "--wait=false"])?;

@@ -56,13 +56,13 @@ fn a_node_short_of_memory_evicts_and_recovers() {
         segments: 1,
     };
     let cluster = Cluster::prepare("pressure", shape).expect("lab");
-    narrow(&cluster).expect("settings");
+    limit_memory(&cluster).expect("settings");
     let cluster = cluster.run().expect("cluster");
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 /// Leaves little memory to the pods of h2, and lets its conditions follow quickly.
-fn narrow(cluster: &Cluster) -> Result<()> {
+fn limit_memory(cluster: &Cluster) -> Result<()> {
     let file = cluster.dir().join("h2/config/node-agent.toml");
     let text = std::fs::read_to_string(&file)?;
     let total = std::fs::read_to_string("/proc/meminfo")?

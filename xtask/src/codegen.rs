@@ -86,12 +86,12 @@ fn sources(root: &Path) -> anyhow::Result<Sources> {
     })
 }
 
-/// Every `.rs` file below `folder`, in name order.
-fn rust_files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+/// Every `.rs` file below `dir`, in name order.
+fn rust_files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
+    let mut folders = vec![dir.to_owned()];
+    while let Some(dir) = folders.pop() {
+        for entry in std::fs::read_dir(&dir).with_context(|| dir.display().to_string())? {
             let path = entry?.path();
             if path.is_dir() {
                 folders.push(path);

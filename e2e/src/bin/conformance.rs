@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Parser;
-use corten_e2e::conformance::{Content, Wish, run};
+use corten_e2e::conformance::{Content, Options, run};
 
 /// Runs upstream's Kubernetes e2e suite, unmodified, against a lab of real processes, and keeps the results.
 #[derive(Parser)]
@@ -40,7 +40,7 @@ struct Args {
 
 fn main() -> Result<()> {
     let args = Args::parse();
-    run(&Wish {
+    run(&Options {
         programs: args.programs,
         project: args.project,
         focus: args.focus,

@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::{client, has, said};
 
 /// How long to wait for the watcher.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the ignored test below inside the hosts' network, where the servers are.
 pub(crate) fn run(cluster: &Cluster) -> Result<()> {
@@ -33,11 +33,11 @@ fn kube_rs_works() {
         .enable_all()
         .build()
         .expect("a runtime");
-    let talked = runtime.block_on(async { talk(Client::try_default().await?).await });
-    talked.unwrap_or_else(|error| panic!("{error:#}"));
+    let result = runtime.block_on(async { exercise(Client::try_default().await?).await });
+    result.unwrap_or_else(|error| panic!("{error:#}"));
 }
 
-async fn talk(client: Client) -> Result<()> {
+async fn exercise(client: Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
     let map = |name: &str, value: &str| ConfigMap {
         metadata: kube::api::ObjectMeta {
@@ -103,7 +103,7 @@ async fn watched(maps: Api<ConfigMap>) -> Result<()> {
         stream.next().await.context("the stream ended")??;
         anyhow::Ok(())
     };
-    tokio::time::timeout(PATIENCE, seen).await??;
+    tokio::time::timeout(TIMEOUT, seen).await??;
     let values: Vec<_> = store
         .state()
         .iter()

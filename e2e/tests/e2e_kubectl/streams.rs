@@ -84,7 +84,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     logs(cluster)?;
     exec(cluster)?;
     copy(cluster)?;
-    much(cluster)?;
+    large_output(cluster)?;
     attach(cluster)?;
     attach_terminal(cluster)?;
     step("port-forward to a pod");
@@ -224,7 +224,7 @@ fn copy(cluster: &Cluster) -> Result<()> {
 }
 
 /// Output larger than all buffers on the path, so that the command exits while the client is still reading.
-fn much(cluster: &Cluster) -> Result<()> {
+fn large_output(cluster: &Cluster) -> Result<()> {
     step("4 MiB by cp, and by exec again and again: all bytes, and the exit code");
     cluster.shell("box", "head -c 4194304 /dev/urandom > /tmp/much")?;
     let copy = cluster.dir().join("much");

@@ -6,7 +6,7 @@ use corten_e2e::background::Background;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::wait::until;
 
-use crate::{SOON, create, delete, has};
+use crate::{TIMEOUT, create, delete, has};
 
 const MANIFEST: &str = "apiVersion: v1
 kind: Pod
@@ -20,7 +20,7 @@ spec:
 
 pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     create(cluster, MANIFEST)?;
-    cluster.ready(&["sick"], SOON)?;
+    cluster.ready(&["sick"], TIMEOUT)?;
     targeted(cluster)?;
     interactive(cluster)?;
     copied(cluster)?;
@@ -41,7 +41,7 @@ fn targeted(cluster: &Cluster) -> Result<()> {
         "-c",
         "ps; cat /proc/1/root/etc/passwd; exit 6",
     ])?;
-    let status = until("the debugger is through", SOON, || {
+    let status = until("the debugger is through", TIMEOUT, || {
         let status = cluster.get("pod", "sick").map_err(|e| e.to_string())?["status"].clone();
         let ended = status["ephemeralContainerStatuses"][0]["state"]["terminated"].clone();
         if ended["exitCode"] == 6 {
@@ -96,7 +96,7 @@ fn copied(cluster: &Cluster) -> Result<()> {
         "sleep",
         "7103",
     ])?;
-    cluster.ready(&["sick-copy"], SOON)?;
+    cluster.ready(&["sick-copy"], TIMEOUT)?;
     let seen = cluster.exec("sick-copy", &["ps"])?;
     has(&seen, &["sleep 7103", "sleep 7102"])
 }

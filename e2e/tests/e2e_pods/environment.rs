@@ -6,7 +6,7 @@ use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::wait::until;
 use serde_json::Value;
 
-use crate::{SOON, create, delete, has, outcome, until_container};
+use crate::{TIMEOUT, create, delete, has, outcome, until_container};
 
 const MANIFEST: &str = "apiVersion: v1
 kind: ConfigMap
@@ -177,7 +177,7 @@ fn call(cluster: &Cluster, path: &str, body: &str) -> Result<(String, String)> {
 
 fn token(cluster: &Cluster) -> Result<()> {
     step("the projected token authenticates against the API from inside the pod");
-    cluster.ready(&["caller"], SOON)?;
+    cluster.ready(&["caller"], TIMEOUT)?;
     let namespace = cluster.exec(
         "caller",
         &[
@@ -225,7 +225,7 @@ fn token(cluster: &Cluster) -> Result<()> {
         "--role=looker",
         "--serviceaccount=default:default",
     ])?;
-    let found = until("the role counts", SOON, || {
+    let found = until("the role counts", TIMEOUT, || {
         let (code, body) = call(cluster, pods, "").map_err(|e| e.to_string())?;
         if code == "200" { Ok(body) } else { Err(code) }
     })?;
@@ -250,7 +250,7 @@ fn token(cluster: &Cluster) -> Result<()> {
 
 fn shared(cluster: &Cluster) -> Result<()> {
     step("a shared process namespace; the host's network");
-    cluster.ready(&["shared", "hostnet"], SOON)?;
+    cluster.ready(&["shared", "hostnet"], TIMEOUT)?;
     let seen = cluster.exec("shared", &["ps"])?;
     has(&seen, &["sleep 7001", "sleep 7002"])?;
     let host = cluster.lab().plan().hosts[0].ip.to_string();

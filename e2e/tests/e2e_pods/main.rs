@@ -17,7 +17,7 @@ use corten_e2e::wait::until;
 use serde_json::Value;
 
 /// Timeout for anything that needs an image pull, a container start or a sync of the agent.
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn pods_behave_as_guides_say() {
@@ -57,7 +57,7 @@ fn until_container(
     what: &str,
     wanted: impl Fn(&Value) -> bool,
 ) -> Result<Value> {
-    until(&format!("{pod} is {what}"), SOON, || {
+    until(&format!("{pod} is {what}"), TIMEOUT, || {
         let status = container(cluster, pod).map_err(|e| format!("{e:#}"))?;
         if wanted(&status) {
             Ok(status)

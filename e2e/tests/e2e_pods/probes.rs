@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::wait::until;
 
-use crate::{SOON, container, create, delete, has, until_container};
+use crate::{TIMEOUT, container, create, delete, has, until_container};
 
 const MANIFEST: &str = "apiVersion: v1
 kind: Pod
@@ -118,7 +118,7 @@ fn startup(cluster: &Cluster) -> Result<()> {
 
 fn liveness(cluster: &Cluster) -> Result<()> {
     step("a liveness probe that fails restarts the container, with TERM first");
-    cluster.ready(&["lively"], SOON)?;
+    cluster.ready(&["lively"], TIMEOUT)?;
     cluster.exec("lively", &["rm", "/tmp/alive"])?;
     let status = until_container(cluster, "lively", "restarted", |status| {
         status["restartCount"] == 1 && status["state"]["running"].is_object()
@@ -185,9 +185,9 @@ fn redirects(cluster: &Cluster) -> Result<()> {
     for path in ["home", "away", "loop", "bad"] {
         create(cluster, &redirected(path))?;
     }
-    cluster.ready(&["redirect-home", "redirect-away"], SOON)?;
-    let told = |pod: &str, what: &str| {
-        until(what, SOON, || {
+    cluster.ready(&["redirect-home", "redirect-away"], TIMEOUT)?;
+    let reported = |pod: &str, what: &str| {
+        until(what, TIMEOUT, || {
             let text = cluster
                 .kubectl(&["describe", "pod", pod])
                 .map_err(|e| e.to_string())?;
@@ -198,12 +198,12 @@ fn redirects(cluster: &Cluster) -> Result<()> {
             }
         })
     };
-    told(
+    reported(
         "redirect-away",
         "Readiness probe warning: Probe terminated redirects, Response body: moved",
     )?;
-    told("redirect-loop", "stopped after 10 redirects")?;
-    told("redirect-bad", "HTTP probe failed with statuscode: 404")?;
+    reported("redirect-loop", "stopped after 10 redirects")?;
+    reported("redirect-bad", "HTTP probe failed with statuscode: 404")?;
     for pod in ["redirect-loop", "redirect-bad"] {
         ensure!(
             container(cluster, pod)?["ready"] == false,

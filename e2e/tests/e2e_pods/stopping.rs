@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::{Cluster, step};
 
-use crate::{SOON, create, delete, has, until_container};
+use crate::{TIMEOUT, create, delete, has, until_container};
 
 fn manifest(out: &str) -> String {
     format!(
@@ -77,7 +77,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
         std::fs::read_to_string(format!("{}{suffix}/order", out.display())).unwrap_or_default()
     };
     create(cluster, &manifest(&out.display().to_string()))?;
-    cluster.ready(&["polite", "stubborn", "waits"], SOON)?;
+    cluster.ready(&["polite", "stubborn", "waits"], TIMEOUT)?;
     step("preStop, then TERM; postStart at the start");
     let took = timed(cluster, &["polite"])?;
     ensure!(read("") == "started\nstopping\nterm\n", "{:?}", read(""));
@@ -101,7 +101,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     until_container(cluster, "work", "over", |status| {
         status["state"]["terminated"]["reason"] == "Completed"
     })?;
-    corten_e2e::wait::until("the sidecar has ended", SOON, || {
+    corten_e2e::wait::until("the sidecar has ended", TIMEOUT, || {
         if read("-work") == "side\ninit\napp\napp-ends\nside-ends\n" {
             Ok(())
         } else {

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::wait::until;
 
-use crate::{SOON, create, delete, has};
+use crate::{TIMEOUT, create, delete, has};
 
 /// The agent looks at sources every 30 s.
 const REFRESH: Duration = Duration::from_secs(90);
@@ -77,7 +77,7 @@ spec:
 
 pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     create(cluster, MANIFEST)?;
-    cluster.ready(&["holder"], SOON)?;
+    cluster.ready(&["holder"], TIMEOUT)?;
     inside(cluster)?;
     propagation(cluster)?;
     missing(cluster)?;
@@ -182,7 +182,7 @@ fn travels(cluster: &Cluster, root: &str) -> Result<()> {
         mounts("alone", root, "None"),
     ];
     create(cluster, &pods.concat())?;
-    cluster.ready(&["follows", "leads", "alone"], SOON)?;
+    cluster.ready(&["follows", "leads", "alone"], TIMEOUT)?;
     sh(&format!(
         "mount -t tmpfs none {root}/late; touch {root}/late/from-host"
     ))?;
@@ -211,7 +211,7 @@ fn travels(cluster: &Cluster, root: &str) -> Result<()> {
 
 fn missing(cluster: &Cluster) -> Result<()> {
     step("a pod waits for its ConfigMap, and says so");
-    until("the event", SOON, || {
+    until("the event", TIMEOUT, || {
         let text = cluster
             .kubectl(&["describe", "pod", "needs"])
             .map_err(|e| e.to_string())?;
@@ -222,7 +222,7 @@ fn missing(cluster: &Cluster) -> Result<()> {
         }
     })?;
     cluster.kubectl(&["create", "configmap", "later", "--from-literal=x=y"])?;
-    cluster.ready(&["needs"], SOON)?;
+    cluster.ready(&["needs"], TIMEOUT)?;
     ensure!(
         cluster.exec("needs", &["cat", "/v/x"])? == "y",
         "there it is"

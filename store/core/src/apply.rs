@@ -26,11 +26,11 @@ use crate::{
     check,
     codec::{self, Record},
     error::Error,
-    heads::Newest,
+    head_cache::LatestVersion,
     history::RevisionEvents,
     ids::{LeaseId, Position, Revision},
     lease_rows, level,
-    operations::Tally,
+    operations::Counters,
     overlay::Overlay,
     read::{self, Live},
     span::Span,
@@ -43,12 +43,12 @@ use crate::{
 /// An open round. Dropping it without `commit` undoes it.
 pub struct Round<'a> {
     writer: &'a mut Writer,
-    work: Work,
+    work: Pending,
     membership: Option<Bytes>,
 }
 
 /// The round's state, which becomes the writer's at the commit.
-pub(crate) struct Work {
+pub(crate) struct Pending {
     pub(crate) view: Overlay,
     pub(crate) state: State,
     pub(crate) alarms: Alarms,
@@ -57,7 +57,7 @@ pub(crate) struct Work {
     level_max: u32,
     pub(crate) changes: Changes,
     /// The latest version of each key that the round wrote.
-    heads: HashMap<Bytes, Newest>,
+    heads: HashMap<Bytes, LatestVersion>,
     known: Arc<Shared>,
     /// Events of the current command; they share the next revision.
     events: Vec<Event>,
@@ -65,7 +65,7 @@ pub(crate) struct Work {
 
 impl<'a> Round<'a> {
     pub(crate) fn new(writer: &'a mut Writer) -> Self {
-        let work = Work {
+        let work = Pending {
             view: Overlay::new(writer.shared.backend.clone()),
             state: writer.state,
             alarms: writer.alarms.clone(),
@@ -123,7 +123,7 @@ impl<'a> Round<'a> {
     }
 }
 
-impl Work {
+impl Pending {
     fn apply(&mut self, at: Position, request: &RaftRequest) -> backend::Result<RaftReply> {
         let result = match self.command(at, request) {
             Ok(result) => result,
@@ -204,7 +204,7 @@ impl Work {
         self.check_put(request)?;
         let mut response = self.put(request)?;
         response.header = Some(self.finish());
-        self.tally().put();
+        self.counters().put();
         Ok(response)
     }
 
@@ -215,7 +215,7 @@ impl Work {
         check::delete_range(request)?;
         let mut response = self.delete_range(request)?;
         response.header = Some(self.finish());
-        self.tally().delete();
+        self.counters().delete();
         Ok(response)
     }
 
@@ -387,7 +387,7 @@ impl Work {
             "one command changed a key twice; the duplicate check let it through"
         );
         self.view.batch.put(Keyspace::Key, row, record.encode());
-        let head = Newest {
+        let head = LatestVersion {
             modified: revision,
             live: Live::from_record(record, revision),
         };
@@ -474,8 +474,8 @@ impl Work {
         }
     }
 
-    pub(crate) fn tally(&self) -> &Tally {
-        &self.known.tally
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.known.counters
     }
 
     pub(crate) fn reader(&self) -> &dyn Read {

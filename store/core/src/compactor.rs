@@ -24,9 +24,9 @@ pub enum Retention {
 }
 
 /// Checks per retention period: history is kept at most a tenth longer than configured.
-const LOOKS_PER_PERIOD: u32 = 10;
+const CHECKS_PER_PERIOD: u32 = 10;
 /// The minimum interval between checks.
-const EVERY_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Runs on the leader. A new leader starts without samples, so it keeps history longer, never shorter.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Compactor {
     pub fn interval(&self) -> Option<Duration> {
         match self.retention {
             Retention::All => None,
-            Retention::Age(age) => Some((age / LOOKS_PER_PERIOD).max(EVERY_MIN)),
+            Retention::Age(age) => Some((age / CHECKS_PER_PERIOD).max(INTERVAL_MIN)),
             Retention::Revisions { every, .. } => Some(every),
         }
     }

@@ -20,10 +20,10 @@ use crate::{
     ids::{LeaseId, Position, Revision},
     import::KeyChange,
     lease_rows::{self, LeaseRecord},
-    reach::Reach,
     read::Live,
     state::State,
     store,
+    visibility::Visibility,
 };
 
 /// Changes looked up together. They are sorted by key, so adjacent rows are read once.
@@ -117,10 +117,10 @@ impl<'a> Exporter<'a> {
         &self,
         mut take: impl FnMut(Revision, &[u8], &[u8]) -> std::result::Result<(), E>,
     ) -> std::result::Result<(), E> {
-        let mut reach = Reach::new(self.state.compacted, self.state.revision);
+        let mut visibility = Visibility::new(self.state.compacted, self.state.revision);
         let mut cursor = self.view.scan(Keyspace::Key, &[], None)?;
         while let Some(row) = cursor.key() {
-            if let Some(revision) = reach.of(row, cursor.value())? {
+            if let Some(revision) = visibility.of(row, cursor.value())? {
                 take(revision, row, cursor.value())?;
             }
             cursor.advance()?;

@@ -6,7 +6,7 @@ use crate::{
     backend::{Keyspace, Read, Result},
     codec,
     ids::Revision,
-    reach::Reach,
+    visibility::Visibility,
 };
 
 /// Hash of the logical content.
@@ -37,7 +37,7 @@ pub(crate) struct KvHasher {
     at: Revision,
     compacted: Revision,
     hash: u32,
-    reach: Reach,
+    visibility: Visibility,
 }
 
 impl KvHasher {
@@ -46,12 +46,12 @@ impl KvHasher {
             at,
             compacted,
             hash: 0,
-            reach: Reach::new(compacted, at),
+            visibility: Visibility::new(compacted, at),
         }
     }
 
     pub(crate) fn push(&mut self, row: &[u8], value: &[u8]) -> Result<()> {
-        if self.reach.of(row, value)?.is_some() {
+        if self.visibility.of(row, value)?.is_some() {
             self.hash = crc32c::crc32c_append(self.hash, row);
             self.hash = crc32c::crc32c_append(self.hash, value);
         }

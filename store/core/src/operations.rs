@@ -21,14 +21,14 @@ pub struct Operations {
 
 /// The live counters.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     ranges: AtomicU64,
     puts: AtomicU64,
     deletes: AtomicU64,
     txns: AtomicU64,
 }
 
-impl Tally {
+impl Counters {
     pub(crate) fn range(&self) {
         self.ranges.fetch_add(1, Ordering::Relaxed);
     }

@@ -16,9 +16,9 @@ use corten_proto::etcd::{
 use crate::{
     backend::Read,
     codec,
-    counts::Counts,
     error::Error,
     ids::Revision,
+    page_counts::PageCounts,
     read::{self, Live},
     span::Span,
 };
@@ -30,7 +30,7 @@ pub(crate) fn range(
     current: Revision,
     compacted: Revision,
     request: &RangeRequest,
-    counts: Option<&Counts>,
+    counts: Option<&PageCounts>,
 ) -> Result<RangeResponse, Error> {
     let at = read_revision(request.revision, current, compacted)?;
     let mut response = match Span::new(&request.key, &request.range_end) {
@@ -94,7 +94,7 @@ fn many(
     span: &Span,
     at: Revision,
     request: &RangeRequest,
-    counts: Option<&Counts>,
+    counts: Option<&PageCounts>,
 ) -> Result<RangeResponse, Error> {
     let mut response = RangeResponse::default();
     let known = counts.and_then(|counts| counts.get(at, span));
@@ -142,7 +142,7 @@ fn many(
         && filter.is_open()
     {
         let given = i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
-        counts.note(at, span, &last.key, response.count - given);
+        counts.record(at, span, &last.key, response.count - given);
     }
     order.sort(&mut response.kvs);
     if let Some(limit) = limit.filter(|limit| response.kvs.len() > *limit) {

@@ -20,14 +20,14 @@ use crate::{
     backend::{self, Backend, BackendError, Batch, Keyspace, Read, Size},
     codec,
     compaction::Compaction,
-    counts::Counts,
     error::Error,
     hash::{self, KvHash},
-    heads::Heads,
+    head_cache::HeadCache,
     history,
     ids::{LeaseId, Revision},
     lease_rows::{self, LeaseRecord},
-    operations::{Operations, Tally},
+    operations::{Counters, Operations},
+    page_counts::PageCounts,
     range,
     span::Span,
     state::State,
@@ -58,9 +58,9 @@ pub struct Store {
 
 pub(crate) struct Shared {
     pub(crate) backend: Arc<dyn Backend>,
-    counts: Counts,
-    pub(crate) tally: Tally,
-    pub(crate) heads: Heads,
+    counts: PageCounts,
+    pub(crate) counters: Counters,
+    pub(crate) heads: HeadCache,
     /// Bytes of rows written since the start.
     written: AtomicU64,
     no_space: AtomicBool,
@@ -115,9 +115,9 @@ impl Store {
         let state = State::load(backend.as_ref())?;
         let shared = Arc::new(Shared {
             backend,
-            counts: Counts::default(),
-            tally: Tally::default(),
-            heads: Heads::new(options.head_cache_bytes),
+            counts: PageCounts::default(),
+            counters: Counters::default(),
+            heads: HeadCache::new(options.head_cache_bytes),
             written: AtomicU64::new(0),
             no_space: AtomicBool::new(false),
             corrupt: AtomicBool::new(false),
@@ -155,7 +155,7 @@ impl Store {
 
     /// The operations that this process has executed.
     pub fn operations(&self) -> Operations {
-        self.shared.tally.so_far()
+        self.shared.counters.so_far()
     }
 
     /// Whether any member has the NOSPACE alarm.
@@ -214,7 +214,7 @@ impl Store {
                 range::range(view, revision, compacted, request, counts)
             })?,
         };
-        self.shared.tally.range();
+        self.shared.counters.range();
         Ok(response)
     }
 
@@ -233,7 +233,7 @@ impl Store {
         let response = self.consistently(|view, revision, compacted| {
             txn::read(view, revision, compacted, request)
         })?;
-        self.shared.tally.txn(&response);
+        self.shared.counters.txn(&response);
         Ok(response)
     }
 

@@ -13,7 +13,7 @@ use corten_proto::etcd::etcdserverpb::{
 };
 
 use crate::{
-    apply::Work,
+    apply::Pending,
     backend::{self, Read},
     check,
     error::Error,
@@ -43,7 +43,7 @@ pub(crate) fn read(
 }
 
 /// Runs a transaction as a command of the log.
-pub(crate) fn write(work: &mut Work, request: &TxnRequest) -> Result<TxnResponse, Error> {
+pub(crate) fn write(work: &mut Pending, request: &TxnRequest) -> Result<TxnResponse, Error> {
     check::txn(request)?;
     if work.alarms.no_space() && check::may_put(request) {
         return Err(Error::NoSpace);
@@ -58,7 +58,7 @@ pub(crate) fn write(work: &mut Work, request: &TxnRequest) -> Result<TxnResponse
     check_puts(work, request, &path)?;
     let mut response = run_write(work, request, &path)?;
     response.header = Some(work.finish());
-    work.tally().txn(&response);
+    work.counters().txn(&response);
     Ok(response)
 }
 
@@ -220,7 +220,7 @@ fn check_ranges(
     })
 }
 
-fn check_puts(work: &Work, request: &TxnRequest, path: &Path) -> Result<(), Error> {
+fn check_puts(work: &Pending, request: &TxnRequest, path: &Path) -> Result<(), Error> {
     visit(request, path, &mut |op| {
         if let Request::RequestPut(put) = op {
             work.check_put(put)?;
@@ -293,7 +293,7 @@ fn run_read(
     })
 }
 
-fn run_write(work: &mut Work, request: &TxnRequest, path: &Path) -> Result<TxnResponse, Error> {
+fn run_write(work: &mut Pending, request: &TxnRequest, path: &Path) -> Result<TxnResponse, Error> {
     let mut nested_paths = path.nested.iter();
     let mut responses = Vec::new();
     for op in branch(request, path)
@@ -336,7 +336,7 @@ fn run_write(work: &mut Work, request: &TxnRequest, path: &Path) -> Result<TxnRe
     })
 }
 
-fn visible_header(work: &Work) -> ResponseHeader {
+fn visible_header(work: &Pending) -> ResponseHeader {
     ResponseHeader {
         revision: work.visible_revision().get(),
         ..Default::default()

@@ -15,7 +15,7 @@ use crate::{
     auth::{self, Auth},
     backend::{self, BackendError, Batch, Keyspace},
     codec,
-    heads::Newest,
+    head_cache::LatestVersion,
     history::RevisionEvents,
     ids::{Position, Revision},
     lease_rows::LeaseChange,
@@ -142,7 +142,7 @@ impl Writer {
     pub(crate) fn commit(
         &mut self,
         mut batch: Batch,
-        heads: HashMap<Bytes, Newest>,
+        heads: HashMap<Bytes, LatestVersion>,
         head: Head,
         membership: Option<Bytes>,
     ) -> backend::Result<()> {

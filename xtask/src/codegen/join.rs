@@ -119,29 +119,30 @@ fn section(
         .map(|json| protobuf::flat(json.trim_start_matches('$')))
         .collect();
     for (json, field) in &definition.fields {
-        let place = message.and_then(|message| place(json, &known, message, messages, 0));
-        text.push_str(&line(json, field, place.as_ref()).with_context(|| json.clone())?);
+        let proto_field =
+            message.and_then(|message| proto_field(json, &known, message, messages, 0));
+        text.push_str(&line(json, field, proto_field.as_ref()).with_context(|| json.clone())?);
     }
     Ok(text)
 }
 
 /// A field's location in protobuf: its tag, and those of the embedded messages that lead to it.
-struct Place<'a> {
+struct ProtoField<'a> {
     tags: String,
     markers: &'a Markers,
 }
 
 /// `known` holds the flat names of the definition's own JSON fields: a message that is one of them is not embedded.
-fn place<'a>(
+fn proto_field<'a>(
     json: &str,
     known: &BTreeSet<String>,
     message: &'a Message,
     messages: &'a BTreeMap<String, Message>,
     depth: usize,
-) -> Option<Place<'a>> {
+) -> Option<ProtoField<'a>> {
     let flat = protobuf::flat(json.trim_start_matches('$'));
     if let Some(field) = message.fields.get(&flat) {
-        return Some(Place {
+        return Some(ProtoField {
             tags: field.tag.to_string(),
             markers: &field.markers,
         });
@@ -156,22 +157,22 @@ fn place<'a>(
         .filter(|(name, _)| !known.contains(*name));
     embedded.map(|(_, field)| field).find_map(|field| {
         let message = messages.get(field.message.as_ref()?)?;
-        let inner = place(json, known, message, messages, depth + 1)?;
-        Some(Place {
+        let inner = proto_field(json, known, message, messages, depth + 1)?;
+        Some(ProtoField {
             tags: format!("{}:{}/{}", field.tag, message.name, inner.tags),
             markers: inner.markers,
         })
     })
 }
 
-fn line(json: &str, field: &Field, place: Option<&Place<'_>>) -> anyhow::Result<String> {
+fn line(json: &str, field: &Field, proto_field: Option<&ProtoField<'_>>) -> anyhow::Result<String> {
     let shape = shape(&field.ty)?;
     let mut flags: Vec<String> = Vec::new();
     if field.required {
         flags.push("required".to_owned());
     }
     let empty = Markers::new();
-    let markers = place.map_or(&empty, |place| place.markers);
+    let markers = proto_field.map_or(&empty, |proto_field| proto_field.markers);
     for (key, value) in markers {
         match (key.as_str(), value.as_str()) {
             ("listType", "atomic" | "set" | "map") => flags.push(value.clone()),
@@ -186,7 +187,7 @@ fn line(json: &str, field: &Field, place: Option<&Place<'_>>) -> anyhow::Result<
         }
     }
     flags.dedup();
-    let tags = place.map_or("0", |place| place.tags.as_str());
+    let tags = proto_field.map_or("0", |proto_field| proto_field.tags.as_str());
     Ok(format!("{json}\t{shape}\t{tags}\t{}\n", flags.join(" ")))
 }
 

@@ -40,14 +40,14 @@ const FAMILIES: [(&str, &str); 4] = [
 ];
 
 /// All messages by the key of their definition.
-pub(crate) fn read(folder: &Path) -> anyhow::Result<BTreeMap<String, Message>> {
+pub(crate) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, Message>> {
     let mut out = BTreeMap::new();
     for (family, prefix) in FAMILIES {
-        for path in super::rust_files(&folder.join(family))? {
+        for path in super::rust_files(&dir.join(family))? {
             let relative = path
                 .parent()
                 .context("a file lies in a folder")?
-                .strip_prefix(folder)?;
+                .strip_prefix(dir)?;
             let module: Vec<String> = relative
                 .iter()
                 .map(|part| part.to_string_lossy().into_owned())

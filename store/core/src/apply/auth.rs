@@ -20,7 +20,7 @@ use corten_proto::{
 };
 use std::sync::Arc;
 
-use super::Work;
+use super::Pending;
 use crate::{
     auth::{self, Auth, Caller, ROOT},
     error::Error,
@@ -29,7 +29,7 @@ use crate::{
     span::Span,
 };
 
-impl Work {
+impl Pending {
     /// Authorizes a command; called only while auth is enabled. Commands that members issue themselves (lease expiry,
     /// checkpoints, alarms, auto-compaction) carry no user, so the services authorize a client's before proposing them.
     pub(super) fn authorize(&self, request: &RaftRequest, command: &Command) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use corten_proto::{
     },
 };
 
-use super::Work;
+use super::Pending;
 use crate::{
     backend::Keyspace,
     check, codec,
@@ -18,7 +18,7 @@ use crate::{
     lease_rows::{self, LeaseChange, LeaseRecord},
 };
 
-impl Work {
+impl Pending {
     pub(super) fn lease_grant(
         &mut self,
         request: &LeaseGrant,

@@ -41,7 +41,7 @@ pub(super) struct Index {
 struct Node {
     range: Range,
     /// The farthest end below this node, itself included.
-    reach: End,
+    max_end: End,
 }
 
 impl Index {
@@ -103,10 +103,10 @@ impl Index {
             .keys()
             .map(|range| Node {
                 range: range.clone(),
-                reach: range.1.clone(),
+                max_end: range.1.clone(),
             })
             .collect();
-        set_reach(&mut self.tree);
+        set_max_end(&mut self.tree);
         self.stale = false;
     }
 }
@@ -119,20 +119,23 @@ fn range(start: &Bytes, end: Option<&Bytes>) -> Range {
 }
 
 /// The middle of a slice is the root of its tree; depth is logarithmic, so recursion is shallow.
-fn set_reach(nodes: &mut [Node]) -> Option<End> {
+fn set_max_end(nodes: &mut [Node]) -> Option<End> {
     let middle = nodes.len() / 2;
     let (left, rest) = nodes.split_at_mut(middle);
     let (node, right) = rest.split_first_mut()?;
-    let below = set_reach(left).into_iter().chain(set_reach(right)).max();
-    if let Some(below) = below.filter(|below| *below > node.reach) {
-        node.reach = below;
+    let below = set_max_end(left)
+        .into_iter()
+        .chain(set_max_end(right))
+        .max();
+    if let Some(below) = below.filter(|below| *below > node.max_end) {
+        node.max_end = below;
     }
-    Some(node.reach.clone())
+    Some(node.max_end.clone())
 }
 
 fn search(nodes: &[Node], key: &[u8], visit: &mut dyn FnMut(&Range)) {
     let middle = nodes.len() / 2;
-    let Some(node) = nodes.get(middle).filter(|node| node.reach.is_after(key)) else {
+    let Some(node) = nodes.get(middle).filter(|node| node.max_end.is_after(key)) else {
         return;
     };
     search(&nodes[..middle], key, visit);

@@ -163,13 +163,13 @@ fn apply(store: &mut Harness, model: &mut Model, command: &Command) -> RaftReply
         let aside = aside.map(raft_reply::Result::Txn);
         assert_eq!(aside.map_err(|error| error.to_string()), expected);
     }
-    let told: Vec<_> = changes
+    let delivered: Vec<_> = changes
         .events
         .iter()
         .flat_map(|change| change.events.iter().cloned())
         .collect();
     let happened = model.events[usize::try_from(before).unwrap()..].concat();
-    assert_eq!(told, happened, "{command:?}");
+    assert_eq!(delivered, happened, "{command:?}");
     reply
 }
 

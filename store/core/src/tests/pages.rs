@@ -7,7 +7,7 @@ use corten_proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::harness::{Harness, b};
 use crate::backend::{Backend as _, Cursor, Keyspace, Read, Result};
-use crate::{Revision, counts::Counts, range};
+use crate::{Revision, page_counts::PageCounts, range};
 
 /// Counts the rows that cursors step over.
 struct Counting<'a> {
@@ -116,7 +116,7 @@ fn later_pages_scan_only_their_own_keys() {
         inner: store.backend.snapshot(),
         steps: Cell::new(0),
     };
-    let counts = Counts::default();
+    let counts = PageCounts::default();
     let read = |from: &[u8]| {
         view.steps.set(0);
         let request = page(from, now.get(), 10);

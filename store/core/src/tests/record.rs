@@ -11,7 +11,7 @@ use super::harness::{Harness, b, op, op_delete, op_put, op_txn, words};
 use crate::{Revision, Span, memory::MemoryBackend};
 
 /// The events of a watch on all keys from a revision, as `revision:key`; deletions have a minus sign.
-fn told(store: &Harness, from: i64) -> Result<String, String> {
+fn delivered(store: &Harness, from: i64) -> Result<String, String> {
     let from = Revision::new(from);
     let all = Span::Range {
         start: b(""),
@@ -56,7 +56,7 @@ fn etcd_17780_a_restart_in_a_compaction_does_not_lower_the_revision() {
         store.put("k", "1");
         store.put("k", "2");
         let newest = store.delete("k", "");
-        store.compact(newest).expect("in reach");
+        store.compact(newest).expect("not compacted");
         let mut compaction = store.store.compaction();
         for _ in 0..steps {
             compaction.step(1).expect("memory does not fail");
@@ -76,19 +76,23 @@ fn etcd_18089_and_19179_a_watch_from_the_compacted_revision_gets_its_deletion() 
     store.put("k", "1");
     let deleted = store.delete("k", "");
     let after = store.put("l", "1");
-    store.compact(deleted).expect("in reach");
+    store.compact(deleted).expect("not compacted");
     for reclaimed in [false, true] {
         if reclaimed {
             store.reclaim();
         }
         let all = format!("{deleted}:-k {after}:l");
-        assert_eq!(told(&store, deleted), Ok(all), "reclaimed: {reclaimed}");
-        assert!(told(&store, deleted - 1).is_err());
+        assert_eq!(
+            delivered(&store, deleted),
+            Ok(all),
+            "reclaimed: {reclaimed}"
+        );
+        assert!(delivered(&store, deleted - 1).is_err());
     }
-    store.compact(after).expect("in reach");
+    store.compact(after).expect("not compacted");
     store.reclaim();
-    assert!(told(&store, deleted).is_err());
-    assert_eq!(told(&store, after), Ok(format!("{after}:l")));
+    assert!(delivered(&store, deleted).is_err());
+    assert_eq!(delivered(&store, after), Ok(format!("{after}:l")));
 }
 
 #[test]
@@ -115,7 +119,7 @@ fn etcd_17247_a_transaction_with_reads_emits_its_events_once() {
         .collect();
     assert_eq!(live.len(), 3);
     let all = format!("{at}:a {at}:b {at}:-d");
-    assert_eq!(told(&store, at), Ok(all));
+    assert_eq!(delivered(&store, at), Ok(all));
     let kept = store.range(&RangeRequest {
         key: b("d"),
         revision: newest,

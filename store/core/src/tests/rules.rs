@@ -347,7 +347,7 @@ fn a_transaction_is_done_whole_or_not_at_all() {
             ..Default::default()
         }))
     };
-    store.compact(newest).expect("in reach");
+    store.compact(newest).expect("not compacted");
     for reclaimed in [false, true] {
         if reclaimed {
             store.reclaim();

@@ -26,14 +26,14 @@ pub(super) struct Model {
 }
 
 /// What a command has done so far.
-struct Work {
+struct Pending {
     state: State,
     events: Vec<Event>,
     /// The command's revision, if it changes anything.
     revision: i64,
 }
 
-impl Work {
+impl Pending {
     /// The revision as an operation within the command sees it.
     fn visible(&self) -> i64 {
         self.revision - i64::from(self.events.is_empty())
@@ -132,9 +132,9 @@ impl Model {
         };
         let revision = header(work.visible());
         match &mut result {
-            R::Put(answer) => answer.header = revision,
-            R::DeleteRange(answer) => answer.header = revision,
-            R::Txn(answer) => answer.header = revision,
+            R::Put(response) => response.header = revision,
+            R::DeleteRange(response) => response.header = revision,
+            R::Txn(response) => response.header = revision,
             _ => unreachable!("not made"),
         }
         self.commit(work);
@@ -164,15 +164,15 @@ impl Model {
         }
     }
 
-    fn begin(&self) -> Work {
-        Work {
+    fn begin(&self) -> Pending {
+        Pending {
             state: self.at(self.revision()).clone(),
             events: Vec::new(),
             revision: self.revision() + 1,
         }
     }
 
-    fn commit(&mut self, work: Work) {
+    fn commit(&mut self, work: Pending) {
         if !work.events.is_empty() {
             self.states.push(work.state);
             self.events.push(work.events);
@@ -180,7 +180,7 @@ impl Model {
     }
 
     /// Executes the branch chosen by the state `before` the outermost transaction.
-    fn run(&self, work: &mut Work, before: &State, request: &TxnRequest) -> TxnResponse {
+    fn run(&self, work: &mut Pending, before: &State, request: &TxnRequest) -> TxnResponse {
         let (succeeded, ops) = branch(before, request);
         let mut responses = Vec::new();
         for op in ops {
@@ -208,7 +208,7 @@ impl Model {
     }
 
     /// A read in key order; one of no revision sees what the command has done so far.
-    fn range(&self, work: &Work, request: &RangeRequest) -> RangeResponse {
+    fn range(&self, work: &Pending, request: &RangeRequest) -> RangeResponse {
         let state = match request.revision {
             ..=0 => &work.state,
             revision => self.at(revision),
@@ -218,19 +218,22 @@ impl Model {
             0 => found.len(),
             limit => limit,
         };
-        let mut answer = RangeResponse {
+        let mut response = RangeResponse {
             header: work.header(),
             count: count(found.len()),
             ..Default::default()
         };
         if !request.count_only {
-            answer.more = found.len() > limit;
-            answer.kvs = found.into_iter().take(limit).collect();
+            response.more = found.len() > limit;
+            response.kvs = found.into_iter().take(limit).collect();
         }
         if request.keys_only {
-            answer.kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+            response
+                .kvs
+                .iter_mut()
+                .for_each(|kv| kv.value = Bytes::new());
         }
-        answer
+        response
     }
 }
 
@@ -295,7 +298,7 @@ fn compares(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-fn put(work: &mut Work, request: &PutRequest) -> PutResponse {
+fn put(work: &mut Pending, request: &PutRequest) -> PutResponse {
     let old = work.state.get(&request.key).cloned();
     let kept = old.clone().unwrap_or_default();
     let new = KeyValue {
@@ -329,7 +332,7 @@ fn put(work: &mut Work, request: &PutRequest) -> PutResponse {
     }
 }
 
-fn delete(work: &mut Work, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+fn delete(work: &mut Pending, request: &DeleteRangeRequest) -> DeleteRangeResponse {
     let doomed = in_span(&work.state, &request.key, &request.range_end);
     for kv in &doomed {
         work.state.remove(&kv.key);

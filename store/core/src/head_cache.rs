@@ -21,31 +21,31 @@ const ENTRY_BYTES_USUAL: usize = 1024;
 
 /// A key's newest version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Newest {
+pub(crate) struct LatestVersion {
     pub(crate) modified: Revision,
     /// `None`: deleted by that revision.
     pub(crate) live: Option<Live>,
 }
 
 /// The cache, limited by bytes.
-pub(crate) struct Heads {
-    cache: Cache<Bytes, Newest, Size>,
+pub(crate) struct HeadCache {
+    cache: Cache<Bytes, LatestVersion, Size>,
 }
 
 #[derive(Clone)]
 struct Size;
 
-impl Weighter<Bytes, Newest> for Size {
-    fn weight(&self, key: &Bytes, head: &Newest) -> u64 {
+impl Weighter<Bytes, LatestVersion> for Size {
+    fn weight(&self, key: &Bytes, head: &LatestVersion) -> u64 {
         (ENTRY_BYTES + key.len() + value_len(head)) as u64
     }
 }
 
-fn value_len(head: &Newest) -> usize {
+fn value_len(head: &LatestVersion) -> usize {
     head.live.as_ref().map_or(0, |live| live.value.len())
 }
 
-impl Heads {
+impl HeadCache {
     /// Keeps up to about `bytes`.
     pub(crate) fn new(bytes: usize) -> Self {
         let options = OptionsBuilder::new()
@@ -64,12 +64,12 @@ impl Heads {
     }
 
     /// The newest version of a key, if it is known and not newer than `at`.
-    pub(crate) fn get(&self, key: &[u8], at: Revision) -> Option<Newest> {
+    pub(crate) fn get(&self, key: &[u8], at: Revision) -> Option<LatestVersion> {
         self.cache.get(key).filter(|head| head.modified <= at)
     }
 
     /// Records `head` as the key's latest version. Only the writer calls this.
-    pub(crate) fn set(&self, key: &Bytes, head: Newest) {
+    pub(crate) fn set(&self, key: &Bytes, head: LatestVersion) {
         if value_len(&head) > VALUE_BYTES_MAX {
             self.cache.remove(key.as_ref());
             return;
@@ -79,7 +79,7 @@ impl Heads {
             value: Bytes::copy_from_slice(&live.value),
             ..live
         });
-        let head = Newest { live, ..head };
+        let head = LatestVersion { live, ..head };
         self.cache.insert(Bytes::copy_from_slice(key), head);
     }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use crate::ids::LeaseId;
 
-    fn head(modified: i64, len: usize) -> Newest {
+    fn head(modified: i64, len: usize) -> LatestVersion {
         let modified = Revision::new(modified);
         let live = Live {
             modified,
@@ -103,7 +103,7 @@ mod tests {
             lease: LeaseId::NONE,
             value: vec![0; len].into(),
         };
-        Newest {
+        LatestVersion {
             modified,
             live: Some(live),
         }
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_version_newer_than_the_read_is_a_miss() {
-        let heads = Heads::new(1 << 20);
+        let heads = HeadCache::new(1 << 20);
         let key = Bytes::from_static(b"k");
         heads.set(&key, head(7, 1));
         assert_eq!(heads.get(b"k", Revision::new(6)), None);
@@ -122,13 +122,13 @@ mod tests {
 
     #[test]
     fn an_oversized_value_evicts_the_previous_version() {
-        let heads = Heads::new(1 << 20);
+        let heads = HeadCache::new(1 << 20);
         let key = Bytes::from_static(b"k");
         heads.set(&key, head(1, 1));
         heads.set(&key, head(2, VALUE_BYTES_MAX + 1));
         assert_eq!(heads.get(b"k", Revision::new(2)), None);
         // Larger than what one shard may hold, but not by itself too large.
-        let small = Heads::new(SHARDS * 1024);
+        let small = HeadCache::new(SHARDS * 1024);
         small.set(&key, head(3, 1));
         small.set(&key, head(4, 8 << 10));
         assert!(

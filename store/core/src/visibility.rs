@@ -10,7 +10,7 @@ use crate::{
 
 /// Must be fed all rows of `Keyspace::Key`, in order.
 #[derive(Debug)]
-pub(crate) struct Reach {
+pub(crate) struct Visibility {
     compacted: Revision,
     at: Revision,
     /// The row prefix of the previous key.
@@ -19,7 +19,7 @@ pub(crate) struct Reach {
     below: bool,
 }
 
-impl Reach {
+impl Visibility {
     /// For reads between `compacted` and `at`.
     pub(crate) fn new(compacted: Revision, at: Revision) -> Self {
         Self {
@@ -40,12 +40,12 @@ impl Reach {
         }
         // Up to the compacted revision only the newest version is visible, and a tombstone only at exactly that
         // revision.
-        let in_reach = revision > self.compacted
+        let is_visible = revision > self.compacted
             || (!self.below && (!Record::is_tombstone(value) || revision == self.compacted));
         if revision > self.at {
             return Ok(None);
         }
         self.below |= revision <= self.compacted;
-        Ok(in_reach.then_some(revision))
+        Ok(is_visible.then_some(revision))
     }
 }

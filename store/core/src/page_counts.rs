@@ -14,22 +14,22 @@ use crate::{ids::Revision, span::Span};
 const LISTS_MAX: usize = 1024;
 
 /// The remainder of a range at a revision.
-type Rest = (Revision, Span);
+type Remainder = (Revision, Span);
 
 /// The number of keys that remain after recently served pages.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct PageCounts {
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    counts: HashMap<Rest, i64>,
+    counts: HashMap<Remainder, i64>,
     /// Oldest first.
-    order: VecDeque<Rest>,
+    order: VecDeque<Remainder>,
 }
 
-impl Counts {
+impl PageCounts {
     /// The number of live keys of a span at a revision, if a page ended just before it.
     pub(crate) fn get(&self, at: Revision, span: &Span) -> Option<i64> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -37,7 +37,7 @@ impl Counts {
     }
 
     /// Records how many live keys of a span follow `last`.
-    pub(crate) fn note(&self, at: Revision, span: &Span, last: &[u8], count: i64) {
+    pub(crate) fn record(&self, at: Revision, span: &Span, last: &[u8], count: i64) {
         let Span::Range { end, .. } = span else {
             return;
         };
