@@ -1,4 +1,4 @@
-//! Backups of a running cluster: to a folder and to a bucket, sealed, read back, kept and restored.
+//! Backups of a running cluster to a directory and to S3: encryption, verification, retention and restore.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -123,7 +123,7 @@ async fn a_sealed_backup_is_verified_and_becomes_clusters_of_one_three_and_five(
 async fn a_cluster_with_users_asks_for_a_password() {
     let mut old = Cluster::configure(1);
     let url = format!("http://127.0.0.1:{}", free_port());
-    // Shorter than the whole takes: each request needs a token of its own.
+    // Shorter than the backup takes, so each request needs a new token.
     old.configs[0].auth_token_ttl = 1;
     old.configs[0].bcrypt_cost = 4;
     old.configs[0].listen_client_urls = vec![url.clone()];
@@ -154,7 +154,7 @@ async fn a_cluster_with_users_asks_for_a_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_with_a_backup_is_said_and_nothing_is_restored_from_it() {
+async fn an_invalid_backup_is_reported_and_not_restored() {
     let (mut old, source) = start(1).await;
     put(old.member(0), "k", b"v").await;
     let dir = tempfile::tempdir().expect("temp dir");
@@ -195,7 +195,7 @@ async fn what_is_wrong_with_a_backup_is_said_and_nothing_is_restored_from_it() {
     assert!(said.contains("not a backup"), "{said}");
     let mut bolt = vec![0; 4096];
     bolt[16..20].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
-    // Such a file is restored when it is whole, and is no backup of ours even then.
+    // An intact etcd snapshot can be restored, but does not verify as a backup of ours.
     let (restored, verified) = attempt(&bolt, &secret).await;
     assert!(restored.contains("does not end with a hash"), "{restored}");
     assert!(verified.contains("not a backup"), "{verified}");
@@ -211,7 +211,7 @@ async fn what_is_wrong_with_a_backup_is_said_and_nothing_is_restored_from_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bucket_keeps_backups_as_a_folder_does() {
+async fn a_bucket_keeps_backups_as_a_directory_does() {
     let (mut old, source) = start(1).await;
     put(old.member(0), "k", b"v").await;
     let scratch = tempfile::tempdir().expect("temp dir");
@@ -267,9 +267,9 @@ async fn a_bucket_keeps_backups_as_a_folder_does() {
     new.stop_all().await;
 }
 
-/// Like a MinIO of one's own: its certificate is of an authority that no system knows.
+/// Like a self-hosted MinIO, whose CA is not in the system's trust store.
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_go_over_tls_to_a_bucket_whose_authority_is_named() {
+async fn backups_reach_a_bucket_over_tls_with_a_custom_ca() {
     let (mut old, source) = start(1).await;
     put(old.member(0), "k", b"v").await;
     let scratch = tempfile::tempdir().expect("temp dir");
@@ -288,7 +288,7 @@ async fn backups_go_over_tls_to_a_bucket_whose_authority_is_named() {
     let stranger = Authority::create("another").expect("authority");
     let other = scratch.path().join("another.crt");
     std::fs::write(&other, stranger.cert_pem()).expect("written");
-    // What is wrong with a certificate stays wrong: nobody is kept waiting.
+    // Certificate errors are permanent, so they must not be retried.
     let began = Instant::now();
     let refusals = [
         (bucket.trusting(Some(other)).location(), "certificate"),
@@ -325,7 +325,7 @@ async fn backups_go_over_tls_to_a_bucket_whose_authority_is_named() {
 }
 
 #[test]
-fn authorities_that_cannot_be_read_are_named() {
+fn an_unreadable_ca_file_is_reported() {
     let dir = tempfile::tempdir().expect("temp dir");
     let file = dir.path().join("ca.crt");
     let refused = |text: Option<&str>| {
@@ -373,7 +373,7 @@ async fn a_large_backup_goes_to_a_bucket_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_does_not_read_back_is_none() {
+async fn a_backup_fails_if_it_does_not_read_back() {
     let (mut old, source) = start(1).await;
     put(old.member(0), "k", b"v").await;
     let scratch = tempfile::tempdir().expect("temp dir");
@@ -396,7 +396,7 @@ async fn a_backup_that_does_not_read_back_is_none() {
     assert!(nobody.contains("no member answers"), "{nobody}");
 }
 
-/// traps.md: a snapshot that leaves out a keyspace, and "latest" by name.
+/// Guards against two common backup bugs: omitting a keyspace, and choosing the latest backup by name.
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_and_their_keys_come_back_and_watchers_start_over() {
     let (mut old, source) = start(1).await;

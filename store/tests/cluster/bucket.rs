@@ -1,7 +1,6 @@
-//! A small server of S3's protocol in this process, which checks every signature with code of its own.
+//! An in-process S3 server for the calls that backups use. It verifies signatures with its own code.
 //!
-//! Only what backups use. Invariant: a request that S3 would refuse is refused here: wrong signature, wrong hash of the
-//! body, parts out of order, unknown uploads.
+//! Invariant: it rejects what S3 would: a wrong signature or body hash, parts out of order, unknown uploads.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -49,9 +48,9 @@ pub(crate) struct State {
 pub(crate) struct Bucket {
     pub(crate) state: Arc<Mutex<State>>,
     port: u16,
-    /// Whoever connects must shake hands first.
+    /// If set, connections must use TLS.
     tls: Option<TlsAcceptor>,
-    /// The authority that its clients trust.
+    /// The CA that its clients trust.
     ca_file: Option<PathBuf>,
 }
 
@@ -60,7 +59,7 @@ impl Bucket {
         Self::serve_on(None).await
     }
 
-    /// Over TLS, with a certificate for the host that it runs on, of an authority of its own. The files are in `dir`.
+    /// Starts with TLS and a certificate for this host from the given CA. The files go to `dir`.
     pub(crate) async fn start_tls(authority: &Authority, dir: &Path) -> Bucket {
         let request = CertRequest {
             common_name: "bucket".to_owned(),
@@ -84,7 +83,7 @@ impl Bucket {
         bucket.trusting(Some(files.ca))
     }
 
-    /// The same bucket for clients that trust another authority; none: those of the system.
+    /// The same bucket for clients that trust another CA; `None` means the system's trust store.
     pub(crate) fn trusting(&self, ca_file: Option<PathBuf>) -> Bucket {
         Bucket {
             ca_file,
@@ -107,7 +106,7 @@ impl Bucket {
                 spawn("bucket-connection", TaskKind::Connection, async move {
                     match &bucket.tls {
                         None => bucket.clone().converse(stream).await,
-                        // Who does not trust it has hung up.
+                        // A client that does not trust the certificate aborts the handshake.
                         Some(tls) => match tls.accept(stream).await {
                             Ok(stream) => bucket.clone().converse(stream).await,
                             Err(_) => bucket.state.lock().failed_handshakes += 1,
@@ -124,7 +123,7 @@ impl Bucket {
             let bucket = self.clone();
             async move { Ok::<_, Infallible>(bucket.answer(request).await) }
         });
-        // How a connection ends is the client's business.
+        // The client reports connection errors.
         let _ = hyper::server::conn::http1::Builder::new()
             .serve_connection(TokioIo::new(stream), service)
             .await;
@@ -135,7 +134,7 @@ impl Bucket {
         self.location_at(&format!("{scheme}://127.0.0.1:{}", self.port), secret)
     }
 
-    /// Reached by another name than its own.
+    /// The bucket, addressed by another host name.
     pub(crate) fn location_by_name(&self, host: &str) -> Location {
         self.location_at(&format!("https://{host}:{}", self.port), SECRET)
     }

@@ -1,6 +1,6 @@
-//! Compaction by itself on members that run, over a change of leader.
+//! Auto-compaction in a running cluster, across a leader change. The policy itself is tested in the core.
 //!
-//! Not how far it goes (`core`, `compactor.rs`). Invariant: what is younger than the retention is never given up.
+//! Invariant: history within the retention is never compacted.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tonic::Code;
 use super::harness::{Cluster, Running, put, wait_for};
 
 const COMPACTED: &str = "etcd_debugging_mvcc_compact_revision";
-/// The shortest time that is looked at as often as it takes.
+/// A retention that is short, but above the compactor's minimum check interval.
 const AGE: Duration = Duration::from_secs(2);
 
-/// What a read of the past answers.
+/// The status code of a read at a past revision.
 async fn read_at(member: &Running, revision: i64) -> Code {
     let request = RangeRequest {
         key: "k".into(),
@@ -25,19 +25,20 @@ async fn read_at(member: &Running, revision: i64) -> Code {
     answer.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
-/// 0 of a member that is starting.
+/// The compacted revision; 0 while the member is starting.
 async fn compacted(member: &Running) -> i64 {
     let revision = member.metric(COMPACTED).await.unwrap_or(0);
     i64::try_from(revision).expect("a revision")
 }
 
-/// Another member than the one that leads; that one is stopped.
+/// Stops the leader and returns another member.
 async fn depose(cluster: &mut Cluster, leader: usize) -> usize {
     cluster.stop(leader).await;
     cluster.leader().await
 }
 
-/// Writes on until all running members have compacted beyond a revision, and holds each look against the age of what is gone.
+/// Writes until all running members have compacted past a revision, checking the age of the compacted history on each
+/// poll.
 async fn write_until_compacted(
     cluster: &Cluster,
     by: usize,
@@ -50,7 +51,7 @@ async fn write_until_compacted(
         let mut all = true;
         for member in cluster.members.values() {
             let compacted = compacted(member).await;
-            // The last that was written no later than it: acknowledged after it was written, so no older than it seems.
+            // The last write up to the compacted revision. Its timestamp is that of its acknowledgement.
             let gone = written.iter().rfind(|(revision, _)| *revision <= compacted);
             if let Some((revision, at)) = gone {
                 assert!(
@@ -67,7 +68,7 @@ async fn write_until_compacted(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_goes_by_age_over_a_change_of_leader() {
+async fn compaction_by_age_continues_after_a_leader_change() {
     let mut cluster = Cluster::configure(3);
     for config in &mut cluster.configs {
         config.auto_compaction_retention = format!("{}s", AGE.as_secs());
@@ -84,7 +85,7 @@ async fn history_goes_by_age_over_a_change_of_leader() {
         read_at(cluster.member(next), newest - 1).await,
         Code::OutOfRange
     );
-    // Who was away learns of it from the log.
+    // The restarted member learns of the compaction from the log.
     cluster.start(leader).await;
     wait_for("the compaction at the member that was away", async || {
         (compacted(cluster.member(leader)).await > newest).then_some(())
@@ -94,7 +95,7 @@ async fn history_goes_by_age_over_a_change_of_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_goes_by_number_over_a_change_of_leader() {
+async fn compaction_by_revision_count_continues_after_a_leader_change() {
     const KEPT: i64 = 50;
     let mut cluster = Cluster::configure(3);
     for config in &mut cluster.configs {

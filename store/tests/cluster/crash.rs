@@ -1,4 +1,4 @@
-//! SIGKILL: what was acknowledged stays, no revision is given twice, and writes go on soon.
+//! SIGKILL: acknowledged writes survive, no revision is reused, and writes resume quickly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 
 const WRITERS: usize = 8;
-/// The promise is 1.5 s on a machine of its own; tests share theirs with compilers.
+/// The target is 1.5 s on a dedicated machine; tests share theirs with compilers.
 const RESUME_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Acknowledged {
@@ -26,7 +26,7 @@ pub(crate) struct Acknowledged {
     pub(crate) at: Instant,
 }
 
-/// Writers that go on through failures, each key written once, so that an unknown outcome spoils nothing.
+/// Writers that continue through failures. Each key is written once, so an unknown outcome is harmless.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     writers: Vec<JoinHandle<()>>,

@@ -1,7 +1,7 @@
-//! Networks that are cut under real processes and load, in both directions and in one.
+//! Symmetric and one-way network partitions between real processes under load. The simulation covers more patterns.
 //!
-//! The simulation cuts more, and more strangely; here the connections are those of the system. Invariant: as with kills:
-//! operations are linearizable, nothing acknowledged is lost, no revision is used twice, watchers see one history.
+//! Invariant: operations are linearizable, no acknowledged write is lost, no revision is reused, and all watchers see
+//! the same history.
 
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,11 @@ use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 use super::wires::Cut;
 
-/// From a cut to another leader: the others wait for two election timeouts at most, as long as nothing comes that puts it
-/// off, then they vote; the rest is for a busy machine.
+/// Time limit from a partition to a new leader: up to two election timeouts, the election, and slack for a busy
+/// machine.
 const TAKEN_OVER_MAX: Duration = Duration::from_secs(10);
 
-/// Whom a member takes for the leader; 0 for nobody.
+/// The leader's ID according to a member; 0 if it knows none.
 async fn leader_seen_by(processes: &Processes, member: usize) -> Option<u64> {
     let mut maintenance = MaintenanceClient::new(processes.channel(member));
     let status = maintenance.status(etcd::StatusRequest {});
@@ -81,16 +81,16 @@ async fn cut_under_load(how: Cut) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_are_cut_off_lose_nothing_and_hold_nobody_up() {
+async fn a_full_partition_neither_loses_nor_blocks_writes() {
     cut_under_load(Cut::Off).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_hear_nobody_lose_nothing_and_hold_nobody_up() {
+async fn an_inbound_partition_neither_loses_nor_blocks_writes() {
     cut_under_load(Cut::Deaf).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_nobody_hears_lose_nothing_and_hold_nobody_up() {
+async fn an_outbound_partition_neither_loses_nor_blocks_writes() {
     cut_under_load(Cut::Mute).await;
 }

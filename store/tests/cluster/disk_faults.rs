@@ -1,8 +1,8 @@
-//! Slow, silent and failing disks under real processes, each under load: one of three members lives on a disk that does as it
-//! is told. Needs root and `/dev/fuse`.
+//! Slow, hanging and failing disks: one of three member processes runs on a `FaultyDisk`, under load. Needs root and
+//! `/dev/fuse`.
 //!
-//! Not lost power in all its forms (the simulation) and not full disks (`disk_full`). Invariant: whatever the disk does,
-//! operations are linearizable, nothing acknowledged is lost, no revision is used twice, and watchers see one history.
+//! The simulation covers power loss in depth, and `disk_full` full disks. Invariant: operations are linearizable, no
+//! acknowledged write is lost, no revision is reused, and all watchers see the same history.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -21,10 +21,10 @@ use super::process::Processes;
 
 /// The member on the disk with faults.
 pub(super) const FAULTY: usize = 0;
-/// Without a write. Elections fit in; these tests share two cores with their members, and with compilers.
+/// The longest allowed gap between writes. It allows for elections on a busy two-core machine.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// From the moment a leader's disk falls silent to writes at the next leader: four election timeouts of patience, which are
-/// 2.4 s, an election, and as much again for a busy machine.
+/// Time limit from a hang of the leader's disk to writes at a new leader: four election timeouts (2.4 s) to detect it,
+/// an election, and as much again for a busy machine.
 const TAKEN_OVER_MAX: Duration = Duration::from_secs(8);
 
 const fn millis(millis: u64) -> Duration {
@@ -41,7 +41,7 @@ pub(super) fn start(args: &[&str]) -> (FaultyDisk, Processes) {
     (disk.into_inner().expect("mounted"), processes)
 }
 
-/// Has a member lead.
+/// Makes a member the leader.
 async fn lead(processes: &Processes, member: usize) {
     let id = processes.member_id(member).await;
     wait_for("it to lead", async || {
@@ -57,14 +57,14 @@ async fn lead(processes: &Processes, member: usize) {
     .await;
 }
 
-/// Whom a member takes for the leader; 0 for nobody.
+/// The leader's ID according to a member; 0 if it knows none.
 async fn leader_seen_by(processes: &Processes, member: usize) -> Option<u64> {
     let mut maintenance = MaintenanceClient::new(processes.channel(member));
     let status = timeout(millis(1_000), maintenance.status(etcd::StatusRequest {}));
     Some(status.await.ok()?.ok()?.into_inner().leader)
 }
 
-/// Puts until it is acknowledged, which may well be twice.
+/// Retries a put until it is acknowledged, so it may be applied twice.
 async fn put(processes: &Processes, member: usize, key: &str, value: &[u8]) -> i64 {
     wait_for("an acknowledged put", async || {
         let call = try_put(processes.kv(member), key, value);
@@ -105,7 +105,7 @@ pub(super) async fn joins_in(processes: &Processes, member: usize) {
 
 /// Three members under load, through which everything is checked in the end.
 struct Trial {
-    // First: what hangs is freed before processes are killed.
+    // Dropped first, so that hung operations are released before the processes are killed.
     disk: FaultyDisk,
     processes: Processes,
     followers: Followers,
@@ -133,12 +133,12 @@ impl Trial {
         trial
     }
 
-    /// Waits for so many more writes; gives the longest time without one.
+    /// Waits for `count` more writes and returns the longest gap between them.
     async fn writes(&mut self, count: usize) -> Duration {
         let mut last = Instant::now();
         let mut pause = Duration::ZERO;
         for entry in self.load.until(count).await {
-            // Those that were acknowledged before count for nothing.
+            // Writes that were acknowledged earlier add no gap.
             pause = pause.max(entry.at.saturating_duration_since(last));
             last = last.max(entry.at);
             self.acknowledged.push(entry);
@@ -146,7 +146,7 @@ impl Trial {
         pause
     }
 
-    /// Makes the disk well, and checks everything.
+    /// Clears the disk's faults and checks all invariants.
     async fn finish(mut self) {
         self.disk.heal();
         self.acknowledged.extend(self.load.finish().await);
@@ -160,7 +160,7 @@ impl Trial {
     }
 }
 
-/// Puts one after another: what half of them take at most, and the longest.
+/// Runs sequential puts and returns their median and maximum latency.
 async fn probe(processes: &Processes, member: usize) -> (Duration, Duration) {
     let mut took = Vec::new();
     for number in 0..40 {
@@ -173,7 +173,7 @@ async fn probe(processes: &Processes, member: usize) -> (Duration, Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_syncs_of_a_follower_hold_nobody_up() {
+async fn slow_syncs_of_a_follower_do_not_delay_writes() {
     let mut trial = Trial::start(&[], 1).await;
     let slow = millis(500);
     trial.disk.make(Operation::Sync, InjectedFault::Slow(slow));
@@ -190,7 +190,7 @@ async fn slow_syncs_of_a_follower_hold_nobody_up() {
     trial.finish().await;
 }
 
-/// Syncs of the log at a member: those that took longer than a quarter of a second.
+/// The number of a member's WAL syncs that took more than about 250 ms.
 async fn slow_syncs(processes: &Processes, member: usize) -> Option<u64> {
     let text = metrics(processes.client_ports[member]).await?;
     let name = "etcd_disk_wal_fsync_duration_seconds_";
@@ -204,7 +204,7 @@ async fn slow_syncs(processes: &Processes, member: usize) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_syncs_of_the_leader_are_told_and_hold_nobody_up() {
+async fn slow_syncs_of_the_leader_are_reported_and_do_not_delay_writes() {
     let mut trial = Trial::start(&[], FAULTY).await;
     trial
         .disk
@@ -225,7 +225,7 @@ async fn slow_syncs_of_the_leader_are_told_and_hold_nobody_up() {
     let pause = trial.writes(300).await;
     eprintln!("longest pause beside syncs of 1.1 s: {pause:?}");
     assert!(pause < PAUSE_MAX, "no write for {pause:?}");
-    // A leader that synced first, and only then told the others, would take as long for each.
+    // If the leader synced before replicating, every put would take as long as its sync.
     let (half, longest) = probe(&trial.processes, 1).await;
     eprintln!("puts beside a slow leader: {half:?}, {longest:?}");
     assert!(half < millis(1_100) / 2, "puts take {half:?}");
@@ -237,7 +237,7 @@ async fn slow_syncs_of_the_leader_are_told_and_hold_nobody_up() {
     trial.finish().await;
 }
 
-/// One sync is for all that wait for it (an entry of the record of others' faults: one for each entry).
+/// Group commit. One sync per entry is a known bug in other stores.
 #[tokio::test(flavor = "multi_thread")]
 async fn puts_that_wait_together_share_a_sync() {
     const CLIENTS: usize = 32;
@@ -264,7 +264,7 @@ async fn puts_that_wait_together_share_a_sync() {
     disk.heal();
 }
 
-/// A read has to know who leads, and nothing of what is being written (an entry of the record of others' faults).
+/// A read only has to confirm the leader. Waiting for pending writes is a known bug in other stores.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_linearizable_read_does_not_wait_behind_a_sync() {
     let trial = Trial::start(&[], FAULTY).await;
@@ -288,8 +288,8 @@ async fn a_linearizable_read_does_not_wait_behind_a_sync() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_hangs_kept_its_lead_and_nobody_could_write() {
-    // Tables that can take little without the disk.
+async fn a_leader_whose_disk_hangs_is_replaced() {
+    // A small memtable, so that the tables soon need the disk.
     let mut trial = Trial::start(&["--memtable-bytes=1048576"], FAULTY).await;
     let processes = &trial.processes;
     let silent = processes.member_id(FAULTY).await;
@@ -310,7 +310,7 @@ async fn a_leader_whose_disk_hangs_kept_its_lead_and_nobody_could_write() {
     let after = began.elapsed();
     eprintln!("writes at the next leader {after:?} after the disk fell silent");
     assert!(after < TAKEN_OVER_MAX, "it took {after:?}");
-    // The deposed leader may refuse or be silent; it may not answer from before.
+    // The deposed leader may fail or time out, but must not return stale data.
     if let Ok(found) = read(processes, FAULTY, "after", false).await {
         assert!(found.is_some(), "a stale read");
     }
@@ -343,7 +343,7 @@ async fn a_member_whose_disk_hangs_is_not_ready() {
     let hangs = try_put(member.kv(), "k", b"w");
     let hangs = timeout(millis(500), hangs).await;
     assert!(hangs.is_err(), "nobody has it on a disk: {hangs:?}");
-    wait_for("it to be told", async || {
+    wait_for("it to be reported", async || {
         let ready = member.admin("/readyz").await?;
         ready.contains("the WAL disk is stalled").then_some(())
     })
@@ -359,7 +359,7 @@ async fn a_member_whose_disk_hangs_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_cannot_write_its_log_ends_and_says_why() {
+async fn a_member_that_cannot_write_its_log_exits_with_the_cause() {
     let mut trial = Trial::start(&[], FAULTY).await;
     for operation in [Operation::Sync, Operation::Write] {
         let leader = trial.processes.leader().await;
@@ -406,7 +406,7 @@ async fn entries_read_after_a_failed_sync_are_made_durable() {
     assert!(!processes.ended(FAULTY).await);
     disk.heal();
     processes.spawn(FAULTY);
-    // Now it is committed, and what follows it acknowledged, on the word of the member that has restarted.
+    // The entry is now committed, and later ones acknowledged, relying on the restarted member's copy.
     let revision = put(&processes, 2, "acknowledged", b"v").await;
     processes.kill(FAULTY);
     processes.kill(2);
@@ -420,16 +420,16 @@ async fn entries_read_after_a_failed_sync_are_made_durable() {
     assert_eq!(found, Some(revision), "an acknowledged write is lost");
 }
 
-/// What a member has said since.
+/// A member's log output from the offset `since`.
 fn news(processes: &Processes, member: usize, since: usize) -> String {
     processes.said(member).split_off(since)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_read_is_said_and_never_taken_for_absent() {
+async fn read_errors_are_reported_and_never_treated_as_missing_keys() {
     let (disk, mut processes) = start(&["--block-cache-bytes=1"]);
     lead(&processes, 1).await;
-    // Enough for tables on the disk; opened anew, so that nothing of them is in memory.
+    // Write enough to flush tables, then reopen them so that nothing is cached.
     let mut load = Load::start(&processes, "load");
     let mut acknowledged = load.until(800).await;
     acknowledged.extend(load.finish().await);
@@ -454,7 +454,7 @@ async fn what_cannot_be_read_is_said_and_never_taken_for_absent() {
     assert!(refused > 0, "all came from memory");
     let said = news(&processes, FAULTY, since);
     assert!(said.contains("client request failed"), "{said}");
-    // What it must read to apply a write, it cannot do without.
+    // Applying these writes requires reading the tables.
     for entry in acknowledged.iter().take(20) {
         put(&processes, 1, &entry.key, b"anew").await;
     }

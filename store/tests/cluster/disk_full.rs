@@ -1,6 +1,6 @@
-//! A disk that is full: by the store's own puts, and by somebody else's files. Needs root, for a file system of its own.
+//! A disk filled by the store's puts or by other files. Needs root to mount a file system.
 //!
-//! Invariant: what was acknowledged is there afterwards, and freeing space is all that an operator does.
+//! Invariant: acknowledged writes survive, and freeing space is the only operator action needed.
 
 use std::ffi::CString;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ impl Disk {
         disk.f_bavail * disk.f_frsize
     }
 
-    /// Somebody else's file, which leaves `rest` bytes.
+    /// Creates an unrelated file that leaves `rest` bytes free.
     fn ballast(&self, rest: u64) -> PathBuf {
         let path = self.0.join("ballast");
         let file = std::fs::File::create(&path).expect("created");
@@ -106,7 +106,7 @@ async fn space_again(processes: &Processes) {
     .await;
 }
 
-/// Puts until the disk is near its end; reads go on.
+/// Puts until the disk is nearly full; reads must still work.
 async fn fill(processes: &Processes) {
     let mut filled = 0;
     let refused = loop {
@@ -132,7 +132,7 @@ async fn fill(processes: &Processes) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_stops_puts_alone_and_freeing_space_is_all_it_takes() {
+async fn a_full_disk_rejects_only_puts_until_space_is_freed() {
     let disks = std::cell::RefCell::new(Vec::new());
     let args = [
         RESERVE,
@@ -152,7 +152,7 @@ async fn a_full_disk_stops_puts_alone_and_freeing_space_is_all_it_takes() {
     free(&processes).await;
     space_again(&processes).await;
 
-    // By somebody else's files, below the reserve.
+    // Other files push the free space below the reserve.
     let ballast = disk.ballast(100 << 20);
     wait_for("the alarm", async || {
         (alarms(&processes).await == 1).then_some(())
@@ -169,7 +169,7 @@ async fn a_full_disk_stops_puts_alone_and_freeing_space_is_all_it_takes() {
     std::fs::remove_file(&ballast).expect("removed");
     space_again(&processes).await;
 
-    // To the last byte, over a restart.
+    // Completely full, across a restart.
     let ballast = disk.ballast(0);
     wait_for("the alarm", async || {
         (alarms(&processes).await == 1).then_some(())

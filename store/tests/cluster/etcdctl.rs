@@ -1,7 +1,7 @@
-//! Unmodified etcdctl, each version that the set-up has, against three members: every command that has a meaning here.
+//! Every applicable command of unmodified etcdctl, in each installed version, against three members. API details are
+//! tested in `tests/memory`.
 //!
-//! Not a test of etcdctl, nor of the API's fine points (those run on the memory replica). Invariant: an etcdctl that is
-//! missing fails the test; `xtask/setup/packages.sh test` and `xtask/setup/etcdctl.sh` provide them.
+//! A missing etcdctl fails the test; `xtask/setup/packages.sh test` and `xtask/setup/etcdctl.sh` install them.
 
 mod command;
 mod exchange;

@@ -1,8 +1,8 @@
-//! A disk that can be made slow, wrong or silent while it is in use: a file system in user space over a folder beneath.
+//! A FUSE file system over a backing directory, with injectable delays, errors and hangs. Needs root and `/dev/fuse`.
 //!
-//! Not a file system to rely on: only what the store and RocksDB ask of one, and nothing is kept between two operations but
-//! what a loss of power would take. Needs root and `/dev/fuse`. Invariant: what is not made worse goes to the folder
-//! beneath unchanged, synced where a sync was asked for; and no page is cached above, so that every read comes by here.
+//! It implements only what the store and RocksDB use, and tracks only what a power loss would discard. Invariant:
+//! without a fault, operations and syncs pass through unchanged; the page cache is bypassed, so every read arrives
+//! here.
 
 mod files;
 mod names;
@@ -21,7 +21,7 @@ use power::Power;
 use switches::Switches;
 pub(crate) use switches::{InjectedFault, Operation};
 
-/// As many operations can hang while others go on.
+/// FUSE threads; each hung operation occupies one.
 const THREADS: usize = 16;
 
 /// A file system, until it is dropped.
@@ -63,7 +63,7 @@ impl FaultyDisk {
         }
     }
 
-    /// Makes an operation worse, on all files, until `heal`.
+    /// Injects a fault into an operation on all files, until `heal`.
     pub(crate) fn make(&self, operation: Operation, trouble: InjectedFault) {
         self.make_within("", operation, trouble);
     }
@@ -85,7 +85,7 @@ impl FaultyDisk {
         }
     }
 
-    /// All is well from now on; what hung goes on.
+    /// Clears all faults and releases hung operations.
     pub(crate) fn heal(&self) {
         self.switches.clear();
     }
@@ -95,14 +95,13 @@ impl FaultyDisk {
         self.switches.asked(operation)
     }
 
-    /// How often an operation has failed for a trouble set here.
+    /// How often an operation failed because of an injected fault.
     pub(crate) fn failed(&self, operation: Operation) -> u64 {
         self.switches.failed(operation)
     }
 
-    /// The host loses power while no process has files open here: files go back to what was durable of them, and folders to the
-    /// names that they had when they were synced. A sync that failed made nothing durable, and what it should have written
-    /// counts as clean from then on, as in Linux: only writing it anew helps.
+    /// Simulates a power loss; no file may be open. Files and directories revert to their last synced state. As in
+    /// Linux, a failed sync marks its pages clean without making them durable, so only rewriting them helps.
     pub(crate) fn lose_power(&self) {
         self.power.lose();
         self.names.lose();
@@ -118,7 +117,7 @@ impl Drop for FaultyDisk {
 }
 
 #[test]
-fn a_disk_does_what_it_is_told() {
+fn injected_faults_take_effect() {
     use std::os::unix::fs::FileExt as _;
     use std::time::{Duration, Instant};
 
@@ -181,7 +180,7 @@ fn a_disk_does_what_it_is_told() {
 }
 
 #[test]
-fn names_that_were_not_synced_go_with_the_power() {
+fn unsynced_directory_entries_are_lost_on_power_loss() {
     let parent = tempfile::tempdir().expect("temp dir");
     let disk = FaultyDisk::mount(&parent.path().join("disk"));
     let at = |name: &str| disk.at.join(name);
@@ -201,7 +200,7 @@ fn names_that_were_not_synced_go_with_the_power() {
     }
     write("note");
     sync("");
-    // A folder that was moved and synced, and one that was not; a file replaced, and a folder removed with what it had.
+    // A directory that was moved and synced, and one that was not; a file replaced, and a directory removed with what it had.
     std::fs::rename(at("new"), at("old/in")).expect("moved");
     sync("old");
     std::fs::rename(at("old/in"), at("kept/in")).expect("moved");
@@ -216,7 +215,7 @@ fn names_that_were_not_synced_go_with_the_power() {
     assert_eq!(found("old/in/file").as_deref(), Some("new/file"));
     assert_eq!(found("note").as_deref(), Some("note"));
     assert_eq!((found("note.new"), found("kept/in/file")), (None, None));
-    // What is gone for good takes with it what is to be remembered of it.
+    // A durable removal also discards the undo records inside the directory.
     std::fs::remove_dir_all(at("old")).expect("removed");
     sync("");
     disk.lose_power();

@@ -25,11 +25,11 @@ const TTL: i64 = 4_000;
 pub(crate) struct Etcd {
     pub(crate) url: String,
     channel: Channel,
-    /// Ends with the test.
+    /// Killed on drop.
     _process: tokio::process::Child,
 }
 
-/// A member alone, on a folder that may have a state.
+/// A member alone, on a directory that may have a state.
 pub(crate) async fn start(dir: &Path) -> Etcd {
     let (client, peer) = (free_port(), free_port());
     let url = |port: u16| format!("http://127.0.0.1:{port}");
@@ -55,7 +55,7 @@ pub(crate) async fn start(dir: &Path) -> Etcd {
             .ok()?
         {
             Ok(_) => Some(()),
-            // It has users, and wants to know who asks.
+            // With auth enabled, an unauthenticated request fails this way.
             Err(status) => (status.code() == tonic::Code::InvalidArgument).then_some(()),
         }
     })
@@ -228,7 +228,7 @@ async fn a_snapshot_of_etcd_becomes_a_cluster_of_three() {
             expected_events
         );
     }
-    // The lease has its time and holds what hung on it, and nothing else.
+    // The lease keeps its TTL and exactly its attached keys.
     let channel = cluster.member(0).channel.clone();
     let mut leases = LeaseClient::new(channel.clone());
     let ask = etcd::LeaseTimeToLiveRequest {

@@ -1,4 +1,4 @@
-//! Members in this process: starting, stopping, asking them things.
+//! In-process members: starting, stopping and querying them.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 
 /// Far beyond what anything here takes on a busy machine; only a hang reaches it.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-/// Between two looks at a condition.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Waits until `look` finds something.
@@ -37,8 +37,7 @@ pub(crate) async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Optio
     }
 }
 
-/// Below the ports that the kernel gives to connections: one of those may be taken by any client in this process while the
-/// member that listens on it is down.
+/// Below the ephemeral port range, where a client could take a member's port while the member is down.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
 /// A port that was free a moment ago, and that nobody else here gets. Other runs of these tests begin elsewhere.
@@ -84,7 +83,7 @@ impl Running {
         let task = spawn("member", TaskKind::Background, async move {
             let result = store.run(stop).await;
             if let Err(error) = &result {
-                // Otherwise seen only when the member is stopped, after the test has waited in vain.
+                // Print it now; otherwise it would show only after the test has timed out.
                 eprintln!("a member ended: {error}");
             }
             result
@@ -115,7 +114,7 @@ impl Running {
         String::from_utf8(text.to_vec()).ok()
     }
 
-    /// A number that the member shows to its operators.
+    /// The value of one of the member's metrics.
     pub(crate) async fn metric(&self, name: &str) -> Option<u64> {
         let text = self.admin("/metrics").await?;
         let line = text
@@ -208,7 +207,7 @@ impl Cluster {
         self.configs[i].data_dir.clone()
     }
 
-    /// The member that all running members take for the leader.
+    /// The leader that all running members agree on.
     pub(crate) async fn leader(&self) -> usize {
         wait_for("a leader that all agree on", async || {
             let mut leaders = BTreeMap::new();

@@ -1,8 +1,8 @@
-//! Watchers that stay through every fault, one at each member, and what they saw compared with what is stored.
+//! One watcher per member that persists through all faults; their events are compared with the stored history. `crash`
+//! checks acknowledgements.
 //!
-//! Not a check of what was acknowledged; that is `crash`. Invariant: whatever a watcher was shown stays history for ever:
-//! the same revision with the same changes on every member, without gaps, nothing twice, and the changes of one revision
-//! together.
+//! Invariant: a delivered event is permanent. Every member has the same changes per revision, without gaps or
+//! duplicates, and a revision is delivered atomically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,9 +22,9 @@ use tonic::transport::Channel;
 use super::harness::{DEADLINE, wait_for};
 use super::process::Processes;
 
-/// A store is at 1 when it is empty.
+/// The first write's revision; an empty store is at 1.
 const FIRST: i64 = 2;
-/// Before a member that is down is asked again.
+/// Delay before reconnecting to a member.
 const RETRY: Duration = Duration::from_millis(50);
 
 /// What a revision did with a key.
@@ -51,7 +51,7 @@ impl Change {
     }
 }
 
-/// Changes by revision, in the order in which watchers are told of them.
+/// Changes by revision, in delivery order.
 pub(crate) type History = BTreeMap<i64, Vec<Change>>;
 
 /// A watcher at each member.
@@ -73,8 +73,8 @@ impl Followers {
         Followers { until, tasks }
     }
 
-    /// Waits until they have seen everything, and compares: with each other, and with the history that every member
-    /// tells a watcher that comes now. Gives it.
+    /// Waits until the watchers have caught up. Compares their histories with each other and with a new watch at every
+    /// member, and returns the history.
     pub(crate) async fn finish(self, processes: &Processes) -> History {
         let now = revision(processes).await;
         self.until.send_replace(Some(now));
@@ -86,9 +86,9 @@ impl Followers {
         let (_late, until) = watch::channel(Some(now));
         for i in 0..processes.client_ports.len() {
             let replayed = timeout(DEADLINE, follow(processes.channel(i), until.clone())).await;
-            seen.push(replayed.expect("tells everything"));
+            seen.push(replayed.expect("a full replay"));
         }
-        // A write whose caller was given no answer may come to pass later than `now`, and some were shown it.
+        // An unacknowledged write may commit after `now`, and only some watchers have seen it.
         for history in &mut seen {
             history.split_off(&(now + 1));
         }
@@ -122,10 +122,10 @@ async fn revision(processes: &Processes) -> i64 {
     .await
 }
 
-/// Watches one member from the first revision on, over all its restarts, until the end that it is told.
+/// Watches one member from the first revision to `until`, across its restarts.
 async fn follow(channel: Channel, mut until: watch::Receiver<Option<i64>>) -> History {
     let mut seen = History::new();
-    // A restart loses what was not shown; it is asked for again.
+    // After a restart, resume from the last delivered revision.
     while follow_once(&channel, &mut seen, &mut until).await.is_err() {
         sleep(RETRY).await;
     }
@@ -168,7 +168,7 @@ async fn follow_once(
         };
         let answer = answer.ok_or_else(|| tonic::Status::unavailable("the stream has ended"))?;
         assert!(!answer.canceled, "{answer:?}");
-        // Whoever is shown a part of a transaction takes it for the whole.
+        // A revision must not be split across responses: clients would take the first part for the whole.
         let reported = last(seen);
         for event in answer.events {
             let kv = event.kv.expect("every event has a key");

@@ -73,7 +73,7 @@ async fn over(
     send(&mut connection, request, &headers, body).await;
     let mut answer = String::new();
     let read = timeout(DEADLINE, connection.read_to_string(&mut answer)).await;
-    // Over TLS the peer may go without a word.
+    // A TLS peer may close without close_notify.
     let _ = read.expect("an answer in time");
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
     let code = head
@@ -109,7 +109,7 @@ async fn call_as(port: u16, token: &str, path: &str, body: Value) -> (u16, Value
     };
     let request = format!("POST /v3/{path}");
     let (code, text) = ask(port, &request, &header, &body.to_string()).await;
-    // Of a stream the first line, among the sizes of chunks.
+    // For a stream, take the first JSON line and skip the chunk sizes.
     let mut values = text.lines().map(serde_json::from_str);
     let value = values.find_map(|value| value.ok().filter(Value::is_object));
     (code, value.unwrap_or(Value::String(text)))
@@ -147,7 +147,7 @@ async fn health_version_and_metrics_are_on_the_client_port() {
     );
     assert_eq!(plain(port, "/nothing").await.0, 404);
 
-    // An alarm makes it ill, unless it is excluded.
+    // An alarm makes the member unhealthy, unless it is excluded.
     let member = call(port, "maintenance/status", json!({})).await.1["header"]["member_id"].clone();
     let alarm = json!({"action": "ACTIVATE", "memberID": member, "alarm": "CORRUPT"});
     let other = json!({"action": "ACTIVATE", "memberID": "7", "alarm": "NOSPACE"});
@@ -165,7 +165,7 @@ async fn health_version_and_metrics_are_on_the_client_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_there_as_json() {
+async fn the_gateway_serves_keys() {
     let (mut cluster, port) = one().await;
     let (code, answer) = call(port, "kv/put", json!({"key": b64("k"), "value": b64("v1")})).await;
     assert_eq!(code, 200, "{answer}");
@@ -211,7 +211,7 @@ async fn keys_are_there_as_json() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_members_and_maintenance_are_there_as_json() {
+async fn the_gateway_serves_leases_members_and_maintenance() {
     let (mut cluster, port) = one().await;
     let answer = call(port, "lease/grant", json!({"TTL": 60, "ID": "77"}))
         .await
@@ -310,7 +310,7 @@ async fn a_watch_is_a_stream_of_lines() {
     let mut results = async || loop {
         let line = timeout(DEADLINE, lines.next_line()).await.expect("in time");
         let line = line.expect("readable").expect("it goes on");
-        // Between them are the head and the sizes of chunks.
+        // Skip the headers and chunk sizes.
         if let Ok(Value::Object(answer)) = serde_json::from_str::<Value>(&line) {
             return answer["result"].clone();
         }
@@ -358,14 +358,14 @@ async fn tokens_come_in_the_authorization_header() {
     assert_eq!(call_as(port, &token, "kv/put", key.clone()).await.0, 200);
     let status = call_as(port, &token, "auth/status", json!({})).await.1;
     assert_eq!(status["enabled"], true, "{status}");
-    // Health asks nobody who it is.
+    // Health checks need no authentication.
     assert_eq!(plain(port, "/health").await.0, 200);
     assert_eq!(plain(port, "/readyz").await.0, 200);
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn http_2_and_tls_carry_it_too() {
+async fn the_gateway_works_over_http2_and_tls() {
     let (mut cluster, port) = one().await;
     let client = Client::builder(TokioExecutor::new())
         .http2_only(true)
@@ -427,9 +427,9 @@ async fn http_2_and_tls_carry_it_too() {
     cluster.stop_all().await;
 }
 
-/// Regression: the client was never told that the parts of a long message had been read, and waited for ever with the rest.
+/// Regression: the server sent no WINDOW_UPDATE for a partly received message, so the client blocked forever.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_longer_than_the_window_never_came() {
+async fn a_message_larger_than_the_flow_control_window_is_received() {
     let (cluster, _) = one().await;
     let value = vec![7; 1_400_000];
     let puts = (0..4).map(|number| {
@@ -459,17 +459,17 @@ async fn a_message_longer_than_the_window_never_came() {
 }
 
 const TRIES: usize = 8;
-/// The port speaks HTTP/1.1 too, so that what begins like neither is answered as that, and not cut.
+/// The port also serves HTTP/1.1, so an invalid preface gets an HTTP/1.1 error response.
 const EXCEPTED: &str = " 2: Sends invalid connection preface";
 
-/// What the judge does not like about a port.
+/// The h2spec cases that fail on a port.
 async fn faults(port: u16) -> BTreeSet<String> {
     let port = port.to_string();
     let mut command = tokio::process::Command::new("h2spec");
     command.args(["-h", "127.0.0.1", "-p", &port, "-P", "/v3/kv/range"]);
-    let judged = timeout(DEADLINE, command.kill_on_drop(true).output()).await;
-    let judged = judged.expect("in time").expect("h2spec runs");
-    let said = String::from_utf8_lossy(&judged.stdout);
+    let output = timeout(DEADLINE, command.kill_on_drop(true).output()).await;
+    let output = output.expect("in time").expect("h2spec runs");
+    let said = String::from_utf8_lossy(&output.stdout);
     let (_, summary) = said.split_once("Failures:").expect("a summary");
     assert!(summary.contains("145 tests"), "{summary}");
     assert!(summary.contains(" 0 skipped"), "{summary}");
@@ -479,11 +479,11 @@ async fn faults(port: u16) -> BTreeSet<String> {
     failures.filter_map(first_line).collect()
 }
 
-/// The judge takes it for granted that a request is not answered before a later frame breaks a rule, which on a busy machine is not so.
-/// A fault is what it finds each time.
+/// h2spec assumes that no response arrives before its later, invalid frame is processed, which is racy on a busy
+/// machine. Only a case that fails every time counts.
 #[tokio::test(flavor = "multi_thread")]
-async fn http2_is_spoken_as_the_specification_has_it() {
-    // So that the judge need not send thousands of requests before any is answered.
+async fn the_client_port_passes_h2spec() {
+    // A low limit, so that h2spec does not need thousands of requests to exceed it.
     let (cluster, port) = one_with(|config| config.max_concurrent_streams = 4).await;
     let mut always = faults(port).await;
     for _ in 0..TRIES {
@@ -498,7 +498,7 @@ async fn http2_is_spoken_as_the_specification_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locks_and_elections_are_there_as_json() {
+async fn the_gateway_serves_locks_and_elections() {
     let (mut cluster, port) = one().await;
     let grant = json!({"ID": "10", "TTL": "60"});
     assert_eq!(call(port, "lease/grant", grant).await.0, 200);

@@ -13,7 +13,7 @@ fn client(cluster: &Cluster, i: usize) -> LeaseClient<Channel> {
     LeaseClient::new(cluster.member(i).channel.clone())
 }
 
-/// Seconds left, as member `i` tells.
+/// The remaining TTL in seconds, according to member `i`.
 async fn left(cluster: &Cluster, i: usize) -> i64 {
     let request = etcd::LeaseTimeToLiveRequest {
         id: LEASE,
@@ -108,7 +108,7 @@ async fn keep_alives_of_a_checkpointed_lease_enter_the_log_once() {
     for _ in 0..100 {
         assert_eq!(keep_alive(&cluster, other).await, TTL);
     }
-    // The next checkpoint may have come in between, with the entry that takes it back; but not one entry per renewal.
+    // Another checkpoint and the entry that clears it may have been written, but not one entry per renewal.
     let entries = index().await - before;
     assert!(entries < 50, "{entries} entries for 100 renewals");
     cluster.stop_all().await;

@@ -1,8 +1,7 @@
-//! Members of two versions together: the newer one holds back until the older one is gone, and cannot be gone back from
-//! afterwards.
+//! Mixed-version clusters: the level rises only when no older member remains, and a downgrade is then refused.
+//! `--max-level` simulates an older version.
 //!
-//! `--max-level` is what an older version's member would say of itself. Invariant: no member ever applies an entry that
-//! another one could not read.
+//! Invariant: no member applies an entry that another could not decode.
 
 use corten_base::shutdown::Shutdown;
 use corten_proto::etcd::etcdserverpb as etcd;
@@ -46,7 +45,7 @@ async fn an_older_member_holds_the_level_until_it_is_upgraded() {
     cluster.start_all().await;
     let leader = cluster.leader().await;
     for i in 0..3 {
-        // All have told what they understand once they are listed as started.
+        // A member that is listed as started has published its level.
         wait_for("all members to publish themselves", async || {
             let mut client =
                 etcd::cluster_client::ClusterClient::new(cluster.member(i).channel.clone());
@@ -59,7 +58,7 @@ async fn an_older_member_holds_the_level_until_it_is_upgraded() {
         })
         .await;
     }
-    // The leader looks several times a second.
+    // The leader checks the levels several times per second.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     for i in 0..3 {
         let refused = add_user(cluster.member(i), "root")
@@ -72,7 +71,7 @@ async fn an_older_member_holds_the_level_until_it_is_upgraded() {
         );
     }
     put(cluster.member(leader), "k", b"v").await;
-    // Going back and forth is free as long as one member is old.
+    // Upgrades and downgrades both work while one member is old.
     let other = if leader == 2 { 0 } else { leader };
     cluster.stop(other).await;
     cluster.configs[other].max_level = 0;
@@ -131,7 +130,7 @@ async fn an_older_member_cannot_join_above_its_level() {
     });
     cluster.start(1).await;
     wait_for_level(cluster.member(1), 1).await;
-    // Levels of etcd's storage are another matter.
+    // etcd's storage versions are unrelated to the level.
     let mut maintenance = MaintenanceClient::new(cluster.member(0).channel.clone());
     let refused = maintenance
         .downgrade(etcd::DowngradeRequest::default())

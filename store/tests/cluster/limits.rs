@@ -1,6 +1,6 @@
-//! The limits that an operator sets for requests, and what is large and allowed on its way between members.
+//! Configurable request limits, and the replication of large requests.
 //!
-//! Not the store's quota (`quota`). Invariant: a member judges what it is asked; what it let through is applied by all.
+//! Invariant: the receiving member enforces its own limits, and all members apply what it accepted.
 
 use corten_proto::etcd::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 use tonic::{Code, Status};
@@ -29,7 +29,7 @@ async fn put_at_once(member: &Running, count: usize) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_member_judges_by_its_own_limits_and_applies_what_others_let_through() {
+async fn each_member_enforces_its_own_limits_and_applies_what_others_accepted() {
     let mut cluster = Cluster::configure(3);
     cluster.configs[0].max_request_bytes = 4 * MIB;
     cluster.configs[0].max_txn_ops = 2_000;
@@ -40,7 +40,7 @@ async fn each_member_judges_by_its_own_limits_and_applies_what_others_let_throug
     wait_for_level(large, 2).await;
     wait_for_level(usual, 2).await;
     let value = vec![7; 3 * MIB];
-    // Beyond what is read at all; a little beyond the limit is told in etcd's words.
+    // Too large even to be read; a request just above the limit gets etcd's error message.
     let refused = try_put(usual.kv(), "large", &value).await;
     refused.expect_err("far too large for the usual");
     for (member, bytes) in [(usual, 3 * MIB / 2), (large, 4 * MIB)] {

@@ -1,9 +1,8 @@
-//! Single keys, ranges and transactions through all members, through kills and pauses: is there one order in which they all
-//! make sense?
+//! Linearizability of single-key, range and transaction operations at all members, under kills and pauses.
 //!
-//! The revisions are that order; so no search is needed. Invariant: whoever begins after another has ended gets no lower
-//! revision, a change a higher one, at which the history has it alone and once; and whatever an operation saw is what the
-//! history has at its revision, or, if it changed something, right before it.
+//! Revisions give the order, so no search is needed. An operation that starts after another has finished has no lower
+//! revision; a write has a higher one, which holds only its changes. What an operation observed is the state at its
+//! revision, or just before it for a write.
 
 mod checker;
 mod clients;
@@ -19,12 +18,12 @@ use super::process::Processes;
 pub(crate) use checker::check_linearizable;
 pub(crate) use clients::Clients;
 
-/// An operation that was answered.
+/// An operation that got a response.
 #[derive(Debug, Clone)]
 pub(crate) struct Operation {
     begin: Instant,
     end: Instant,
-    /// Of the store, at which it took place.
+    /// The store revision at which it took effect.
     revision: i64,
     did: Outcome,
 }
@@ -32,20 +31,19 @@ pub(crate) struct Operation {
 /// What an operation did.
 #[derive(Debug, Clone)]
 enum Outcome {
-    /// It saw this at its revision. A transaction also says what cannot have been there, since it did not do what it
-    /// would have done then.
+    /// What it observed at its revision. A failed comparison also rules out the state that it expected.
     Read {
         seen: Vec<Observed>,
         unlike: Option<Vec<Observed>>,
     },
-    /// It made its revision of these changes, on top of what it saw.
+    /// The changes that form its revision, and what it observed before them.
     Changed {
         changes: Vec<Change>,
         before: Vec<Observed>,
     },
 }
 
-/// All that was there of a key, or of a range of keys.
+/// The observed contents of a key or range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Observed {
     from: String,

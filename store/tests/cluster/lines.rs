@@ -1,6 +1,6 @@
-//! Locks over several members and a change of leader, and what gRPC's health checks say of a lost quorum.
+//! Locks across members and a leader change, and gRPC health checks without a quorum.
 //!
-//! Not the order in line nor the refusals; those are tested on the memory replica.
+//! Queue order and errors are tested in `tests/memory`.
 
 use corten_base::tasks::{TaskKind, spawn};
 use corten_proto::etcd::etcdserverpb::LeaseGrantRequest;

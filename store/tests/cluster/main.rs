@@ -1,8 +1,7 @@
-//! Members that agree: over loopback, on real files, in one process where that suffices and as real processes where a
-//! kill must be a kill.
+//! Cluster tests over loopback and real files. Members run in this process, or as child processes where signals matter.
 //!
-//! Not tests of the etcd API's fine points (those run on the memory replica). Invariant: every test owns its folders
-//! and ports, waits for conditions with a deadline, and never sleeps for luck.
+//! API details are tested in `tests/memory`. Every test has its own directories and ports, and polls conditions with a
+//! deadline.
 
 mod faulty_disk;
 mod from_etcd;

@@ -1,4 +1,4 @@
-//! Members come and go.
+//! Membership changes.
 
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::Config;
@@ -27,14 +27,15 @@ async fn members(member: &Running) -> Vec<etcd::Member> {
         .members
 }
 
-/// The consensus task tells of a new membership at the end of its turn; a member alone may have agreed and answered before.
+/// Regression: the Raft task publishes a new membership at the end of its loop iteration, but a single member may
+/// commit and respond before that.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_addition_is_answered_with_the_member() {
     let mut cluster = Cluster::configure(1);
     cluster.start(0).await;
     cluster.leader().await;
     let mut client = client(cluster.member(0));
-    // With other work the task's turns are longer.
+    // Load makes the Raft task's iterations longer.
     let mut load = tokio::task::JoinSet::new();
     for writer in 0..16 {
         let mut kv = KvClient::new(cluster.member(0).channel.clone());
@@ -171,7 +172,7 @@ async fn a_wiped_member_without_client_urls_is_recognised() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lost_its_log_ended_the_leader() {
+async fn the_leader_survives_a_member_that_lost_its_log() {
     let mut cluster = Cluster::configure(3);
     cluster.start_all().await;
     let leader = cluster.leader().await;
@@ -181,7 +182,7 @@ async fn a_member_that_lost_its_log_ended_the_leader() {
     }
     get(cluster.member(victim), "k0").await;
     cluster.stop(victim).await;
-    // It still knows who it is, so that nothing refuses it.
+    // Keep its identity, so that it is allowed to start.
     for entry in std::fs::read_dir(cluster.data_dir(victim)).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
@@ -204,13 +205,13 @@ async fn listed(processes: &Processes, i: usize) -> Option<Vec<etcd::Member>> {
     Some(client.member_list(list).await.ok()?.into_inner().members)
 }
 
-/// Three members, of which two are to part: who leads, who stays with it, who goes, and the id of the last.
+/// Starts three members for a removal. Returns the leader, the member that stays, the one to remove, and its ID.
 async fn before_a_parting() -> (Processes, [usize; 3], u64) {
     let processes = Processes::start(3);
     let leader = processes.leader().await;
     let (stays, goes) = ((leader + 1) % 3, (leader + 2) % 3);
     let id = processes.member_id(goes).await;
-    // Telling its name is a change too, and would finish another one.
+    // Publishing a name is also a membership change, and would complete a pending one.
     wait_for("all names", async || {
         let members = listed(&processes, leader).await?;
         let named = members.iter().filter(|member| !member.name.is_empty());
@@ -224,15 +225,15 @@ async fn before_a_parting() -> (Processes, [usize; 3], u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_went_away_left_a_change_of_members_half_done() {
+async fn a_membership_change_completes_after_its_caller_disconnects() {
     let (mut processes, [leader, stays, goes], id) = before_a_parting().await;
-    // The new set of voters cannot agree while one of the two sleeps.
+    // The new configuration has no quorum while one of its two voters is stopped.
     processes.signal(stays, Signal::STOP);
     let mut client = ClusterClient::new(processes.channel(goes));
     let call = client.member_remove(etcd::MemberRemoveRequest { id });
     let answer = timeout(std::time::Duration::from_millis(300), call).await;
     assert!(answer.is_err(), "{answer:?}");
-    // It has asked the leader, for its client.
+    // It has forwarded its client's request to the leader.
     processes.kill(goes);
     processes.signal(stays, Signal::CONT);
     wait_for("the change to be done", async || {
@@ -242,14 +243,14 @@ async fn a_caller_that_went_away_left_a_change_of_members_half_done() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_lost_left_a_change_of_members_half_done() {
+async fn a_membership_change_completes_after_the_leader_is_killed() {
     let (mut processes, [leader, stays, goes], id) = before_a_parting().await;
     processes.signal(stays, Signal::STOP);
     let mut client = ClusterClient::new(processes.channel(leader));
     let call = client.member_remove(etcd::MemberRemoveRequest { id });
     let answer = timeout(std::time::Duration::from_millis(300), call).await;
     assert!(answer.is_err(), "{answer:?}");
-    // The first of two entries is in its log and in that of the one who goes.
+    // The joint configuration is now in the logs of the leader and of the member to remove.
     processes.kill(leader);
     processes.signal(stays, Signal::CONT);
     processes.spawn(leader);

@@ -1,4 +1,4 @@
-//! What an operator's dashboards ask for, under the names that they know.
+//! The metrics that etcd dashboards and alerts use, under etcd's names.
 
 use corten_proto::etcd::etcdserverpb::RangeRequest;
 use corten_proto::etcd::etcdserverpb::watch_client::WatchClient;
@@ -121,9 +121,9 @@ async fn calls_and_bytes_add_up() {
     cluster.stop_all().await;
 }
 
-/// etcd's alerts divide the size by the quota: of 0 they made a critical alert that never ended.
+/// Regression: etcd's alerts divide the size by the quota, so a quota of 0 fired a permanent critical alert.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_without_a_quota_looked_full_to_alerts() {
+async fn a_store_without_a_quota_does_not_look_full_to_alerts() {
     for quota in [0, 1 << 30] {
         let mut cluster = Cluster::configure(1);
         cluster.configs[0].quota_backend_bytes = quota;

@@ -1,4 +1,4 @@
-//! SIGSTOP: a leader that sleeps through the election of another must not believe its own state afterwards.
+//! SIGSTOP: a leader that was paused during another's election must not serve its stale state.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::history::Followers;
 use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 
-/// Reads that wait for the sleeper at the moment it wakes up.
+/// Reads that are queued at the paused leader when it resumes.
 const READERS: usize = 20;
 
 async fn write(processes: &Processes, member: usize, value: &str) {
@@ -40,7 +40,7 @@ async fn a_leader_that_was_paused_gives_no_stale_linearizable_read() {
         .await;
         let newest = format!("{round} while it slept");
         write(&processes, next, &newest).await;
-        // Asked before it wakes, so that they are there at the very first moment.
+        // Send them before it resumes, so that it handles them first.
         let readers: Vec<_> = (0..READERS)
             .map(|_| {
                 let mut kv = processes.kv(sleeper);
@@ -56,7 +56,7 @@ async fn a_leader_that_was_paused_gives_no_stale_linearizable_read() {
         processes.signal(sleeper, Signal::CONT);
         for reader in readers {
             let read = timeout(DEADLINE, reader).await.expect("an answer");
-            // To refuse is fine; to answer with what was before is not.
+            // An error is acceptable; stale data is not.
             if let Ok(answer) = read.expect("no panic") {
                 let kvs = answer.into_inner().kvs;
                 assert_eq!(kvs[0].value, newest.as_bytes(), "a stale read");
@@ -68,9 +68,9 @@ async fn a_leader_that_was_paused_gives_no_stale_linearizable_read() {
     check_linearizable(operations, &followers.finish(&processes).await);
 }
 
-/// Until then it called itself the leader for as long as the others were silent, and its watchers stayed.
+/// Regression: it claimed leadership for as long as the others were unreachable, and kept its watchers.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_nobody_answers_says_that_there_is_none() {
+async fn a_leader_without_a_quorum_reports_no_leader() {
     let processes = Processes::start(3);
     let leader = processes.leader().await;
     write(&processes, leader, "before").await;

@@ -1,4 +1,4 @@
-//! A member that sends nonsense harms nobody but itself.
+//! Malformed peer messages do not harm the receiver.
 
 use corten_proto::corten::store::v1 as pb;
 use pb::peer_client::PeerClient;
@@ -20,7 +20,7 @@ async fn a_forwarded_command_that_cannot_be_read_does_not_enter_the_log() {
     let message = pb::ForwardRequest {
         commands: vec![pb::ForwardedCommand {
             id: 1,
-            // A field of a length that is not there.
+            // A length-delimited field whose data is missing.
             command: vec![0x52, 0x7f].into(),
         }],
     };

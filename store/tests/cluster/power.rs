@@ -1,7 +1,7 @@
-//! Power lost at a member that has just changed its folders: names that nothing has synced are gone. Needs root and `/dev/fuse`.
+//! Power loss right after a member changed its directories, which drops unsynced entries. Needs root and `/dev/fuse`.
 //!
-//! Not what a loss of power does to the contents of files (`disk_faults`, the simulation). Invariant: the member starts again
-//! by itself, with everything that it had acknowledged.
+//! `disk_faults` and the simulation cover file contents. Invariant: the member restarts unaided, with everything it
+//! acknowledged.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ async fn figure(processes: &Processes, member: usize, name: &str) -> Option<u64>
     text.lines().find_map(value)
 }
 
-/// Writes go on until neither of the others has in its log what comes next for this one.
+/// Writes until both other members have purged the next entry that this one needs.
 async fn loses_its_place(processes: &Processes, seen: u64) {
     for other in (0..3).filter(|member| *member != FAULTY) {
         wait_for("the member's place in the log to go", async || {
@@ -36,18 +36,18 @@ async fn loses_its_place(processes: &Processes, seen: u64) {
     }
 }
 
-/// The number of the folder with the tables; one more with each snapshot that was received.
+/// The generation of the table directory; each received snapshot increments it.
 fn tables(processes: &Processes) -> Option<u64> {
     let current = processes.data_dir(FAULTY).join("state/CURRENT");
     std::fs::read_to_string(current).ok()?.trim().parse().ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcd_22340_what_was_renamed_was_gone_with_the_power() {
-    // One that repaired itself would hide what it had lost.
+async fn etcd_22340_renames_survive_a_power_loss() {
+    // Automatic repair would hide the loss.
     let (disk, mut processes) = start(&["--repair=off"]);
     joins_in(&processes, FAULTY).await;
-    // Identity, notes, and the folders of log and tables are new.
+    // The identity, marker files, and the WAL and table directories were just created.
     lose_power(&disk, &mut processes).await;
     let load = Load::start(&processes, "load");
     for round in 0..4 {

@@ -1,4 +1,4 @@
-//! Writes go before lists and merges when processors are scarce.
+//! Under CPU contention, writes have priority over lists and RocksDB compactions.
 
 use std::path::Path;
 

@@ -17,7 +17,7 @@ pub(crate) struct Processes {
     root: tempfile::TempDir,
     pub(crate) client_ports: Vec<u16>,
     peer_ports: Vec<u16>,
-    /// What stands between the members, if anything does.
+    /// The proxies between the members, if any.
     wires: Option<Wires>,
     children: Vec<Option<Child>>,
     /// Members that founded the cluster; those after them joined.
@@ -35,7 +35,7 @@ impl Processes {
         Self::start_in(size, args, |_| {})
     }
 
-    /// Starts members that reach each other over wires which can be cut.
+    /// Starts members that connect through proxies, so that they can be partitioned.
     pub(crate) async fn start_wired(size: usize) -> Processes {
         let peer_ports: Vec<_> = (0..size).map(|_| free_port()).collect();
         let wires = Wires::start(&peer_ports).await;
@@ -47,7 +47,7 @@ impl Processes {
         processes
     }
 
-    /// Starts members with more arguments, each after its data folder was prepared.
+    /// Starts members with more arguments, each after its data directory was prepared.
     pub(crate) fn start_in(
         size: usize,
         args: &[&str],
@@ -74,7 +74,7 @@ impl Processes {
         }
     }
 
-    /// What stands between the members.
+    /// The proxies between the members.
     pub(crate) fn wires(&self) -> &Wires {
         self.wires.as_ref().expect("started with wires")
     }
@@ -170,7 +170,7 @@ impl Processes {
         format!("http://127.0.0.1:{port}")
     }
 
-    /// What a member has said in all its lives.
+    /// A member's log output across all its restarts.
     pub(crate) fn said(&self, i: usize) -> String {
         std::fs::read_to_string(self.log(i)).unwrap_or_default()
     }
@@ -194,7 +194,7 @@ impl Processes {
         std::fs::remove_dir_all(self.root.path().join(format!("m{i}"))).expect("wiped");
     }
 
-    /// Waits for a member to end by itself; gives whether it ended well.
+    /// Waits for a member to exit and returns whether it succeeded.
     pub(crate) async fn ended(&mut self, i: usize) -> bool {
         let child = self.children[i].as_mut().expect("running");
         let status = wait_for("the process to end", async || {

@@ -1,4 +1,4 @@
-//! A store that is full: refuses what makes it grow, and takes it again once there is space.
+//! Quotas: a full store rejects writes that grow it, and accepts them again once there is space.
 
 use corten_proto::etcd::etcdserverpb as etcd;
 

@@ -1,6 +1,7 @@
-//! Entries of etcd's record of faults that need members as processes, each named after its issue there.
+//! Regression tests for bugs from etcd's robustness track record that need member processes, named after their etcd
+//! issues.
 //!
-//! The others are in `store/core/src/tests/record.rs`, or are what a test here shows anyhow; `docs/testing.md` has the list.
+//! Others are in `store/core/src/tests/record.rs`, or covered by the general tests here.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,7 +20,7 @@ use super::history::Followers;
 use super::metrics::metrics;
 use super::process::Processes;
 
-/// Longer than any answer takes, shorter than anything waits for.
+/// The request timeout: above any normal latency, below the tests' deadlines.
 const CALL: Duration = Duration::from_secs(2);
 
 /// Writers at all members; each key is written once.
@@ -75,7 +76,7 @@ impl Load {
     }
 }
 
-/// The hash of all keys up to a revision, as a member tells it.
+/// A member's KV hash at a revision.
 async fn hash(processes: &Processes, i: usize, revision: i64) -> u32 {
     wait_for("a hash", async || {
         let mut maintenance = MaintenanceClient::new(processes.channel(i));
@@ -86,7 +87,7 @@ async fn hash(processes: &Processes, i: usize, revision: i64) -> u32 {
     .await
 }
 
-/// A number that a member shows.
+/// The value of a member's metric.
 async fn number(processes: &Processes, i: usize, name: &str) -> Option<u64> {
     let text = metrics(processes.client_ports[i]).await?;
     let mut lines = text.lines();
@@ -94,7 +95,7 @@ async fn number(processes: &Processes, i: usize, name: &str) -> Option<u64> {
     line?.parse().ok()
 }
 
-/// There a crash between two steps of the defragmentation left a member with another revision than the rest.
+/// In etcd, a crash during defragmentation left a member at a different revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_14685_a_kill_while_defragmenting_leaves_all_members_alike() {
     let mut processes = Processes::start(3);
@@ -138,7 +139,7 @@ async fn etcd_14685_a_kill_while_defragmenting_leaves_all_members_alike() {
     }
 }
 
-/// There the watchers of a member that got a snapshot were set back to where they began.
+/// In etcd, receiving a snapshot reset a member's watchers to their start revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_15271_a_watcher_of_a_member_that_gets_a_snapshot_does_not_go_back() {
     let processes = Processes::start(3);
@@ -181,7 +182,7 @@ async fn keep_alive(processes: &Processes, i: usize, id: i64) -> Option<i64> {
     timeout(CALL, call).await.ok()?
 }
 
-/// There a member that had not heard of the revocation yet said that the lease lives on.
+/// In etcd, a member that had not yet applied the revocation reported the lease as alive.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_20615_a_lease_is_not_renewed_once_it_is_revoked() {
     let processes = Processes::start(3);
@@ -203,7 +204,7 @@ async fn etcd_20615_a_lease_is_not_renewed_once_it_is_revoked() {
     }
 }
 
-/// There a leader that hung revoked, once it woke up, what the next leader had kept alive.
+/// In etcd, a stalled leader resumed and revoked leases that its successor had renewed.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_15247_a_leader_that_slept_revokes_nothing() {
     const LEASE: i64 = 7;

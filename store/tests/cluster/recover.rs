@@ -1,4 +1,4 @@
-//! A lost quorum: what a survivor may become, what it must not, and that nothing it had is lost.
+//! Recovery from quorum loss: when a survivor may form a new cluster, and that it keeps all its data.
 
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::{RecoverError, Recovery, Refounding, Refusal, recover};
@@ -35,7 +35,7 @@ async fn write(processes: &Processes, i: usize, key: &str) -> i64 {
     .await
 }
 
-/// Adds a member with an empty folder, and waits until it votes.
+/// Adds a member with an empty directory, and waits until it votes.
 async fn add(processes: &mut Processes, i: usize, members: &[usize]) {
     let request = etcd::MemberAddRequest {
         peer_ur_ls: vec![processes.peer_url(i)],
@@ -111,14 +111,14 @@ async fn one_of_three_becomes_a_cluster_and_grows_again_without_losing_a_write()
             (key.as_bytes(), *revision)
         );
     }
-    // Three again: one may go.
+    // With three members again, one may fail.
     processes.kill(survivor);
     let next = write(&processes, gone[0], "k/without").await;
     assert!(next > first);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quorum_that_answers_or_could_is_never_overruled() {
+async fn recovery_is_refused_while_a_quorum_may_exist() {
     let mut processes = Processes::start(3);
     let leader = processes.leader().await;
     write(&processes, leader, "k").await;
@@ -147,7 +147,7 @@ async fn a_quorum_that_answers_or_could_is_never_overruled() {
     let possible = |refusal: &Refusal| matches!(refusal, Refusal::QuorumPossible { alive: 2, .. });
     assert!(found.iter().any(possible), "{found:?}");
 
-    // One that hangs is not one that is gone.
+    // An unresponsive member does not count as lost.
     processes.signal(b, Signal::STOP);
     let found = refusals(recover(&config, &lost(&[])).await);
     let undeclared = |refusal: &Refusal| matches!(refusal, Refusal::NotDeclaredLost(_));
@@ -191,14 +191,14 @@ async fn the_survivor_with_the_longer_log_is_named() {
     );
     let text = found[0].to_string();
     assert!(text.contains("would be lost"), "{text}");
-    // It is the operator's choice to lose it, once it was named.
+    // The operator can accept the data loss once it has been reported.
     recovery.accept_data_loss = true;
     let done = recover(&config, &recovery).await.expect("overruled");
     assert_eq!(done.overruled, found);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_log_is_no_survivor() {
+async fn recovery_from_a_damaged_log_is_refused() {
     let mut processes = Processes::start(3);
     let leader = processes.leader().await;
     for i in 0..20 {

@@ -1,6 +1,6 @@
-//! Damaged members repair themselves from the others, under load, through kills, or say why not.
+//! Corrupt members repair themselves from the others, under load and across kills, or report why they cannot.
 //!
-//! Invariant: what was acknowledged before, during and after a repair is there in the end, in one order, on all members alike.
+//! Invariant: every write acknowledged before, during or after a repair ends up on all members, in the same order.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,7 +31,7 @@ async fn fill(processes: &Processes, entries: usize) {
     }
 }
 
-/// Files of a member with an ending, the largest first.
+/// A member's files with the given extension, largest first.
 fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut directories = vec![dir.to_owned()];
@@ -50,7 +50,7 @@ fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Changes bytes of a file from a place on.
+/// Corrupts `count` bytes of a file from the offset `from`.
 fn flip(path: &Path, from: usize, count: usize) {
     let mut data = std::fs::read(path).expect("read");
     data[from..from + count]
@@ -127,7 +127,7 @@ async fn whole(processes: &Processes) {
     let mut kv = processes.kv(processes.leader().await);
     let revision = wait_for("a revision", async || {
         let put = try_put(kv.clone(), "whole", b"v").await.ok()?;
-        // Linearizable, so that it is there.
+        // A linearizable read makes the member catch up.
         kv.range(etcd::RangeRequest {
             key: "whole".into(),
             ..Default::default()
@@ -213,7 +213,7 @@ async fn a_damaged_log_makes_a_new_member_of_an_old_one() {
             .said(leader)
             .contains("replaced a member that lost its log")
     );
-    // Its vote counts: with it, another one may go.
+    // It is a voter again, so the cluster survives the loss of another member.
     let mut processes = processes;
     let other = (0..3)
         .find(|i| *i != victim && *i != leader)
@@ -237,9 +237,9 @@ fn damage_one_block(dir: &Path) {
     flip(&tables(dir)[0], 3_000, 16);
 }
 
-/// Regression: a merge of tables that met a damaged block first ended the member, as nothing could be written any more.
+/// Regression: when a RocksDB compaction found the corrupt block first, all writes failed and the member exited.
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_that_merging_finds_is_mended_without_a_restart() {
+async fn corruption_found_by_compaction_is_repaired_online() {
     let provoke = async |processes: &Processes, victim| {
         wait_for("the tables to take no more", async || {
             let mut client = MaintenanceClient::new(processes.channel(victim));
@@ -256,7 +256,8 @@ async fn damage_that_merging_finds_is_mended_without_a_restart() {
     assert!(said.contains("were replaced by"), "not while it ran");
 }
 
-/// Nobody can repair the only member: it ends once, and then merges nothing, so that it goes on with what can be read.
+/// A single member cannot be repaired. It exits once, then runs without RocksDB compactions and serves what is
+/// readable.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_member_goes_on_with_damaged_tables() {
     let mut one = Processes::start(1);
@@ -273,7 +274,7 @@ async fn a_lone_member_goes_on_with_damaged_tables() {
     };
     let put = async |one: &Processes| try_put(one.kv(0), "on", b"v").await.ok();
     wait_for("the tables to take no more", async || {
-        // Tables without a key in common are only moved.
+        // RocksDB moves tables without reading them unless their keys overlap.
         try_put(one.kv(0), "fill/00000", b"v").await.ok();
         merge(&one).await;
         let said = one.said(0);
@@ -289,7 +290,7 @@ async fn a_lone_member_goes_on_with_damaged_tables() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_that_a_read_finds_is_mended_without_a_restart() {
+async fn corruption_found_by_a_read_is_repaired_online() {
     let provoke = async |processes: &Processes, victim| {
         wait_for("the damage to be found", async || {
             hash(processes, victim, 0).await;
@@ -314,10 +315,10 @@ async fn damage_that_a_read_finds_is_mended_without_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_that_differ_are_mended_and_the_alarm_goes() {
+async fn divergent_keys_are_repaired_and_the_alarm_is_cleared() {
     let args = ["--corruption-check-interval=1"];
     let differ = |dir: &Path| corruption::damage(&dir.join("state"));
-    // The leader may be the one: it finds that it differs itself, and hands over.
+    // The victim may be the leader: it detects its own divergence and transfers leadership.
     let lead = async |processes: &Processes, victim| {
         let id = processes.member_id(victim).await;
         let leader = processes.leader().await;
@@ -335,7 +336,7 @@ async fn keys_that_differ_are_mended_and_the_alarm_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repair_that_is_killed_again_and_again_comes_to_its_end() {
+async fn a_repair_completes_despite_repeated_kills() {
     for damage in [damage_log, damage_tables] {
         let mut processes = Processes::start(3);
         fill(&processes, 1_500).await;
@@ -344,7 +345,7 @@ async fn a_repair_that_is_killed_again_and_again_comes_to_its_end() {
         wait_for("tables", async || (!tables(&dir).is_empty()).then_some(())).await;
         processes.kill(victim);
         damage(&dir);
-        // From before the first question to after the last step.
+        // The delays span the whole repair, from before its first request to after its last step.
         for millis in [10, 30, 50, 70, 90, 110, 130, 150, 180, 220, 300, 400] {
             processes.spawn(victim);
             sleep(Duration::from_millis(millis)).await;
@@ -357,8 +358,8 @@ async fn a_repair_that_is_killed_again_and_again_comes_to_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repair_goes_on_from_each_of_its_steps() {
-    // The leader has put another in its place, and the answer came to nothing.
+async fn a_repair_resumes_from_each_of_its_steps() {
+    // The leader has replaced the member, but its response was lost.
     let mut processes = Processes::start(3);
     fill(&processes, 1_500).await;
     let victim = (processes.leader().await + 1) % 3;
@@ -394,7 +395,7 @@ async fn a_repair_goes_on_from_each_of_its_steps() {
     // The tables are set aside, and half a state has arrived.
     let victim = (processes.leader().await + 1) % 3;
     let dir = processes.data_dir(victim);
-    // Whoever was repaired just now is not repaired again, so long as this is there.
+    // This file rate-limits repairs.
     let _ = std::fs::remove_file(dir.join("repairs"));
     processes.kill(victim);
     std::fs::rename(dir.join("state"), dir.join("tables.corrupt-2")).expect("moved");
@@ -427,7 +428,7 @@ async fn a_log_that_is_gone_is_a_damaged_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lost_everything_but_its_name_voted_again_when_all_started_anew() {
+async fn a_member_with_only_its_identity_left_does_not_vote_after_a_full_restart() {
     let mut processes = Processes::start(3);
     fill(&processes, 100).await;
     let old = processes.member_id(0).await;
@@ -439,7 +440,7 @@ async fn a_member_that_lost_everything_but_its_name_voted_again_when_all_started
     for name in ["wal", "state"] {
         std::fs::remove_dir_all(dir.join(name)).expect("gone");
     }
-    // Nobody is there whom it could ask.
+    // No peer is running that it could ask.
     processes.spawn(0);
     assert!(!processes.ended(0).await, "it takes part without its vote");
     assert!(processes.said(0).contains("the log is gone"));
@@ -455,7 +456,7 @@ async fn a_member_that_lost_everything_but_its_name_voted_again_when_all_started
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tables_known_to_be_damaged_answered_again_after_a_restart() {
+async fn tables_marked_damaged_serve_no_client_after_a_restart() {
     let mut processes = Processes::start(3);
     fill(&processes, 1_500).await;
     let victim = (processes.leader().await + 1) % 3;
@@ -465,7 +466,7 @@ async fn tables_known_to_be_damaged_answered_again_after_a_restart() {
     let number = std::fs::read_to_string(dir.join("state/CURRENT")).expect("CURRENT");
     let mark = dir.join(format!("state/db-{}/DAMAGED", number.trim()));
     std::fs::write(&mark, "found in an earlier life\n").expect("marked");
-    // Repaired just now, so that it is not repaired again.
+    // Record a recent repair, so that the rate limit prevents another.
     let now = jiff::Timestamp::now().as_second();
     std::fs::write(dir.join("repairs"), format!("{now}\n")).expect("noted");
     processes.spawn(victim);
@@ -487,7 +488,7 @@ async fn tables_known_to_be_damaged_answered_again_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_wrong_key_was_copied_and_became_the_majority() {
+async fn a_leader_with_a_divergent_key_is_not_a_repair_source() {
     let mut processes = Processes::start(3);
     fill(&processes, 1_500).await;
     let wrong = processes.leader().await;

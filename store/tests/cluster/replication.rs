@@ -9,7 +9,7 @@ async fn a_write_through_any_member_is_read_through_every_member() {
     cluster.leader().await;
     for (writer, key) in [(0, "a"), (1, "b"), (2, "c")] {
         let revision = put(cluster.member(writer), key, key.as_bytes()).await;
-        // The member that acknowledged has applied it: even a read without agreement sees it there.
+        // The acknowledging member has applied the write, so even a serializable read sees it there.
         let local = get_with(cluster.member(writer), key, true).await;
         assert_eq!(local, Some((key.as_bytes().to_vec(), revision)));
         for reader in 0..3 {

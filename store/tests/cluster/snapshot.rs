@@ -2,7 +2,7 @@
 
 use super::harness::{Cluster, Running, get, keys, put, try_put, wait_for};
 
-/// Purging goes in batches of 512 entries; several of them make sure that a member that is away loses its place.
+/// The log is purged in batches of 512 entries; several batches ensure that a stopped member needs a snapshot.
 async fn put_many(member: &Running, count: usize) {
     let value = vec![7_u8; 2_000];
     for first in (0..count).step_by(100) {
@@ -54,7 +54,7 @@ async fn a_member_behind_the_purged_log_catches_up_by_snapshot() {
             .map(|(value, _)| value),
         Some(b"1".to_vec())
     );
-    // The received folder is the state now, and nothing else is left of the transfer.
+    // The received directory is the state now, and nothing else is left of the transfer.
     let state = cluster.data_dir(late).join("state");
     let number = std::fs::read_to_string(state.join("CURRENT")).expect("CURRENT");
     assert!(

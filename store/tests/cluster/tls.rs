@@ -1,4 +1,4 @@
-//! Members that trust each other by certificate, and nobody else; clients likewise; and files that change.
+//! Mutual TLS for peers and clients, and certificate rotation.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ fn write(dir: &Path, name: &str, text: &str) {
     std::fs::write(dir.join(name), text).expect("written");
 }
 
-/// A read over a new connection: what the server answers, if it lets the caller in at all.
+/// The status of a read over a new connection; `None` if TLS rejects the client.
 async fn asked(url: &str, trusts: &Authority, shows: Option<&Authority>) -> Option<Code> {
     asked_as("somebody", url, trusts, shows).await
 }
@@ -61,7 +61,7 @@ async fn asked_as(
     match KvClient::new(channel).range(request).await {
         Ok(_) => Some(Code::Ok),
         Err(status) if status.code() == Code::Unimplemented => Some(Code::Unimplemented),
-        // Under TLS 1.3 a client hears of its refusal only when it asks, and by a connection that ends.
+        // With TLS 1.3, a rejected client finds out only on its first request, when the connection closes.
         Err(_) => None,
     }
 }
@@ -100,7 +100,7 @@ async fn members_agree_over_mutual_tls() {
     );
     let peer = cluster.configs[0].listen_peer_urls[0].clone();
     let stranger = Authority::create("stranger").expect("authority");
-    // Who is let in hears that clients are served elsewhere.
+    // An accepted caller gets an error status, since the peer port does not serve clients.
     let known = asked(&peer, &authority, Some(&authority)).await;
     assert_eq!(known, Some(Code::Unimplemented));
     assert_eq!(asked(&peer, &authority, None).await, None);
@@ -126,14 +126,14 @@ async fn only_members_may_speak_as_members() {
         let peer = &cluster.configs[0].listen_peer_urls[0];
         let member = asked_as("store-m1", peer, &authority, Some(&authority)).await;
         assert_eq!(member, Some(Code::Unimplemented));
-        // Of the same authority, as a client of the store is.
+        // A certificate from the same CA, such as a store client has, is not enough.
         assert_eq!(asked(peer, &authority, Some(&authority)).await, None);
         cluster.stop_all().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_are_let_in_by_the_files_of_the_moment() {
+async fn client_tls_files_are_reloaded() {
     let mut cluster = Cluster::configure(1);
     let dir = cluster.root.path().to_owned();
     let old = Authority::create("old").expect("authority");
@@ -156,7 +156,7 @@ async fn clients_are_let_in_by_the_files_of_the_moment() {
     assert_eq!(asked(&url, &old, Some(&old)).await, Some(Code::Ok));
     assert_eq!(asked(&url, &old, None).await, None);
     assert_eq!(asked(&url, &old, Some(&new)).await, None);
-    // Another authority, without a restart.
+    // Switch to another CA without a restart.
     place(&new);
     wait_for("the new files to be read", async || {
         (asked(&url, &new, Some(&new)).await == Some(Code::Ok)).then_some(())
@@ -206,7 +206,8 @@ async fn members_certificates_are_replaced_under_load() {
         })
         .await;
     };
-    // What a member says to one that trusts `trusts` and shows a certificate of `shows`, once it has read its files.
+    // The status for a client that trusts `trusts` and presents a certificate from `shows`, after the member has
+    // reloaded.
     let answers = async |trusts: &Authority, shows: &Authority, expected: Option<Code>| {
         for url in &urls {
             wait_for("the new files to be read", async || {
@@ -216,7 +217,7 @@ async fn members_certificates_are_replaced_under_load() {
         }
     };
     goes_on().await;
-    // Both are trusted before anybody shows a new certificate, and until nobody shows an old one.
+    // Both CAs are trusted for as long as old and new certificates are in use.
     write(
         &dir,
         "ca.crt",
@@ -234,7 +235,7 @@ async fn members_certificates_are_replaced_under_load() {
     write(&dir, "ca.crt", new.cert_pem());
     answers(&new, &old, None).await;
     goes_on().await;
-    // Connections that stood kept what they were made with: now all are made anew.
+    // Established connections keep their old certificates, so force new ones.
     for away in [leader, (leader + 2) % 3] {
         cluster.stop(away).await;
         goes_on().await;

@@ -1,6 +1,7 @@
-//! Users and roles as the cluster's state: at every member, after restarts, in snapshots; tokens; certificates.
+//! Auth as replicated state: on every member, after restarts and in snapshots; tokens and certificates.
 //!
-//! Not the rules (core) nor what each call asks for (memory). Invariant: whoever was let in by one member is let in by all.
+//! Rules are tested in the core, per-call permissions in `tests/memory`. Invariant: credentials that one member accepts
+//! work at all.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use super::level::{LEVEL, wait_for_level};
 use super::metrics::metrics;
 use super::process::Processes;
 
-/// With users (`enable_at`).
+/// Calls `enable_at` on a member.
 pub(super) async fn enable(member: &Running) {
     wait_for_level(member, 1).await;
     enable_at(&member.channel).await;
@@ -113,7 +114,7 @@ async fn put_many(member: &Running, root: &str) {
     }
 }
 
-/// The rights as `enable` has set them, at one member.
+/// Checks at one member the permissions that `enable` set up.
 async fn check(member: &Running, root: &str, reader: &str) {
     let channel = &member.channel;
     assert_eq!(get_as(channel, reader, "open/k").await.expect("allowed"), 1);
@@ -170,7 +171,7 @@ async fn users_are_at_every_member_after_restarts_and_in_snapshots() {
     for i in 0..3 {
         check(cluster.member(i), &root, &reader).await;
     }
-    // All at once, and with the tokens of before.
+    // Restart all members at once; the old tokens must still work.
     cluster.stop_all().await;
     cluster.start_all().await;
     cluster.leader_as(&root).await;
@@ -210,7 +211,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_end_and_a_member_that_lags_knows_the_newest_user() {
+async fn tokens_expire_and_a_lagging_member_knows_the_newest_user() {
     let mut cluster = Cluster::configure(3);
     for config in &mut cluster.configs {
         config.auth_token_ttl = 2;
@@ -241,10 +242,10 @@ async fn tokens_end_and_a_member_that_lags_knows_the_newest_user() {
     cluster.stop_all().await;
 }
 
-/// A member that had not yet applied that users count took whoever came for nobody, and what nobody wants is refused when
-/// it is applied.
+/// Regression: a member that had not yet applied AuthEnable proposed requests without their user, so they were rejected
+/// at apply time.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_comes_to_a_member_that_lags_behind_the_enabling_is_known() {
+async fn a_member_that_lags_behind_auth_enable_authenticates_callers() {
     let processes = Processes::start(3);
     let leader = processes.leader().await;
     wait_for("every member to say what it understands", async || {
@@ -333,7 +334,7 @@ async fn a_certificates_common_name_is_a_user() {
         .await
         .expect_err("unknown");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
-    // A token says more than a certificate.
+    // A token takes precedence over a certificate.
     let token = login(cluster.member(0), "root").await.expect("root");
     put_as(&reader, &token, "secret").await.expect("as root");
     cluster.stop_all().await;

@@ -1,8 +1,7 @@
-//! What stands between members that are processes: connections that can be cut, in one direction or both, as a network is
-//! cut. Bytes wait, connections stay open, and nobody is told.
+//! TCP proxies between member processes that simulate one-way or two-way partitions: bytes are held back and
+//! connections stay open.
 //!
-//! Not lost or reordered bytes: TCP would send them again. Invariant: what was held back arrives whole and in order once the
-//! wire is mended.
+//! Invariant: when the partition heals, the held bytes arrive complete and in order, as TCP would deliver them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,30 +13,30 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// From whom, to whom.
+/// Source and destination member.
 type Way = (usize, usize);
 
-/// Which ways of a member are cut.
+/// Which directions of a member's traffic are blocked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cut {
-    /// It hears nobody, and nobody hears it.
+    /// Both directions.
     Off,
-    /// It hears nobody.
+    /// Inbound traffic.
     Deaf,
-    /// Nobody hears it.
+    /// Outbound traffic.
     Mute,
 }
 
-/// The wires between all members of a cluster.
+/// The proxies between all members of a cluster.
 pub(crate) struct Wires {
     ports: Vec<u16>,
     cut: watch::Sender<BTreeSet<Way>>,
-    /// Of the members' processes.
+    /// The members' PIDs.
     pids: Arc<Mutex<Vec<Option<u32>>>>,
 }
 
 impl Wires {
-    /// A wire in front of each of these peer ports.
+    /// Starts a proxy in front of each peer port.
     pub(crate) async fn start(peer_ports: &[u16]) -> Wires {
         let (cut, _) = watch::channel(BTreeSet::new());
         let pids = Arc::new(Mutex::new(vec![None; peer_ports.len()]));
@@ -57,7 +56,7 @@ impl Wires {
         self.ports[member]
     }
 
-    /// A member has a new process.
+    /// Records a member's new PID.
     pub(crate) fn born(&self, member: usize, pid: u32) {
         self.pids.lock()[member] = Some(pid);
     }
@@ -77,7 +76,7 @@ impl Wires {
         });
     }
 
-    /// Mends everything.
+    /// Heals all partitions.
     pub(crate) fn heal(&self) {
         self.cut.send_modify(BTreeSet::clear);
     }
@@ -98,7 +97,7 @@ async fn accept(
             return;
         };
         let all = pids.lock().clone();
-        // One that has died since has nothing to say.
+        // The connecting process may have exited since.
         let Some(from) = owner(address.port(), own, &all) else {
             continue;
         };
@@ -127,7 +126,7 @@ async fn carry(
     let mut bytes = vec![0; 64 << 10];
     loop {
         let read = from.read(&mut bytes).await.unwrap_or(0);
-        // An end is not heard of over a wire that is cut, either. Without the other half the test is over.
+        // A partition holds back EOF too. If the sender of `cut` is dropped, the test is over.
         if cut.wait_for(|ways| !ways.contains(&way)).await.is_err() {
             return;
         }

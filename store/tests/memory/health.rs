@@ -1,4 +1,4 @@
-//! gRPC's health checks of a store that is well. Those of one that is not are in `tests/cluster`.
+//! gRPC health checks of a healthy store. Unhealthy ones are tested in `tests/cluster`.
 
 use corten_proto::grpc::health::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,

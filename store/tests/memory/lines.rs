@@ -1,4 +1,4 @@
-//! Locks and elections as etcd serves them: who gets what when, under which keys, and what is left behind.
+//! etcd's lock and election services: ordering, keys and cleanup.
 
 use std::future::Future;
 
@@ -29,7 +29,7 @@ async fn revoke(channel: &Channel, id: i64) {
     revoked.unwrap();
 }
 
-/// The key by which a lock is held, and the revision at which the answer was made.
+/// Acquires a lock. Returns its key and the response's revision.
 async fn lock(channel: Channel, name: &str, lease: i64) -> Result<(String, i64), Status> {
     let request = LockRequest {
         name: b(name),
@@ -68,7 +68,7 @@ async fn watch(channel: &Channel, name: &str) -> Watching {
 }
 
 #[tokio::test]
-async fn a_lock_goes_from_one_to_the_next_in_the_order_of_their_coming() {
+async fn a_lock_is_granted_in_request_order() {
     let channel = memory::channel();
     let mut seen = watch(&channel, "l").await;
     for lease in [0xa1, 0xa2, 0xa3] {
@@ -83,19 +83,19 @@ async fn a_lock_goes_from_one_to_the_next_in_the_order_of_their_coming() {
     assert_eq!(seen.events(1).await, ["l/a3="]);
     let third = begin(lock(channel.clone(), "l", 0xa1));
     assert_eq!(seen.events(1).await, ["l/a1="]);
-    // Another lock is another matter.
+    // Locks with different names are independent.
     assert_eq!(lock(channel.clone(), "lx", 0xa1).await.unwrap().0, "lx/a1");
     unlock(&channel, &first).await;
     assert_eq!(in_time(second).await.unwrap().0, "l/a3");
     assert!(!third.is_finished());
-    // A lock ends with its lease.
+    // Revoking the lease releases the lock.
     revoke(&channel, 0xa3).await;
     assert_eq!(in_time(third).await.unwrap().0, "l/a1");
     assert_eq!(seen.events(2).await, ["-l/a2", "-l/a3"]);
 }
 
 #[tokio::test]
-async fn who_goes_away_while_it_waits_leaves_no_key_behind() {
+async fn a_cancelled_waiter_leaves_no_key_behind() {
     let channel = memory::channel();
     let mut seen = watch(&channel, "l").await;
     for lease in [1, 2, 3] {
@@ -108,21 +108,21 @@ async fn who_goes_away_while_it_waits_leaves_no_key_behind() {
     assert_eq!(seen.events(1).await, ["l/3="]);
     second.abort();
     assert_eq!(seen.events(1).await, ["-l/2"]);
-    // Whoever waited for it waits for the one before it now.
+    // Its successor now waits for its predecessor.
     assert!(!third.is_finished());
     unlock(&channel, "l/1").await;
     assert_eq!(in_time(third).await.unwrap().0, "l/3");
 }
 
 #[tokio::test]
-async fn who_waits_without_a_lease_hears_of_it_at_once() {
+async fn a_waiter_without_a_live_lease_fails_at_once() {
     let channel = memory::channel();
     let mut seen = watch(&channel, "l").await;
     let missing = lock(channel.clone(), "l", 77).await.unwrap_err();
     let said = (missing.code(), missing.message());
     let expected = "etcdserver: requested lease not found";
     assert_eq!(said, (Code::NotFound, expected));
-    // Whoever names no lease gets one.
+    // A request without a lease is granted one.
     let (first, _) = lock(channel.clone(), "l", 0).await.unwrap();
     let id = i64::from_str_radix(first.strip_prefix("l/").unwrap(), 16).unwrap();
     let request = LeaseTimeToLiveRequest { id, keys: false };
@@ -166,7 +166,7 @@ async fn resign(channel: &Channel, leader: &LeaderKey) {
     election(channel).resign(request).await.unwrap();
 }
 
-/// Who leads and what it says.
+/// The leader and its value.
 fn leads(answer: LeaderResponse) -> String {
     let kv = answer.kv.unwrap();
     assert!(answer.header.unwrap().revision >= kv.mod_revision);
@@ -183,7 +183,7 @@ async fn heard(leaders: &mut Streaming<LeaderResponse>) -> String {
 }
 
 #[tokio::test]
-async fn an_election_has_one_leader_whose_words_are_heard() {
+async fn an_election_has_one_leader_whose_value_is_observed() {
     let channel = memory::channel();
     let name = LeaderRequest { name: b("e") };
     let nobody = election(&channel).leader(name.clone()).await.unwrap_err();
@@ -210,7 +210,7 @@ async fn an_election_has_one_leader_whose_words_are_heard() {
     assert_eq!(seen.events(2).await, ["e/1=one", "e/2=two"]);
     proclaim(&channel, &first, "uno").await.unwrap();
     assert_eq!(heard(&mut leaders).await, "e/1=uno");
-    // Who leads and stands again only says something else.
+    // A leader that campaigns again only updates its value.
     let again = campaign(channel.clone(), 1, "eins").await.unwrap();
     assert_eq!(again.leader.unwrap(), first);
     assert_eq!(heard(&mut leaders).await, "e/1=eins");
@@ -224,7 +224,7 @@ async fn an_election_has_one_leader_whose_words_are_heard() {
     let deposed = proclaim(&channel, &first, "late").await.unwrap_err();
     let said = (deposed.code(), deposed.message());
     assert_eq!(said, (Code::Unknown, "election: not leader"));
-    // To resign twice harms nobody, not even a later place under the same key.
+    // Resigning twice is harmless, even to a later candidate with the same key.
     let later = begin(campaign(channel.clone(), 1, "again"));
     assert_eq!(seen.events(4).await.last().unwrap(), "e/1=again");
     resign(&channel, &first).await;
@@ -253,7 +253,7 @@ async fn locks_and_elections_are_for_those_who_may_read_and_write_there() {
         .into_inner();
     let unlock = UnlockRequest { key: held.key };
     assert!(locks(&nobody).unlock(unlock.clone()).await.is_err());
-    // What a caller leaves behind is removed in its name.
+    // A cancelled caller's key is deleted with that caller's permissions.
     let mut waiting = locks(&ada);
     let waiting = begin(async move { waiting.lock(lock_request("b")).await });
     let count = async || ada.get("b/", "b0").await.unwrap();

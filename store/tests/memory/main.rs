@@ -305,7 +305,7 @@ async fn leases_expire_unless_renewed() {
 }
 
 #[tokio::test]
-async fn requests_beyond_the_limit_are_refused_in_words() {
+async fn oversized_requests_are_rejected_with_a_clear_error() {
     let channel = memory::channel();
     let value = Bytes::from(vec![0; 1536 * 1024]);
     let request = PutRequest {

@@ -1,4 +1,4 @@
-//! Users over real gRPC: tokens, what each service asks for, and the exact refusals of etcd.
+//! Auth over gRPC: tokens, the permissions that each service requires, and etcd's exact errors.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl tonic::service::Interceptor for Token {
     }
 }
 
-/// Everything as one user.
+/// A client that makes every call as one user.
 #[derive(Clone)]
 pub(super) struct As(Channel, Token);
 
@@ -169,7 +169,7 @@ pub(super) async fn with_users() -> (Channel, As, As) {
 }
 
 #[tokio::test]
-async fn logins_and_tokens_are_refused_in_etcds_words() {
+async fn invalid_logins_and_tokens_get_etcds_errors() {
     let channel = memory::channel();
     let open = As::nobody(&channel);
     let status = open.auth().auth_status(pb::AuthStatusRequest {}).await;
@@ -205,7 +205,7 @@ async fn logins_and_tokens_are_refused_in_etcds_words() {
     assert_eq!(refused.code(), Code::Unknown);
     assert!(refused.message().contains("no password user"), "{refused}");
 
-    // Another password: what was given out for the old one is void.
+    // Changing the password invalidates existing tokens.
     let ada = As::login(&channel, "ada", "pw of ada").await.unwrap();
     let request = pb::AuthUserChangePasswordRequest {
         name: "ada".to_owned(),
@@ -286,7 +286,7 @@ async fn keys_and_watches_ask_for_permission() {
 }
 
 #[tokio::test]
-async fn leases_ask_for_all_that_hangs_on_them() {
+async fn lease_calls_require_permission_for_all_attached_keys() {
     let (channel, root, ada) = with_users().await;
     let lease = |who: &As| LeaseClient::new(who.signed());
     let grant = pb::LeaseGrantRequest { id: 5, ttl: 60 };
@@ -350,7 +350,7 @@ fn cluster(who: &As) -> ClusterClient<Signed> {
 }
 
 #[tokio::test]
-async fn what_tells_about_all_needs_a_name() {
+async fn cluster_wide_reads_require_authentication() {
     let (channel, root, ada) = with_users().await;
     let nobody = As::nobody(&channel);
     let list = pb::MemberListRequest { linearizable: true };
@@ -430,7 +430,7 @@ async fn change_users(who: &As) -> Vec<Option<Status>> {
 }
 
 #[tokio::test]
-async fn what_changes_all_is_for_root_alone() {
+async fn cluster_wide_changes_require_root() {
     let (channel, root, ada) = with_users().await;
     let nobody = As::nobody(&channel);
     for (who, expected) in [(&nobody, EMPTY), (&ada, DENIED)] {
@@ -453,7 +453,7 @@ async fn what_changes_all_is_for_root_alone() {
 }
 
 #[tokio::test]
-async fn everybody_may_look_at_itself_and_at_what_it_holds() {
+async fn users_may_read_their_own_user_and_roles() {
     let (_, root, ada) = with_users().await;
     let user = |name: &str| pb::AuthUserGetRequest {
         name: name.to_owned(),

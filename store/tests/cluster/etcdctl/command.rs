@@ -1,6 +1,6 @@
-//! Running etcdctl: once to its end, or for as long as it watches.
+//! Runs etcdctl, to completion or in the background.
 //!
-//! Knows nothing of what the commands mean. Invariant: whatever it printed is in the message of a failing test.
+//! Invariant: a failing test's message includes the command's output.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::process::Processes;
 /// Debian's package under its own name, and those built from Go modules.
 const BINARIES: [&str; 3] = ["etcdctl", "etcdctl-3.5", "etcdctl-3.6"];
 
-/// One etcdctl with the members it talks to.
+/// One etcdctl binary and its endpoints.
 #[derive(Clone)]
 pub(super) struct Etcdctl {
     binary: &'static str,
-    /// The 4 of 3.4.
+    /// The minor version, such as 4 for 3.4.
     pub(super) minor: u32,
     endpoints: String,
 }
 
-/// What a command that ended has said.
+/// The output of a finished command.
 pub(super) struct CommandOutput {
     pub(super) ok: bool,
     pub(super) out: String,
@@ -32,7 +32,7 @@ pub(super) struct CommandOutput {
 }
 
 impl Etcdctl {
-    /// Every version, talking to all members.
+    /// Every version, with all members as endpoints.
     pub(super) async fn all(processes: &Processes) -> Vec<Etcdctl> {
         let endpoints: Vec<_> = (0..processes.client_ports.len())
             .map(|i| processes.client_url(i))
@@ -48,7 +48,7 @@ impl Etcdctl {
             let version = version
                 .lines()
                 .find_map(|line| line.strip_prefix("etcdctl version: 3."))
-                .unwrap_or_else(|| panic!("{binary} tells no version: {version}"));
+                .unwrap_or_else(|| panic!("{binary} prints no version: {version}"));
             let minor = version.split('.').next().map(str::parse);
             etcdctl.minor = minor.expect("a number").expect("a number");
             all.push(etcdctl);
@@ -58,7 +58,7 @@ impl Etcdctl {
         all
     }
 
-    /// The same, talking to other endpoints.
+    /// The same binary with other endpoints.
     pub(super) fn at(&self, endpoints: &str) -> Etcdctl {
         Etcdctl {
             endpoints: endpoints.to_owned(),
@@ -72,7 +72,7 @@ impl Etcdctl {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        // What runs in the background of a script has Ctrl-C ignored, and its children inherit that.
+        // A shell's background jobs ignore SIGINT, and their children inherit that.
         let mut command = Command::new("env");
         command
             .arg("--default-signal=INT")
@@ -99,7 +99,7 @@ impl Etcdctl {
             )
         });
         let mut stdin = child.stdin.take().expect("piped");
-        // A command that reads nothing may have gone already.
+        // A command that does not read stdin may have exited already.
         let _ = stdin.write_all(input.as_bytes()).await;
         drop(stdin);
         let output = timeout(DEADLINE, child.wait_with_output()).await;
@@ -130,7 +130,7 @@ impl Etcdctl {
         said.out
     }
 
-    /// Runs a command that must fail; gives what it complained.
+    /// Runs a command that must fail; returns its error output.
     pub(super) async fn refused(&self, args: &[&str]) -> String {
         let said = self.run(args, "").await;
         assert!(!said.ok, "{} {args:?} succeeds: {}", self.binary, said.out);
@@ -162,7 +162,7 @@ impl Etcdctl {
         revision.parse().expect("a number")
     }
 
-    /// Starts a command that goes on by itself.
+    /// Starts a command in the background.
     pub(super) fn start(&self, args: &[&str]) -> RunningCommand {
         let mut child = self.command(args).spawn().expect("it ran before");
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
@@ -174,7 +174,7 @@ impl Etcdctl {
     }
 }
 
-/// A command under way; dropping it kills it.
+/// A running command; dropping it kills it.
 pub(super) struct RunningCommand {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -203,7 +203,7 @@ impl RunningCommand {
         timeout(MOMENT, self.lines.next_line()).await.is_err()
     }
 
-    /// Asks it to end, as Ctrl-C does, and waits until it has.
+    /// Sends SIGINT and waits for the exit.
     pub(super) async fn interrupt(mut self) {
         let pid = self.child.id().expect("running");
         let pid = rustix::process::Pid::from_raw(i32::try_from(pid).expect("a pid"));

@@ -1,8 +1,7 @@
-//! Snapshots that go from a cluster of ours to etcd and back, with unmodified etcdctl, etcdutl and etcd.
+//! Moves a snapshot from our cluster to etcd and back, with unmodified etcdctl, etcdutl and etcd.
 //!
-//! What clients of the one see must be what clients of the other see: every revision that can be read, every event, leases, users
-//! with their passwords. Invariant: an etcdutl or etcd that is missing fails the test; `xtask/setup/etcdctl.sh` and
-//! `xtask/setup/etcd.sh` provide them.
+//! Clients must see the same on both: every readable revision, every event, leases, users and passwords. A missing
+//! etcdutl or etcd fails the test; `xtask/setup/etcdctl.sh` and `xtask/setup/etcd.sh` install them.
 
 use std::path::Path;
 
@@ -19,7 +18,7 @@ use crate::restore::restore_all;
 const ROOT: &str = "--user=root:secret";
 const ADA: &str = "--user=ada:pw";
 
-/// A store as somebody with a name sees it.
+/// A store as one authenticated user sees it.
 struct Observed {
     etcdctl: Etcdctl,
     user: &'static str,
@@ -55,14 +54,14 @@ impl Observed {
         let mut lines = Vec::new();
         while lines.last().is_none_or(|line| line != last) {
             let line = watching.line().await;
-            // Of the large value once is enough.
+            // Truncate the large value, which is compared in full elsewhere.
             lines.push(line.chars().take(200).collect());
         }
         lines
     }
 }
 
-/// What can be asked of a store, after `make` the same everywhere.
+/// A store's observable content, which must be equal in every copy.
 #[derive(Debug, PartialEq)]
 struct Content {
     revision: i64,
@@ -73,7 +72,7 @@ struct Content {
     role: String,
 }
 
-/// What `made` says is there, with all events up to one that puts `last`.
+/// Reads the content that `made` describes, with all events up to the put of `last`.
 async fn look(root: &Observed, made: &Made, last: &str) -> Content {
     let compacted = made.compacted;
     let revision = root.revision().await;
@@ -99,7 +98,7 @@ async fn look(root: &Observed, made: &Made, last: &str) -> Content {
     }
 }
 
-/// Passwords are good, and roles hold.
+/// Checks that passwords work and roles are enforced.
 async fn users_are_held_to_their_roles(etcdctl: &Etcdctl) {
     let nobody = etcdctl.refused(&["get", "k"]).await;
     assert!(nobody.contains("user name is empty"), "{nobody}");
@@ -117,7 +116,7 @@ struct Made {
     lease: String,
 }
 
-/// Everything that a snapshot may have in it.
+/// Writes every kind of data that a snapshot can contain.
 async fn make(etcdctl: &Etcdctl) -> Made {
     let large = "x".repeat(1 << 20);
     for i in 0..60 {
@@ -240,7 +239,7 @@ async fn a_cluster_moves_to_etcd_and_back() {
     );
     again.start_all().await;
     let again_seen = seen(&etcdctl.at(&url));
-    // Nobody is told of the leader without a name.
+    // Asking for the leader requires authentication.
     wait_for("a leader", async || {
         let said = again_seen.etcdctl.run(&[ROOT, "get", "none"], "").await;
         said.ok.then_some(())

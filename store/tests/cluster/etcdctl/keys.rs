@@ -205,7 +205,7 @@ async fn etcdctl_watches() {
         // Of one key, from now on, and with a command for each event.
         let mut watch =
             etcdctl.start(&["watch", &b, "--", "sh", "-c", "echo seen $ETCD_WATCH_KEY"]);
-        // It prints nothing when it is set up, so write until it is.
+        // etcdctl does not signal that the watch is established, so write until an event arrives.
         let line = tokio::select! {
             line = watch.line() => line,
             () = async {

@@ -84,7 +84,7 @@ async fn etcdctl_saves_snapshots_defragments_and_lists_alarms() {
             restore(&config, &file, &Secret::None, Refounding::default()).expect("restored");
         assert_eq!(restored.revision, etcdctl.revision().await);
         if etcdctl.minor < 6 {
-            // Later it is etcdutl's.
+            // Later versions moved this command to etcdutl.
             let status = ["snapshot", "status", file.to_str().expect("text")];
             let revision = etcdctl.field(&status, "Revision").await;
             assert_eq!(revision, restored.revision.to_string());

@@ -1,7 +1,7 @@
-//! What the file system's operations do, each in the folder beneath; `calls` takes them from the kernel.
+//! The file system's operations on the backing directory; `calls` connects them to FUSE.
 //!
-//! Decides nothing but where a name lies beneath. Inode numbers are those beneath, so that two names of one file are one
-//! file here too. Invariant: the kernel is told to remember neither names nor attributes nor contents.
+//! Inode numbers are those of the backing files, so hard links work. Invariant: the kernel caches no entries,
+//! attributes or contents.
 
 mod calls;
 
@@ -22,14 +22,14 @@ use super::names::Names;
 use super::power::Power;
 use super::switches::{Operation, Switches};
 
-/// How long the kernel may rely on an answer.
+/// The TTL of FUSE replies.
 const FOR_NOW: Duration = Duration::ZERO;
 const GENERATION: Generation = Generation(0);
 
 pub(super) struct Files {
     root: PathBuf,
     root_ino: u64,
-    /// A present name of each inode that the kernel has asked for; each look-up brings it up to date.
+    /// A current path for each inode that the kernel knows, updated on every lookup.
     paths: Mutex<HashMap<u64, PathBuf>>,
     open: Mutex<HashMap<u64, Arc<Open>>>,
     directories: Mutex<HashMap<u64, Arc<Vec<Item>>>>,
@@ -45,7 +45,7 @@ struct Open {
     ino: u64,
 }
 
-/// One name in a folder, as it was when the folder was opened.
+/// One name in a directory, as it was when the directory was opened.
 struct Item {
     ino: INodeNo,
     kind: FileType,
@@ -92,7 +92,7 @@ impl Files {
         }
     }
 
-    /// What lies at a path, remembered as being there.
+    /// Returns a path's attributes and records the path for its inode.
     fn entry(&self, path: PathBuf) -> io::Result<FileAttr> {
         let meta = path.symlink_metadata()?;
         let attr = self.attr(&meta);
@@ -125,7 +125,7 @@ impl Files {
         open.ok_or_else(|| io::Error::from_raw_os_error(libc::EBADF))
     }
 
-    /// By its handle, or its name, or, if that is gone, any handle.
+    /// Metadata by handle, else by path, else by any open handle of the inode.
     fn meta(&self, ino: INodeNo, handle: Option<FileHandle>) -> io::Result<Metadata> {
         if let Some(handle) = handle {
             return self.opened(handle)?.file.metadata();
@@ -217,7 +217,7 @@ impl Files {
         Ok(FileHandle(handle))
     }
 
-    /// A change of names in a folder, allowed by the switches.
+    /// Applies injected faults to a directory change, and returns the backing path.
     fn change(&self, parent: INodeNo, name: &OsStr) -> io::Result<PathBuf> {
         let path = self.child(parent, name)?;
         self.switches.pass(Operation::Write, &path)?;

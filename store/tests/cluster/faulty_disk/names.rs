@@ -1,7 +1,7 @@
-//! What a loss of power would take from folders: the names made, moved and removed since their folder was synced.
+//! Tracks the directory entries created, renamed and removed since their directory's last sync.
 //!
-//! All of it, which is the worst that a file system may do; a name that came from another folder stays with the sync of the one
-//! that it came to. Invariant: what a removed name led to is kept until its removal is durable.
+//! A power loss undoes all of them, which is the worst case. A rename becomes durable with the sync of its target
+//! directory. Invariant: a removed file is kept until its removal is durable.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use rustix::fs::renameat;
 
 pub(super) struct Names {
-    /// Holds what removed names led to.
+    /// Holds removed files until their removal is durable.
     grave: tempfile::TempDir,
-    /// The same, open.
+    /// An open handle of that directory.
     directory: Arc<File>,
     next: AtomicU64,
     changes: Mutex<Vec<Change>>,
@@ -30,7 +30,7 @@ struct Change {
     before: Before,
 }
 
-/// A name in a folder, which may have moved since.
+/// A name in a directory, which may have moved since.
 struct Name {
     directory: Arc<File>,
     ino: u64,
@@ -40,9 +40,9 @@ struct Name {
 /// What a name was before its change.
 enum Before {
     Free,
-    /// It led to what is held here now.
+    /// The entry was removed; its file is kept under this name.
     Removed(Name),
-    /// What it leads to had this name.
+    /// The file was renamed from this name.
     Moved(Name),
 }
 
@@ -68,7 +68,7 @@ impl Names {
         Ok(())
     }
 
-    /// Removes a name; a folder's only if it is empty.
+    /// Removes a name; a directory's only if it is empty.
     pub(super) fn remove(&self, path: &Path) -> io::Result<()> {
         if path.symlink_metadata()?.is_dir() && path.read_dir()?.next().is_some() {
             return Err(io::Error::from_raw_os_error(libc::ENOTEMPTY));
@@ -81,11 +81,11 @@ impl Names {
         Ok(())
     }
 
-    /// Moves a file or folder, in the place of another if there is one.
+    /// Moves a file or directory, in the place of another if there is one.
     pub(super) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut changes = self.changes.lock();
         if to.symlink_metadata().is_ok_and(|meta| meta.is_file()) {
-            // A second name, so that nobody finds the first one free.
+            // Keep the replaced file by a hard link, so that the target name always exists.
             let held = self.held();
             std::fs::hard_link(to, self.grave.path().join(&held.name))?;
             let (name, before) = (name(&changes, to)?, Before::Removed(held));
@@ -98,11 +98,11 @@ impl Names {
         Ok(())
     }
 
-    /// The folder of this inode was synced.
+    /// The directory of this inode was synced.
     pub(super) fn synced(&self, ino: u64) {
         let mut changes = self.changes.lock();
         let mut directories = HashSet::from([ino]);
-        // From the last to the first: what was in a folder that is gone went before it.
+        // In reverse order: a directory's contents were removed before the directory.
         for number in (0..changes.len()).rev() {
             if !directories.contains(&changes[number].name.ino) {
                 continue;
@@ -113,7 +113,7 @@ impl Names {
         }
     }
 
-    /// Everything that is not durable goes back.
+    /// Undoes all changes that are not durable.
     pub(super) fn lose(&self) {
         for Change { name, before } in self.changes.lock().drain(..).rev() {
             let undone = match before {
@@ -122,14 +122,14 @@ impl Names {
                 Before::Moved(from) => relocate(&name, &from),
             };
             match undone {
-                // Its folder is gone for good, or it has moved on and stays there.
+                // Its directory was durably removed, or the entry was durably moved.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 undone => undone.expect("taken back"),
             }
         }
     }
 
-    /// A free place for what a name led to.
+    /// An unused name under which to keep a removed file.
     fn held(&self) -> Name {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         Name {
@@ -139,7 +139,7 @@ impl Names {
         }
     }
 
-    /// Gives the inode of a folder that is gone for good.
+    /// Deletes a kept file. Returns its inode if it was a directory.
     fn forget(&self, held: &Name) -> Option<u64> {
         let path = self.grave.path().join(&held.name);
         let meta = path.symlink_metadata().expect("what was removed");
@@ -152,7 +152,7 @@ impl Names {
     }
 }
 
-/// A name by its folder, opened once for all changes.
+/// A name by its directory, opened once for all changes.
 fn name(changes: &[Change], path: &Path) -> io::Result<Name> {
     let (parent, name) = path.parent().zip(path.file_name()).expect("not the root");
     let ino = parent.metadata()?.ino();

@@ -1,8 +1,7 @@
-//! What a loss of power would take from files: the pages that were written and not synced since.
+//! Tracks written but unsynced pages, which a power loss discards.
 //!
-//! As Linux has it: after a sync that failed, the pages that it should have written count as clean, later syncs say nothing
-//! of them, and readers see them until the power goes. Invariant: a page is here exactly when what is read differs, or may
-//! differ, from what is durable; with the durable content.
+//! As in Linux, a failed sync marks its pages clean: later syncs skip them, but reads see them until the power loss.
+//! Invariant: a page is tracked, with its durable content, exactly when it may differ from that content.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -18,14 +17,14 @@ pub(super) struct Power {
 }
 
 struct Pages {
-    /// Whatever its name is by now.
+    /// An open handle, which survives renames.
     file: File,
     pages: BTreeMap<u64, Page>,
 }
 
 struct Page {
     durable: Vec<u8>,
-    /// The next sync writes it; unless one has failed since.
+    /// Whether the next sync writes the page; a failed sync clears this.
     dirty: bool,
 }
 
@@ -62,7 +61,7 @@ impl Power {
 
     pub(super) fn lose(&self) {
         for Pages { file, pages } in self.files.lock().drain().map(|(_, of)| of) {
-            // Its size is the file system's own, and stays.
+            // A power loss does not revert the file's size.
             let size = file.metadata().expect("metadata").len();
             for (number, page) in pages {
                 let from = number * PAGE;

@@ -1,6 +1,6 @@
-//! What goes wrong now, for which operation, on which files.
+//! The currently injected faults, by operation and path.
 //!
-//! No IO. Invariant: an operation that hangs looks again when anything changes, so that healing the disk frees it.
+//! Invariant: a hung operation rechecks after every change, so clearing the fault releases it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use parking_lot::{Condvar, Mutex};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// What reaches a disk. Looking up names and sizes does not: the host knows those.
+/// Operations that reach the disk. Lookups of names and sizes count as cached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Read,
-    /// Of contents, names and sizes.
+    /// Any change of contents, names or sizes.
     Write,
     Sync,
 }
@@ -22,11 +22,11 @@ impl Operation {
     pub(super) const ALL: [Operation; 3] = [Operation::Read, Operation::Write, Operation::Sync];
 }
 
-/// What may become of an operation.
+/// An injected fault.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum InjectedFault {
     Slow(Duration),
-    /// At random, up to this.
+    /// A random delay up to this duration.
     SlowUpTo(Duration),
     /// EIO.
     Fails,

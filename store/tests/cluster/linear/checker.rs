@@ -1,6 +1,4 @@
-//! The judge of what clients were answered.
-//!
-//! Invariant: the time it takes grows with the number of operations as sorting them does.
+//! The linearizability checker. It runs in O(n log n) for n operations.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -14,7 +12,7 @@ use super::{Found, Observed, Operation, Outcome};
 struct Versions<'a>(BTreeMap<&'a str, BTreeMap<i64, Option<&'a Bytes>>>);
 
 impl<'a> Versions<'a> {
-    /// Fails if a value is there twice: all that is judged here is written once.
+    /// Panics on a duplicate value, since clients write each value once.
     fn of(history: &'a History, keys: &str) -> Self {
         let mut versions: BTreeMap<&str, BTreeMap<_, _>> = BTreeMap::new();
         let mut first: BTreeMap<&Bytes, i64> = BTreeMap::new();
@@ -33,7 +31,7 @@ impl<'a> Versions<'a> {
         Self(versions)
     }
 
-    /// Whether a revision was as somebody saw it.
+    /// Whether an observation matches the state at a revision.
     fn agree(&self, seen: &Observed, at: i64) -> bool {
         let there = self.0.iter().filter(|(key, _)| match seen.to.as_str() {
             "" => **key == seen.from,
@@ -57,7 +55,7 @@ impl<'a> Versions<'a> {
 /// What the keys of clients begin with.
 const PREFIX: &str = "x/";
 
-/// Fails if there is no order in which all of it makes sense.
+/// Panics unless the operations are linearizable.
 pub(crate) fn check_linearizable(mut operations: Vec<Operation>, history: &History) {
     let versions = Versions::of(history, PREFIX);
     let mut ended: Vec<(Instant, i64)> =
@@ -94,7 +92,7 @@ pub(crate) fn check_linearizable(mut operations: Vec<Operation>, history: &Histo
     }
 }
 
-/// An operation that begins at so many milliseconds, and takes five.
+/// An operation that starts at `begin` ms and takes 5 ms.
 fn operation(zero: Instant, begin: u64, revision: i64, did: Outcome) -> Operation {
     let after = |ms| zero + std::time::Duration::from_millis(ms);
     Operation {
@@ -147,7 +145,7 @@ fn history() -> History {
     ])
 }
 
-fn judged(operations: &[(u64, i64, Outcome)]) {
+fn check_case(operations: &[(u64, i64, Outcome)]) {
     let zero = Instant::now();
     let operations = operations
         .iter()
@@ -163,16 +161,16 @@ fn both(before: Observed) -> Outcome {
 }
 
 #[test]
-fn the_judge_passes_what_is_right() {
+fn the_checker_accepts_a_valid_history() {
     let all: &[(&str, &[_])] = &[("x/a", &[(4, "3")]), ("x/b", &[(4, "4")])];
     let refused = Outcome::Read {
         seen: vec![one("x/a", &[(4, "3")])],
         unlike: Some(vec![one("x/a", &[(3, "2")]), one("x/b", &[])]),
     };
-    judged(&[
+    check_case(&[
         (0, 2, put("x/a", "1", one("x/a", &[]))),
         (10, 3, put("x/a", "2", one("x/a", &[(2, "1")]))),
-        // Beside the put: before or after it.
+        // Concurrent with the put, so either order is valid.
         (12, 2, read(one("x/a", &[(2, "1")]))),
         (20, 4, both(one("x/a", &[(3, "2")]))),
         (30, 4, read(range("x/", "x0", all))),
@@ -183,8 +181,8 @@ fn the_judge_passes_what_is_right() {
 
 #[test]
 #[should_panic(expected = "a read at 2 after 3 was known")]
-fn the_judge_notices_a_stale_read() {
-    judged(&[
+fn the_checker_detects_a_stale_read() {
+    check_case(&[
         (0, 3, put("x/a", "2", one("x/a", &[(2, "1")]))),
         (10, 2, read(one("x/a", &[(2, "1")]))),
     ]);
@@ -192,40 +190,40 @@ fn the_judge_notices_a_stale_read() {
 
 #[test]
 #[should_panic(expected = "what was changed at 3")]
-fn the_judge_notices_a_lost_put() {
-    judged(&[(0, 3, put("x/b", "9", one("x/b", &[])))]);
+fn the_checker_detects_a_lost_put() {
+    check_case(&[(0, 3, put("x/b", "9", one("x/b", &[])))]);
 }
 
 #[test]
 #[should_panic(expected = "what was changed at 4")]
-fn the_judge_notices_a_transaction_of_which_a_part_is_there() {
-    judged(&[(0, 4, put("x/a", "3", one("x/a", &[(3, "2")])))]);
+fn the_checker_detects_a_partial_transaction() {
+    check_case(&[(0, 4, put("x/a", "3", one("x/a", &[(3, "2")])))]);
 }
 
 #[test]
 #[should_panic(expected = "what was before the change at 4")]
-fn the_judge_notices_a_swap_that_should_have_failed() {
-    judged(&[(0, 4, both(one("x/a", &[(2, "1")])))]);
+fn the_checker_detects_a_swap_that_should_have_failed() {
+    check_case(&[(0, 4, both(one("x/a", &[(2, "1")])))]);
 }
 
 #[test]
 #[should_panic(expected = "refused at 3, where it held")]
-fn the_judge_notices_a_swap_that_should_have_succeeded() {
+fn the_checker_detects_a_swap_that_should_have_succeeded() {
     let seen = vec![one("x/a", &[(3, "2")])];
     let unlike = Some(seen.clone());
-    judged(&[(0, 3, Outcome::Read { seen, unlike })]);
+    check_case(&[(0, 3, Outcome::Read { seen, unlike })]);
 }
 
 #[test]
 #[should_panic(expected = "a read at 5")]
-fn the_judge_notices_a_range_with_a_key_that_is_gone() {
+fn the_checker_detects_a_range_with_a_key_that_is_gone() {
     let all: &[(&str, &[_])] = &[("x/a", &[(4, "3")]), ("x/b", &[(4, "4")])];
-    judged(&[(0, 5, read(range("x/", "x0", all)))]);
+    check_case(&[(0, 5, read(range("x/", "x0", all)))]);
 }
 
 #[test]
 #[should_panic(expected = "was written at 2 and again at 3")]
-fn the_judge_notices_a_write_that_was_done_twice() {
+fn the_checker_detects_a_write_that_was_done_twice() {
     let twice = |at| (at, vec![Change::put("x/a", "1")]);
     check_linearizable(Vec::new(), &History::from([2, 3].map(twice)));
 }

@@ -1,7 +1,7 @@
-//! Who puts, reads, deletes and swaps through all members, and notes what it was answered.
+//! Clients that put, read, delete and compare-and-swap at all members, and record the responses.
 //!
-//! Judges nothing. Invariant: no request is sent twice and no value is written twice; what was not answered in time has an
-//! unknown outcome, and is not noted.
+//! Invariant: no request is retried and every value is unique. A request that times out has an unknown outcome and is
+//! not recorded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,12 +23,12 @@ use super::super::history::Change;
 use super::super::process::Processes;
 use super::{Found, Observed, Operation, Outcome};
 
-/// Few, so that those who read and write meet. Nobody else has keys with this beginning.
+/// Few keys, so that operations contend. No other writer uses this prefix.
 const KEYS: [&str; 3] = ["x/a", "x/b", "x/c"];
-/// What comes after all of them.
+/// The exclusive end of their range.
 const END: &str = "x0";
 const CLIENTS: usize = 9;
-/// An operation that takes longer has an unknown outcome, and is not judged.
+/// A slower operation has an unknown outcome and is not checked.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The operations and their clients.
@@ -55,7 +55,7 @@ impl Clients {
         }
     }
 
-    /// Waits for so many more answers.
+    /// Waits for `count` more responses.
     pub(crate) async fn answers(&self, count: usize) {
         let until = self.answered.load(Ordering::Relaxed) + count;
         wait_for("answers", async || {
@@ -110,7 +110,7 @@ async fn client(
     done
 }
 
-/// Notes what is answered in time, and gives it.
+/// Records and returns the operation if it completes in time.
 async fn noted(
     call: impl Future<Output = Option<(i64, Outcome)>>,
     done: &mut Vec<Operation>,
@@ -177,7 +177,7 @@ async fn delete(mut kv: KvClient<Channel>, from: &str, to: &str) -> Option<(i64,
         .map(|gone| Change::delete(&gone.key))
         .collect();
     assert_eq!(i64::try_from(changes.len()), Ok(answer.deleted));
-    // What finds nothing makes no revision.
+    // A delete that matches nothing creates no revision.
     let did = if changes.is_empty() {
         only_read(vec![before])
     } else {

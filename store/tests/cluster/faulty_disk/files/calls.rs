@@ -1,6 +1,6 @@
-//! The kernel's calls, one by one, and the answers to them.
+//! The FUSE request handlers.
 //!
-//! Invariant: each call is answered once, with what was done or with the error beneath.
+//! Invariant: each request gets exactly one reply, with the result or the underlying error.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -20,7 +20,7 @@ use rustix::fs::FallocateFlags;
 use super::super::switches::Operation;
 use super::{FOR_NOW, Files, GENERATION};
 
-/// Answers with what was done, or why not.
+/// Replies with the result or the errno.
 macro_rules! answer {
     ($reply:ident, $result:expr, $done:expr) => {
         match $result {
@@ -147,7 +147,7 @@ impl Filesystem for Files {
         let opened = || {
             let path = self.path(ino)?;
             let mut options = File::options();
-            // Also read where only writing was asked for: what a loss of power gives back must be known.
+            // Open write-only files for reading too: simulating a power loss needs their old contents.
             let write = flags.acc_mode() != OpenAccMode::O_RDONLY;
             let file = options.read(true).write(write).open(&path)?;
             self.keep_open(file, path)
