@@ -9,6 +9,7 @@ pub(crate) mod conditions;
 mod descriptor;
 mod errors;
 mod registry;
+mod selectors;
 mod strategy;
 pub(crate) mod value;
 

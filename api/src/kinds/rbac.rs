@@ -13,7 +13,7 @@ use super::names;
 use super::strategy::{NameRule, Rules};
 use super::value::{Get, default_to, items_at, same};
 use super::{Column, Errors, Path};
-use crate::kinds::apps::workload::validate_label_selector;
+use crate::kinds::selectors::validate_label_selector;
 
 /// Group of all four kinds.
 pub const GROUP: &str = "rbac.authorization.k8s.io";

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::MATCH_POLICIES;
 use super::rules::{default_rules, validate_rule};
-use crate::kinds::apps::workload::validate_label_selector;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::value::{Get, default_to};
 use crate::kinds::{Errors, Path, names};
 

@@ -5,8 +5,8 @@ use serde_json::Value;
 
 use super::match_resources::{default_match_resources, validate_match_resources};
 use super::{CATEGORIES, GROUP};
-use crate::kinds::apps::workload::validate_label_selector;
 use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::strategy::Generation;
 use crate::kinds::value::{Get, object_at};
 use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};

@@ -7,7 +7,7 @@ use super::match_conditions::validate_match_conditions;
 use super::rules::{default_rules, validate_rule};
 use super::webhook_client::{default_client, validate_client};
 use super::{FAILURE_POLICIES, MATCH_POLICIES};
-use crate::kinds::apps::workload::validate_label_selector;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::strategy::Generation;
 use crate::kinds::value::{Get, default_to, items_at, same};
 use crate::kinds::{Column, Errors, Path, Rules, duration, names};

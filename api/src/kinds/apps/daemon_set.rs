@@ -7,13 +7,14 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::workload::{
-    is_zero, validate_collisions, validate_int_or_percent, validate_label_selector,
-    validate_non_negative, validate_not_empty, validate_selector_matches, validate_selector_stays,
-    validate_template_life, validate_template_spec,
+    is_zero, validate_collisions, validate_int_or_percent, validate_non_negative,
+    validate_not_empty, validate_selector_matches, validate_selector_stays, validate_template_life,
+    validate_template_spec,
 };
 use crate::field::FieldError;
 use crate::kinds::core::pod;
 use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::strategy::Generation;
 use crate::kinds::value::{Get, default_to, object_at, same, set};
 use crate::kinds::{

@@ -4,57 +4,14 @@ use serde_json::Value;
 
 use crate::kinds::core::pod;
 use crate::kinds::object_meta::validate_template;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::strategy::immutable;
 use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::kinds::{Errors, Path};
 use crate::selector::LabelSelector;
 
 /// Upstream's words for a selector that would not find the template's pods.
 const NO_MATCH: &str = "`selector` does not match template `labels`";
-
-/// Checks a label selector.
-pub fn validate_label_selector(selector: &Value, path: &Path<'_>, errors: &mut Errors) {
-    for (key, value) in selector.entries("matchLabels") {
-        let at = path.child("matchLabels");
-        errors.invalid_each(&at, key, names::qualified_name(key));
-        let value = value.as_str().unwrap_or("");
-        errors.invalid_each(&at, value, names::label_value(value));
-    }
-    let at = path.child("matchExpressions");
-    for (i, expression) in selector.list("matchExpressions").iter().enumerate() {
-        validate_expression(expression, &at.index(i), errors);
-    }
-}
-
-fn validate_expression(expression: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let values = expression.list("values");
-    match expression.text("operator") {
-        "In" | "NotIn" => {
-            if values.is_empty() {
-                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
-                errors.required(&path.child("values"), detail);
-            }
-        }
-        "Exists" | "DoesNotExist" => {
-            if !values.is_empty() {
-                let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-                errors.forbidden(&path.child("values"), detail);
-            }
-        }
-        operator => errors.invalid(
-            &path.child("operator"),
-            operator,
-            "not a valid selector operator",
-        ),
-    }
-    let key = expression.text("key");
-    errors.invalid_each(&path.child("key"), key, names::qualified_name(key));
-    let at = path.child("values");
-    for (i, value) in values.iter().enumerate() {
-        let value = value.as_str().unwrap_or("");
-        errors.invalid_each(&at.index(i), value, names::label_value(value));
-    }
-}
 
 /// Checks the selector of a workload: present and not empty. `kind` is the word for it in upstream's message.
 pub(crate) fn validate_selector(spec: &Value, kind: &str, errors: &mut Errors) {

@@ -2,20 +2,18 @@
 //!
 //! Invariant: where a volume is never changes once it exists.
 
-mod plugins;
 mod source;
 mod validate;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-pub(crate) use self::plugins::{validate_iscsi, validate_plugin};
-pub(crate) use self::source::default_source;
 pub(crate) use self::validate::{
     Context, validate_access_modes, validate_spec, validate_volume_mode,
 };
 use self::validate::{validate_mount_options, validate_update};
 use crate::kinds::core::node_labels;
+use crate::kinds::core::volume_source::default_source;
 use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::value::{Get, default_absent, default_to, object_at, set};
 use crate::kinds::{

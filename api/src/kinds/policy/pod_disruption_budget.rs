@@ -3,9 +3,10 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::apps::workload::{validate_int_or_percent, validate_label_selector};
+use crate::kinds::apps::workload::validate_int_or_percent;
 use crate::kinds::conditions::validate_conditions;
 use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::strategy::Generation;
 use crate::kinds::value::{Get, set};
 use crate::kinds::{

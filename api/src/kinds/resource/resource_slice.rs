@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use self::device::validate_device;
 use super::checks::{bounded, pool_name, unique};
-use crate::kinds::core::pod::validate_node_selector;
 use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
 use crate::kinds::strategy::{Generation, immutable};
 use crate::kinds::value::{Get, default_to, items_at, object_at, remove};

@@ -3,10 +3,10 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::apps::workload::validate_label_selector;
 use crate::kinds::core::node_labels;
 use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::errors::NOT_NEGATIVE;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::strategy::immutable;
 use crate::kinds::value::Get;
 use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, names};

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::validate_driver_name;
 use crate::kinds::core::persistent_volume::{self, Context};
+use crate::kinds::core::volume_source;
 use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::strategy::{immutable, keep_client_metadata};
 use crate::kinds::value::{Get, set};
@@ -60,7 +61,7 @@ impl Strategy for VolumeAttachment {
     fn default(&self, object: &mut Value) {
         let inline = object.pointer_mut("/spec/source/inlineVolumeSpec");
         if let Some(inline) = inline.filter(|inline| inline.is_object()) {
-            persistent_volume::default_source(inline);
+            volume_source::default_source(inline);
         }
     }
 

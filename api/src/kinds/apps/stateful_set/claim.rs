@@ -4,8 +4,8 @@
 
 use serde_json::Value;
 
-use crate::kinds::apps::workload::validate_label_selector;
 use crate::kinds::core::pod::canonical_amounts;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::value::{Get, default_to, object_at, set};
 use crate::kinds::{Errors, Path, names};
 use crate::quantity::Quantity;

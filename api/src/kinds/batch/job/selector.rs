@@ -5,7 +5,8 @@
 
 use serde_json::{Map, Value};
 
-use crate::kinds::apps::workload::{validate_label_selector, validate_selector_matches};
+use crate::kinds::apps::workload::validate_selector_matches;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::value::{Get, object_at, set};
 use crate::kinds::{Errors, Path};
 use crate::selector::LabelSelector;

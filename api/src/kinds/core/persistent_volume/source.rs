@@ -3,10 +3,11 @@
 
 use serde_json::Value;
 
-use super::plugins::{validate_iscsi, validate_plugin};
-use crate::kinds::core::pod::{no_back_steps, validate_host_path};
+use crate::kinds::core::volume_source::{
+    no_back_steps, validate_host_path, validate_iscsi, validate_plugin,
+};
 use crate::kinds::storage::validate_driver_name;
-use crate::kinds::value::{Get, default_absent, default_to};
+use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
 /// The kinds in the order in which they are looked at, with the fields that they cannot do without.
@@ -34,47 +35,6 @@ pub(super) const SOURCES: &[(&str, &[&str])] = &[
     ("storageos", &["volumeName"]),
     ("csi", &[]),
 ];
-
-/// Fills in what sources of volumes and of pods' volumes leave out.
-pub(crate) fn default_source(holder: &mut Value) {
-    let texts: [(&str, &[(&str, &str)]); 4] = [
-        (
-            "rbd",
-            &[
-                ("pool", "rbd"),
-                ("user", "admin"),
-                ("keyring", "/etc/ceph/keyring"),
-            ],
-        ),
-        ("iscsi", &[("iscsiInterface", "default")]),
-        (
-            "azureDisk",
-            &[
-                ("cachingMode", "ReadWrite"),
-                ("fsType", "ext4"),
-                ("kind", "Shared"),
-            ],
-        ),
-        (
-            "scaleIO",
-            &[("storageMode", "ThinProvisioned"), ("fsType", "xfs")],
-        ),
-    ];
-    for (key, defaults) in texts {
-        if let Some(source) = holder.get_mut(key).filter(|source| source.is_object()) {
-            for (field, value) in defaults {
-                default_to(source, field, *value);
-            }
-        }
-    }
-    let mut of = |key: &str, field: &str, value: Value| {
-        if let Some(source) = holder.get_mut(key).filter(|source| source.is_object()) {
-            default_absent(source, field, value);
-        }
-    };
-    of("azureDisk", "readOnly", false.into());
-    of("hostPath", "type", "".into());
-}
 
 /// Checks that there is exactly one source, and the source.
 pub(super) fn validate_source(

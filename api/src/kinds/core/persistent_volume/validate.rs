@@ -6,7 +6,7 @@ use super::MOUNT_OPTIONS_ANNOTATION;
 use super::source::{SOURCES, validate_source};
 use crate::field::FieldError;
 use crate::kinds::core::node_labels;
-use crate::kinds::core::pod::validate_node_selector;
+use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::strategy::immutable;
 use crate::kinds::value::{Get, differences, items_at, remove, same, set};
 use crate::kinds::{Errors, Path, names};

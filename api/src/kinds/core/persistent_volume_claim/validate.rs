@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 
-use crate::kinds::apps::workload::validate_label_selector;
 use crate::kinds::core::persistent_volume::{
     CLASS_ANNOTATION, validate_access_modes, validate_volume_mode,
 };
 use crate::kinds::object_meta::validate_bare_template;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::strategy::immutable;
 use crate::kinds::value::{Get, differences, keep, object_at, remove, same, set};
 use crate::kinds::{Errors, Path, names};

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::set_service_account;
-use crate::kinds::core::persistent_volume::default_source;
 use crate::kinds::core::persistent_volume_claim;
+use crate::kinds::core::volume_source::default_source;
 use crate::kinds::value::{Get, default_absent, default_to, items_at, object_at, remove, set};
 use crate::quantity::Quantity;
 

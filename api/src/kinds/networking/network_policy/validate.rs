@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::kinds::addresses::sloppy_range;
-use crate::kinds::apps::workload::validate_label_selector;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::kinds::conditions::validate_conditions;
-use crate::kinds::core::pod::validate_node_selector;
 use crate::kinds::resource::checks::{
     OPAQUE_BYTES_MAX, bounded, configuration, label, pool_name, raw_object, unique,
 };
 use crate::kinds::resource::claim_spec::{CONFIGS_MAX, REQUESTS_MAX, RequestNames};
+use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
 use crate::kinds::strategy::immutable;
 use crate::kinds::value::{Get, items_at, object_at, remove};

@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use crate::kinds::apps::workload::validate_label_selector;
+use crate::kinds::selectors::{
+    validate_label_selector, validate_node_selector, validate_node_term,
+};
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
@@ -23,14 +25,14 @@ pub(super) fn affinity(affinity: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 fn node_affinity(affinity: &Value, path: &Path<'_>, errors: &mut Errors) {
     if let Some(required) = affinity.opt(REQUIRED) {
-        node_selector(required, &path.child(REQUIRED), errors);
+        validate_node_selector(required, &path.child(REQUIRED), errors);
     }
     let at = path.child(PREFERRED);
     for (i, preferred) in affinity.list(PREFERRED).iter().enumerate() {
         let at = at.index(i);
         weight(preferred, &at, errors);
         // Values that no label can have do no harm there.
-        node_term(
+        validate_node_term(
             preferred.at("preference"),
             false,
             &at.child("preference"),
@@ -39,99 +41,10 @@ fn node_affinity(affinity: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks a selector of nodes, which has terms.
-pub(crate) fn node_selector(selector: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let at = path.child("nodeSelectorTerms");
-    let terms = selector.list("nodeSelectorTerms");
-    if terms.is_empty() {
-        errors.required(&at, "must have at least one node selector term");
-    }
-    for (i, term) in terms.iter().enumerate() {
-        node_term(term, true, &at.index(i), errors);
-    }
-}
-
 fn weight(preferred: &Value, path: &Path<'_>, errors: &mut Errors) {
     let weight = preferred.int("weight").unwrap_or(0);
     if !(1..=100).contains(&weight) {
         errors.invalid(&path.child("weight"), weight, "must be in the range 1-100");
-    }
-}
-
-fn node_term(term: &Value, strict: bool, path: &Path<'_>, errors: &mut Errors) {
-    let at = path.child("matchExpressions");
-    for (i, requirement) in term.list("matchExpressions").iter().enumerate() {
-        expression(requirement, strict, &at.index(i), errors);
-    }
-    let at = path.child("matchFields");
-    for (i, requirement) in term.list("matchFields").iter().enumerate() {
-        field(requirement, &at.index(i), errors);
-    }
-}
-
-fn expression(requirement: &Value, strict: bool, path: &Path<'_>, errors: &mut Errors) {
-    let values = requirement.list("values");
-    let at = path.child("values");
-    match requirement.text("operator") {
-        "In" | "NotIn" => {
-            if values.is_empty() {
-                errors.required(&at, "must be specified when `operator` is 'In' or 'NotIn'");
-            }
-        }
-        "Exists" | "DoesNotExist" => {
-            if !values.is_empty() {
-                errors.forbidden(
-                    &at,
-                    "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
-                );
-            }
-        }
-        "Gt" | "Lt" => {
-            if values.len() != 1 {
-                errors.required(
-                    &at,
-                    "must be specified single value when `operator` is 'Lt' or 'Gt'",
-                );
-            }
-        }
-        operator => errors.invalid(
-            &path.child("operator"),
-            operator,
-            "not a valid selector operator",
-        ),
-    }
-    let key = requirement.text("key");
-    errors.invalid_each(&path.child("key"), key, names::qualified_name(key));
-    for (i, value) in values.iter().enumerate().filter(|_| strict) {
-        let value = value.as_str().unwrap_or("");
-        errors.invalid_each(&at.index(i), value, names::label_value(value));
-    }
-}
-
-fn field(requirement: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let values = requirement.list("values");
-    let at = path.child("values");
-    match requirement.text("operator") {
-        "In" | "NotIn" => {
-            if values.len() != 1 {
-                let detail = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
-                errors.required(&at, detail);
-            }
-        }
-        operator => errors.invalid(
-            &path.child("operator"),
-            operator,
-            "not a valid selector operator",
-        ),
-    }
-    let key = requirement.text("key");
-    if key != "metadata.name" {
-        errors.invalid(&path.child("key"), key, "not a valid field selector key");
-        return;
-    }
-    for (i, value) in values.iter().enumerate() {
-        let value = value.as_str().unwrap_or("");
-        errors.invalid_each(&at.index(i), value, names::subdomain(value, false));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::volume::no_back_steps;
+use crate::kinds::core::volume_source::no_back_steps;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::affinity::label_keys;
-use crate::kinds::apps::workload::validate_label_selector;
+use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 

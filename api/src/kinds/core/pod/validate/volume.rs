@@ -2,10 +2,9 @@
 
 mod source;
 
-pub(crate) use source::host_path;
-
 use serde_json::Value;
 
+use crate::kinds::core::volume_source::no_back_steps;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 use crate::quote::quote;
@@ -267,13 +266,6 @@ pub(super) fn local_path(text: &str, path: &Path<'_>, errors: &mut Errors) {
         errors.invalid(path, text, "must be a relative path");
     }
     no_back_steps(text, path, errors);
-}
-
-/// Refuses paths that climb.
-pub(crate) fn no_back_steps(text: &str, path: &Path<'_>, errors: &mut Errors) {
-    if text.split('/').any(|part| part == "..") {
-        errors.invalid(path, text, "must not contain '..'");
-    }
 }
 
 /// Checks the path of a file in a volume; names that begin with two dots are the node agent's.

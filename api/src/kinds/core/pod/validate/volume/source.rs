@@ -3,10 +3,10 @@
 
 use serde_json::Value;
 
-use super::{file_path, no_back_steps};
-use crate::kinds::core::persistent_volume::{validate_iscsi, validate_plugin};
+use super::file_path;
 use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::core::pod::validate::env::{FILE_FIELDS, field_ref, resource_ref};
+use crate::kinds::core::volume_source::{validate_host_path, validate_iscsi, validate_plugin};
 use crate::kinds::storage::validate_driver_name;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
@@ -14,16 +14,6 @@ use crate::quantity::Quantity;
 
 const MODE_MAX: i64 = 0o777;
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
-const HOST_PATH_TYPES: &[&str] = &[
-    "",
-    "BlockDevice",
-    "CharDevice",
-    "Directory",
-    "DirectoryOrCreate",
-    "File",
-    "FileOrCreate",
-    "Socket",
-];
 /// The sources in the order in which upstream looks at them, with the fields that they cannot do without.
 const SOURCES: &[(&str, &[&str])] = &[
     ("emptyDir", &[]),
@@ -88,7 +78,7 @@ pub(super) fn source(volume: &Value, path: &Path<'_>, errors: &mut Errors) {
 fn one_source(key: &str, value: &Value, path: &Path<'_>, errors: &mut Errors) {
     match key {
         "emptyDir" => empty_dir(value, path, errors),
-        "hostPath" => host_path(value, path, errors),
+        "hostPath" => validate_host_path(value, path, errors),
         "secret" | "configMap" => files(value, path, errors),
         "downwardAPI" => {
             mode(value, "defaultMode", path, errors);
@@ -166,20 +156,6 @@ fn empty_dir(value: &Value, path: &Path<'_>, errors: &mut Errors) {
             &path.child("sizeLimit"),
             "SizeLimit field must be a valid resource quantity",
         );
-    }
-}
-
-/// Checks a place on the node.
-pub(crate) fn host_path(value: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let text = value.text("path");
-    if text.is_empty() {
-        errors.required(&path.child("path"), "");
-        return;
-    }
-    no_back_steps(text, &path.child("path"), errors);
-    let kind = value.text("type");
-    if !HOST_PATH_TYPES.contains(&kind) {
-        errors.not_supported(&path.child("type"), kind, HOST_PATH_TYPES);
     }
 }
 

@@ -1,15 +1,14 @@
-//! Storage of old plugins, as volumes and the volumes of pods describe it: what is wrong with it beyond fields that are missing.
+//! Defaults and validation of the volume sources that pods and PersistentVolumes share.
 //!
-//! Nothing here runs them; a pod that is refused here would have been refused by upstream, too.
+//! The legacy in-tree plugins are validated as upstream does, although the node agent cannot mount them.
 
 use serde_json::Value;
 
-use crate::kinds::core::pod::no_back_steps;
-use crate::kinds::value::Get;
+use crate::kinds::value::{Get, default_absent, default_to};
 use crate::kinds::{Errors, Path};
 
-pub(super) const LUN_MAX: i64 = 255;
-pub(super) const LUN: &str = "must be between 0 and 255, inclusive";
+const LUN_MAX: i64 = 255;
+const LUN: &str = "must be between 0 and 255, inclusive";
 const TENANT_BYTES_MAX: usize = 64;
 /// Beginnings of the addresses of a disk, by its kind.
 const DISKS: [(&str, &str, &str); 2] = [
@@ -24,6 +23,79 @@ const DISKS: [(&str, &str, &str); 2] = [
         "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd",
     ),
 ];
+
+const HOST_PATH_TYPES: &[&str] = &[
+    "",
+    "BlockDevice",
+    "CharDevice",
+    "Directory",
+    "DirectoryOrCreate",
+    "File",
+    "FileOrCreate",
+    "Socket",
+];
+
+/// Fills in what sources of volumes and of pods' volumes leave out.
+pub(crate) fn default_source(holder: &mut Value) {
+    let texts: [(&str, &[(&str, &str)]); 4] = [
+        (
+            "rbd",
+            &[
+                ("pool", "rbd"),
+                ("user", "admin"),
+                ("keyring", "/etc/ceph/keyring"),
+            ],
+        ),
+        ("iscsi", &[("iscsiInterface", "default")]),
+        (
+            "azureDisk",
+            &[
+                ("cachingMode", "ReadWrite"),
+                ("fsType", "ext4"),
+                ("kind", "Shared"),
+            ],
+        ),
+        (
+            "scaleIO",
+            &[("storageMode", "ThinProvisioned"), ("fsType", "xfs")],
+        ),
+    ];
+    for (key, defaults) in texts {
+        if let Some(source) = holder.get_mut(key).filter(|source| source.is_object()) {
+            for (field, value) in defaults {
+                default_to(source, field, *value);
+            }
+        }
+    }
+    let mut of = |key: &str, field: &str, value: Value| {
+        if let Some(source) = holder.get_mut(key).filter(|source| source.is_object()) {
+            default_absent(source, field, value);
+        }
+    };
+    of("azureDisk", "readOnly", false.into());
+    of("hostPath", "type", "".into());
+}
+
+/// Checks a place on the node.
+pub(crate) fn validate_host_path(value: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let text = value.text("path");
+    if text.is_empty() {
+        errors.required(&path.child("path"), "");
+        return;
+    }
+    no_back_steps(text, &path.child("path"), errors);
+    let kind = value.text("type");
+    if !HOST_PATH_TYPES.contains(&kind) {
+        errors.not_supported(&path.child("type"), kind, HOST_PATH_TYPES);
+    }
+}
+
+/// Refuses paths that climb.
+pub(crate) fn no_back_steps(text: &str, path: &Path<'_>, errors: &mut Errors) {
+    if text.split('/').any(|part| part == "..") {
+        errors.invalid(path, text, "must not contain '..'");
+    }
+}
 
 /// Checks a source by its field's name; others have nothing more to check.
 pub(crate) fn validate_plugin(key: &str, source: &Value, path: &Path<'_>, errors: &mut Errors) {
