@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use corten_api::kinds::ResourceDescriptor;
 use corten_api::quantity::{Format, Quantity};
-use corten_api::quota::{self, Amounts};
+use corten_api::rules::quota::{self, Amounts};
 use corten_client::cache::{Cache, Change};
 use corten_client::object::Cached;
 use corten_client::runner::{Action, Controller, Plan};

@@ -1,6 +1,6 @@
 //! Which nodes a DaemonSet's pods belong on: node name, node selector, required node affinity, taints. Pure.
 
-use corten_api::nodes::{is_selected, tolerates};
+use corten_api::rules::node_affinity::{is_selected, tolerates};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, PodSpec, Toleration};
 

@@ -1,6 +1,6 @@
 //! The pods of a DaemonSet: how they are made for a node, which node one is for, of which template it is. Pure.
 
-use corten_api::nodes;
+use corten_api::rules::node_affinity;
 use corten_client::object::controller_reference;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
@@ -85,7 +85,7 @@ pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str, name: String) -> 
 /// Leaves the scheduler one node to choose. What the template requires was asked already, and would only say it twice.
 fn pin(spec: &mut PodSpec, node: &str) {
     let by_name = NodeSelectorRequirement {
-        key: nodes::NAME_FIELD.to_owned(),
+        key: node_affinity::NAME_FIELD.to_owned(),
         operator: "In".to_owned(),
         values: Some(vec![node.to_owned()]),
     };
@@ -114,7 +114,8 @@ pub(super) fn target_node(pod: &Pod) -> Option<&str> {
         .node_selector_terms
         .iter()
         .flat_map(|term| term.match_fields.iter().flatten());
-    let by_name = fields.find(|field| field.key == nodes::NAME_FIELD && field.operator == "In")?;
+    let by_name =
+        fields.find(|field| field.key == node_affinity::NAME_FIELD && field.operator == "In")?;
     match by_name.values.as_deref() {
         Some([node]) => Some(node),
         _ => None,

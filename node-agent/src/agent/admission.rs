@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corten_api::nodes::{is_extended_resource, is_selected, tolerates};
+use corten_api::rules::node_affinity::{is_extended_resource, is_selected, tolerates};
 use corten_client::Client;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corten_api::nodes::is_extended_resource;
+use corten_api::rules::node_affinity::is_extended_resource;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: defaults are applied before limits are checked and quota is charged.
 
-use corten_api::limits;
+use corten_api::rules::limit_range;
 use corten_api::status::Status;
 use serde_json::Value;
 
@@ -20,7 +20,7 @@ fn ranges(registry: &Registry, review: &Review<'_>) -> Vec<Value> {
 /// Applies default requests and limits to a new or resized pod.
 pub(super) fn admit(registry: &Registry, review: &Review<'_>, pod: &mut Value) {
     for range in ranges(registry, review) {
-        limits::fill_in(&range, pod);
+        limit_range::fill_in(&range, pod);
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) fn validate(
         return Ok(());
     }
     for range in ranges(registry, review) {
-        let faults = limits::faults(&range, resource, new);
+        let faults = limit_range::faults(&range, resource, new);
         match &faults[..] {
             [] => {}
             [fault] => return Err(review.target.forbidden(fault)),

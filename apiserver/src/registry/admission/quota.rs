@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use corten_api::kinds::ResourceDescriptor;
-use corten_api::quota::{self, Amounts};
+use corten_api::rules::quota::{self, Amounts};
 use corten_api::status::Status;
 use serde_json::{Value, json};
 

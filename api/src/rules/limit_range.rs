@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::kinds::value::{Get, items_at, object_at};
 use crate::quantity::Quantity;
-use crate::quota::{Amounts, amounts, pod_total};
+use crate::rules::quota::{Amounts, amounts, pod_total};
 
 /// Tells people what was filled in.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
