@@ -9,7 +9,6 @@ pub mod decode;
 pub mod field;
 #[cfg(test)]
 mod fuzz;
-pub mod intstr;
 pub mod kinds;
 pub mod managed;
 pub mod meta;

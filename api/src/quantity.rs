@@ -14,7 +14,7 @@ mod tests;
 
 /// Billionths in one.
 const NANO: i128 = 1_000_000_000;
-/// Amounts end here, at 10^29 on either side of zero: far beyond any resource, and safe to add a billion times.
+/// Amounts end here, at 10^29 on either side of zero: far beyond any resource.
 const NANO_MAX: i128 = 100_000_000_000_000_000_000_000_000_000_000_000_000;
 
 /// Which suffixes the text uses.
@@ -138,7 +138,10 @@ impl Quantity {
             self.format
         };
         Quantity {
-            nanos: (self.nanos + other.nanos).clamp(-NANO_MAX, NANO_MAX),
+            nanos: self
+                .nanos
+                .saturating_add(other.nanos)
+                .clamp(-NANO_MAX, NANO_MAX),
             format,
         }
     }

@@ -1,5 +1,25 @@
-//! The semantics of API objects, shared by all components.
+//! The semantics of API objects: what a pod requests, whether a selector matches, whether a taint is tolerated.
+//!
+//! Each rule is a pure function over `k8s_openapi` types, with a table of cases in its tests. The API server holds
+//! objects as JSON and reaches the same rules through [`json`]; [`quota`] and [`limit_range`] take JSON because they
+//! apply to several kinds. Rules expect defaulted objects. Defaulting and validation are in [`crate::kinds`].
+//!
+//! Invariant: no component has its own copy of a rule, so API server, scheduler, controllers and node agent agree.
 
+pub mod host_port;
+pub mod int_or_percent;
+pub mod json;
 pub mod limit_range;
 pub mod node_affinity;
+pub mod pod;
+pub mod qos;
+pub mod quantity;
 pub mod quota;
+pub mod resources;
+pub mod selector;
+pub mod taint;
+
+#[cfg(test)]
+fn typed<T: serde::de::DeserializeOwned>(value: &serde_json::Value) -> T {
+    T::deserialize(value).expect("the test case has the shape of its type")
+}

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::events::EventKind;
@@ -35,7 +36,7 @@ pub use self::failures::FailedPods;
 use self::placement::{Placement, Verdict};
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
-use crate::pods::{self, BY_CONTROLLER};
+use crate::pods::BY_CONTROLLER;
 
 /// The controller over its caches.
 pub struct DaemonSets {
@@ -95,7 +96,7 @@ fn min_ready_seconds(set: &DaemonSet) -> i32 {
 fn matches(set: &DaemonSet, pod: &Pod) -> bool {
     let labels = pod.metadata.labels.as_ref();
     let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|selector| pods::selects(selector, labels))
+    selector.is_some_and(|selector| rules::selector::selects(selector, labels))
 }
 
 fn selects_all(set: &DaemonSet) -> bool {
@@ -118,7 +119,7 @@ struct World<'a> {
 
 impl World<'_> {
     fn is_available(&self, pod: &Pod) -> bool {
-        pods::is_available(pod, min_ready_seconds(self.set), self.now)
+        rules::pod::is_available(pod, min_ready_seconds(self.set), self.now)
     }
 
     fn is_updated(&self, pod: &Pod) -> bool {
@@ -194,7 +195,7 @@ impl Controller for DaemonSets {
         let uid = set.metadata.uid.as_deref().unwrap_or_default();
         let owned = self.pods.by_index(BY_CONTROLLER, uid);
         let failed = owned.iter().filter(|pod| {
-            pods::phase(pod) == "Failed" && pod.metadata.deletion_timestamp.is_none()
+            rules::pod::phase(pod) == "Failed" && pod.metadata.deletion_timestamp.is_none()
         });
         let waits = failed
             .map(|pod| {
@@ -288,7 +289,7 @@ impl Controller for DaemonSets {
 fn by_node(mine: &[Arc<Pod>]) -> BTreeMap<String, Vec<&Arc<Pod>>> {
     let mut by_node: BTreeMap<String, Vec<&Arc<Pod>>> = BTreeMap::new();
     for pod in mine {
-        if pods::is_finished(pod) && pod.metadata.deletion_timestamp.is_some() {
+        if rules::pod::is_terminal(pod) && pod.metadata.deletion_timestamp.is_some() {
             continue;
         }
         if let Some(node) = pod::target_node(pod) {

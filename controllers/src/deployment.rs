@@ -18,6 +18,7 @@ mod template;
 
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::object::{controller_of, controller_reference};
@@ -83,7 +84,7 @@ impl Deployments {
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let pod = change.object();
         if matches!(change, Change::Added(_))
-            || (matches!(change, Change::Updated { .. }) && !pods::is_finished(pod))
+            || (matches!(change, Change::Updated { .. }) && !rules::pod::is_terminal(pod))
         {
             return Vec::new();
         }
@@ -106,7 +107,7 @@ fn matches(deployment: &Deployment, set: &ReplicaSet) -> bool {
     deployment
         .spec
         .as_ref()
-        .is_some_and(|spec| pods::selects(&spec.selector, set.metadata.labels.as_ref()))
+        .is_some_and(|spec| rules::selector::selects(&spec.selector, set.metadata.labels.as_ref()))
 }
 
 impl Controller for Deployments {
@@ -138,7 +139,7 @@ impl Controller for Deployments {
             self.pods
                 .by_index(BY_CONTROLLER, uid)
                 .iter()
-                .any(|pod| !pods::is_finished(pod))
+                .any(|pod| !rules::pod::is_terminal(pod))
         };
         let with_pods = owned
             .iter()

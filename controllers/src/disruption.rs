@@ -9,6 +9,7 @@ mod status;
 
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::runner::{Action, Controller, Plan};
@@ -17,7 +18,7 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
-use crate::pods::{self, BY_CONTROLLER};
+use crate::pods::BY_CONTROLLER;
 pub use expected::Scale;
 
 /// The controller over its caches.
@@ -45,7 +46,8 @@ pub struct View {
 
 fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|selector| pods::selects(selector, pod.metadata.labels.as_ref()))
+    selector
+        .is_some_and(|selector| rules::selector::selects(selector, pod.metadata.labels.as_ref()))
 }
 
 impl Disruptions {

@@ -12,6 +12,7 @@ pub(crate) mod data;
 
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::object::{Object, controller_of, controller_reference};
@@ -23,7 +24,7 @@ use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::json;
 
 use crate::ownership;
-use crate::pods::{self, BY_CONTROLLER, short_name};
+use crate::pods::{BY_CONTROLLER, short_name};
 
 /// Letters of the hash in a revision's name.
 const HASH_LETTERS: usize = 10;
@@ -52,7 +53,7 @@ fn fits<K: Versioned>(owner: &K, revision: &ControllerRevision) -> bool {
     let labels = revision.metadata.labels.as_ref();
     owner
         .selector()
-        .is_some_and(|selector| pods::selects(selector, labels))
+        .is_some_and(|selector| rules::selector::selects(selector, labels))
 }
 
 /// The revisions that a plan depends on.

@@ -30,6 +30,7 @@ mod track;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::events::EventKind;
@@ -42,7 +43,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 pub use self::backoff::Failures;
 pub(crate) use self::conditions::finished;
-use crate::pods::{self, BY_CONTROLLER};
+use crate::pods::BY_CONTROLLER;
 
 /// Keeps a pod until its end is counted.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -145,7 +146,8 @@ fn manager(pod: &Pod) -> Option<Key> {
 
 fn matches(job: &Job, pod: &Pod) -> bool {
     let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|selector| pods::selects(selector, pod.metadata.labels.as_ref()))
+    selector
+        .is_some_and(|selector| rules::selector::selects(selector, pod.metadata.labels.as_ref()))
 }
 
 fn has_finalizer(pod: &Pod) -> bool {

@@ -2,7 +2,6 @@
 //! server are queue workers (`worker`). `app` wires them. Nothing here stores state that outlives the process. Invariant: a
 //! controller meets the others only through objects of the API.
 
-mod amount;
 pub mod app;
 pub mod config;
 mod finalizer;

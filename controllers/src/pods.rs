@@ -1,14 +1,12 @@
 //! What several controllers ask of pods: conditions, readiness, activity, selectors, owner references. Pure.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corten_api::rules::pod::{condition, ready_since};
 use corten_client::object::controller_of;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
-    LabelSelector, LabelSelectorRequirement, ObjectMeta, OwnerReference, Time,
-};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use serde_json::{Value, json};
 
 /// Index of objects by the uid of their managing owner.
@@ -20,34 +18,6 @@ pub fn controller_uid<T: corten_client::object::Cached>(object: &T) -> Vec<Strin
         .map(|owner| owner.uid.clone())
         .into_iter()
         .collect()
-}
-
-/// Whether the pod can still do work: not finished, not on its way out.
-pub fn is_active(pod: &Pod) -> bool {
-    !is_finished(pod) && pod.metadata.deletion_timestamp.is_none()
-}
-
-/// Whether all containers have ended for good.
-pub fn is_finished(pod: &Pod) -> bool {
-    matches!(phase(pod), "Succeeded" | "Failed")
-}
-
-/// The phase, `Pending` while there is none.
-pub fn phase(pod: &Pod) -> &str {
-    pod.status
-        .as_ref()
-        .and_then(|s| s.phase.as_deref())
-        .unwrap_or("Pending")
-}
-
-/// A condition by its type.
-pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    pod.status
-        .as_ref()?
-        .conditions
-        .as_ref()?
-        .iter()
-        .find(|condition| condition.type_ == kind)
 }
 
 /// The condition that tells owners that a pod is being ended from outside.
@@ -82,28 +52,6 @@ pub fn with_condition(pod: &Pod, new: PodCondition) -> Option<Pod> {
     Some(changed)
 }
 
-/// Whether the Ready condition is true.
-pub fn is_ready(pod: &Pod) -> bool {
-    condition(pod, "Ready").is_some_and(|condition| condition.status == "True")
-}
-
-/// When the pod became ready, if it is.
-pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
-    let ready = condition(pod, "Ready").filter(|condition| condition.status == "True")?;
-    ready.last_transition_time.as_ref().map(|time| time.0)
-}
-
-/// Whether the pod has been ready for `min_ready_seconds`.
-pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
-    if !is_ready(pod) {
-        return false;
-    }
-    min_ready_seconds == 0
-        || ready_since(pod).is_some_and(|since| {
-            now.as_second() - since.as_second() >= i64::from(min_ready_seconds)
-        })
-}
-
 /// When the first of these pods that is ready, but not for long enough, becomes available.
 pub fn until_available<'a>(
     pods: impl Iterator<Item = &'a Pod>,
@@ -117,44 +65,6 @@ pub fn until_available<'a>(
         // A clock that went back must not make the wait longer than the limit.
         .map(|left| Duration::from_secs(u64::try_from(left.min(limit)).unwrap_or(1)))
         .min()
-}
-
-/// Whether a label selector takes these labels. An empty selector takes everything, as the API has it.
-pub fn selects(selector: &LabelSelector, labels: Option<&BTreeMap<String, String>>) -> bool {
-    let get = |key: &str| labels.and_then(|labels| labels.get(key));
-    let exact = selector
-        .match_labels
-        .iter()
-        .flatten()
-        .all(|(key, value)| get(key) == Some(value));
-    exact
-        && selector
-            .match_expressions
-            .iter()
-            .flatten()
-            .all(|requirement| meets(requirement, get(&requirement.key)))
-}
-
-fn meets(requirement: &LabelSelectorRequirement, value: Option<&String>) -> bool {
-    let listed = |value: &String| requirement.values.iter().flatten().any(|v| v == value);
-    match requirement.operator.as_str() {
-        "In" => value.is_some_and(listed),
-        "NotIn" => !value.is_some_and(listed),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        _ => false, // validation lets no other in
-    }
-}
-
-/// Whether a Service's map selector takes these labels. An empty one takes nothing.
-pub fn selects_map(
-    selector: &BTreeMap<String, String>,
-    labels: Option<&BTreeMap<String, String>>,
-) -> bool {
-    !selector.is_empty()
-        && selector
-            .iter()
-            .all(|(key, value)| labels.and_then(|l| l.get(key)) == Some(value))
 }
 
 /// A pod out of a template, owned.
@@ -215,41 +125,6 @@ pub fn short_name(seed: &[u8], length: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn selectors_follow_the_api() {
-        let labels: BTreeMap<String, String> = [("app".to_owned(), "web".to_owned())].into();
-        let selector =
-            |value: Value| -> LabelSelector { serde_json::from_value(value).expect("selector") };
-        for (value, expected) in [
-            (json!({}), true),
-            (json!({"matchLabels": {"app": "web"}}), true),
-            (json!({"matchLabels": {"app": "db"}}), false),
-            (
-                json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["web", "db"]}]}),
-                true,
-            ),
-            (
-                json!({"matchExpressions": [{"key": "tier", "operator": "NotIn", "values": ["x"]}]}),
-                true,
-            ),
-            (
-                json!({"matchExpressions": [{"key": "tier", "operator": "Exists"}]}),
-                false,
-            ),
-            (
-                json!({"matchExpressions": [{"key": "app", "operator": "DoesNotExist"}]}),
-                false,
-            ),
-        ] {
-            assert_eq!(
-                selects(&selector(value.clone()), Some(&labels)),
-                expected,
-                "{value}"
-            );
-        }
-        assert!(!selects_map(&BTreeMap::new(), Some(&labels)));
-    }
 
     #[test]
     fn names_are_stable_and_short() {

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::object::Object;
@@ -28,12 +29,7 @@ pub fn claims_of(pod: &Pod) -> Vec<String> {
     };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let name = pod.metadata.name.as_deref().unwrap_or_default();
-    let over = matches!(
-        pod.status
-            .as_ref()
-            .and_then(|status| status.phase.as_deref()),
-        Some("Succeeded" | "Failed")
-    );
+    let over = rules::pod::is_terminal(pod);
     let volumes = spec.volumes.iter().flatten();
     let claims =
         volumes.filter_map(

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use corten_api::kinds::ResourceDescriptor;
 use corten_api::quantity::{Format, Quantity};
+use corten_api::rules;
 use corten_api::rules::quota::{self, Amounts};
 use corten_client::cache::{Cache, Change};
 use corten_client::object::Cached;
@@ -23,7 +24,6 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::garbage::Graph;
-use crate::pods;
 
 /// Charges for what was never stored are found by then; upstream's takes five minutes.
 const RECOUNT: Duration = Duration::from_secs(60);
@@ -111,8 +111,10 @@ impl Quotas {
 
     /// Keys to wake for a changed pod: all quotas of its namespace when it goes, ends, or moves between them.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        let ended = pods::is_finished(change.object())
-            && change.old().is_some_and(|old| !pods::is_finished(old));
+        let ended = rules::pod::is_terminal(change.object())
+            && change
+                .old()
+                .is_some_and(|old| !rules::pod::is_terminal(old));
         let moved = change
             .old()
             .is_some_and(|old| has_moved(old, change.object()));

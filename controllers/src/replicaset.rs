@@ -7,6 +7,7 @@ mod status;
 
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::events::EventKind;
@@ -99,7 +100,9 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
             set.metadata().uid.as_deref().unwrap_or_default(),
         );
         let free = |pod: &Arc<Pod>| {
-            controller_of(&pod.metadata).is_none() && pods::is_active(pod) && matches(&*set, pod)
+            controller_of(&pod.metadata).is_none()
+                && rules::pod::is_active(pod)
+                && matches(&*set, pod)
         };
         let orphans = self
             .pods
@@ -123,7 +126,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
         let uid = set.metadata().uid.as_deref().unwrap_or_default();
         let deleting = set.metadata().deletion_timestamp.is_some();
         for pod in &view.owned {
-            if matches(&**set, pod) || !pods::is_active(pod) {
+            if matches(&**set, pod) || !rules::pod::is_active(pod) {
                 mine.push(pod);
             } else {
                 plan.push(Action::merge(
@@ -181,7 +184,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
 fn scale<K: Replicated>(set: &K, mine: &[&Arc<Pod>], now: Timestamp, plan: &mut Plan) {
     let active: Vec<&Arc<Pod>> = mine
         .iter()
-        .filter(|pod| pods::is_active(pod))
+        .filter(|pod| rules::pod::is_active(pod))
         .copied()
         .collect();
     let wanted = usize::try_from(set.replicas()).unwrap_or_default();

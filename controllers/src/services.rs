@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-
-use crate::pods;
 
 /// Carried by what describes a Service without a cluster address.
 pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
@@ -63,7 +62,7 @@ pub(crate) fn pods_of(service: &Service, pods: &Cache<Pod>) -> Vec<Arc<Pod>> {
     };
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
     let mut found = pods.list_namespace(namespace);
-    found.retain(|pod| pods::selects_map(selector, pod.metadata.labels.as_ref()));
+    found.retain(|pod| rules::selector::selects_map(selector, pod.metadata.labels.as_ref()));
     found
 }
 
@@ -83,7 +82,8 @@ pub(crate) fn of_pod(services: &Cache<Service>, change: &Change<Pod>) -> Vec<Obj
         else {
             continue;
         };
-        let takes = |pod: &Pod| pods::selects_map(selector, pod.metadata.labels.as_ref());
+        let takes =
+            |pod: &Pod| rules::selector::selects_map(selector, pod.metadata.labels.as_ref());
         if takes(pod) || change.old().is_some_and(|old| takes(old)) {
             keys.push(ObjectName::of(&*service));
         }
@@ -98,8 +98,8 @@ fn same_endpoint(a: &Pod, b: &Pod) -> bool {
         && a.metadata.deletion_timestamp.is_some() == b.metadata.deletion_timestamp.is_some()
         && addresses(a).eq(addresses(b))
         && node(a) == node(b)
-        && pods::is_ready(a) == pods::is_ready(b)
-        && pods::is_finished(a) == pods::is_finished(b)
+        && rules::pod::is_ready(a) == rules::pod::is_ready(b)
+        && rules::pod::is_terminal(a) == rules::pod::is_terminal(b)
 }
 
 /// The addresses of a pod, the main one first.
@@ -135,16 +135,8 @@ pub(crate) fn port_on(pod: &Pod, port: &ServicePort) -> Option<i32> {
         Some(IntOrString::String(name)) => {
             let spec = pod.spec.as_ref()?;
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let sidecars = spec
-                .init_containers
-                .iter()
-                .flatten()
-                .filter(|c| c.restart_policy.as_deref() == Some("Always"));
-            let mut ports = spec
-                .containers
-                .iter()
-                .chain(sidecars)
-                .flat_map(|c| c.ports.iter().flatten());
+            let mut ports =
+                rules::pod::long_running_containers(spec).flat_map(|c| c.ports.iter().flatten());
             let found = ports.find(|candidate| {
                 candidate.name.as_ref() == Some(name)
                     && candidate.protocol.as_deref().unwrap_or("TCP") == protocol

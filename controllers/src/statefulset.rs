@@ -20,6 +20,7 @@ mod storage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::events::EventKind;
@@ -32,7 +33,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use self::rollout::{Release, Rollout};
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
-use crate::pods::{self, BY_CONTROLLER};
+use crate::pods::BY_CONTROLLER;
 
 /// Claims by their name.
 type Claims = BTreeMap<String, Arc<PersistentVolumeClaim>>;
@@ -109,7 +110,7 @@ fn name_of(set: &StatefulSet) -> &str {
 fn matches(set: &StatefulSet, pod: &Pod) -> bool {
     let labels = pod.metadata.labels.as_ref();
     let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|selector| pods::selects(selector, labels))
+    selector.is_some_and(|selector| rules::selector::selects(selector, labels))
         && identity::is_member(set, pod)
 }
 

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::pod::is_active;
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{self, TaskKind};
@@ -227,7 +228,7 @@ async fn update(gate: &Gate, workers: &Workers, allocator: &mut Allocator, pod: 
     }
     // Pods that are gone take nothing any more.
     workers.write().retain(|_, worker| !worker.is_over());
-    let refusal = if is_over(&pod) {
+    let refusal = if !is_active(&pod) {
         None
     } else {
         match gate.admit(allocator, &pod).await {
@@ -281,14 +282,6 @@ async fn make_room(
         }
     }
     Ok(())
-}
-
-fn is_over(pod: &Pod) -> bool {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed")) || pod.metadata.deletion_timestamp.is_some()
 }
 
 async fn remove(workers: &Workers, allocator: &mut Allocator, uid: &str) {

@@ -7,6 +7,8 @@ mod limits;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::rules::pod::is_active;
+use corten_api::rules::resources::pod_request;
 use corten_base::shutdown::Shutdown;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
@@ -17,9 +19,7 @@ use crate::context::NodeContext;
 use crate::disk::PodDisk;
 use crate::images::Collector;
 use crate::pod::Event;
-use crate::pod::status::phase_is_over;
 use crate::pressure::{Gauge, Limits, Observed, Pressures, Resource};
-use crate::spec::resources::pod_request;
 use crate::traits::PodRef;
 use crate::worker::WorkerHandle;
 
@@ -169,7 +169,7 @@ impl Evictor {
         let found = workers.into_iter().filter_map(|worker| {
             let view = worker.view()?;
             let runs = view.containers.iter().any(|container| container.running);
-            let over = phase_is_over(&view.pod) || view.pod.metadata.deletion_timestamp.is_some();
+            let over = !is_active(&view.pod);
             (runs && !over).then(|| (worker, view.pod.clone()))
         });
         found.collect()

@@ -1,8 +1,6 @@
 //! From a pod to an OCI runtime configuration. Pure: everything that must be read from the host or the API comes in as
 //! arguments, and the same inputs give the same bytes. It creates no files and calls no runtime.
 
-pub mod quantity;
-
 pub mod env;
 pub mod expand;
 pub mod resources;
@@ -15,6 +13,7 @@ pub mod mounts;
 pub mod seccomp;
 pub mod sysctls;
 
+use corten_api::rules::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 
 /// Which list of the pod a container stands in.
@@ -60,9 +59,8 @@ pub fn containers(pod: &Pod) -> Vec<(ContainerKind, Container)> {
         return Vec::new();
     };
     let init = spec.init_containers.iter().flatten().map(|container| {
-        let sidecar = container.restart_policy.as_deref() == Some("Always");
         (
-            if sidecar {
+            if is_sidecar(container) {
                 ContainerKind::Sidecar
             } else {
                 ContainerKind::Init

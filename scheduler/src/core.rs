@@ -21,7 +21,6 @@ pub mod pod;
 pub mod preempt;
 pub mod resources;
 pub mod score;
-pub mod selector;
 pub mod statics;
 pub mod topology;
 

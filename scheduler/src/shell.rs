@@ -10,6 +10,7 @@ mod report;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use corten_api::selector::LabelSelector;
 use corten_base::admin::{AdminServer, LoopLog};
 use corten_base::shutdown::Shutdown;
 use corten_client::Client;
@@ -27,7 +28,6 @@ use crate::config::Config;
 use crate::core::cluster::Cluster;
 use crate::core::disruption::Budget;
 use crate::core::place::Options;
-use crate::core::selector::Selector;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 use bind::{Binder, Bound};
@@ -69,7 +69,7 @@ struct State {
     queue: Queue,
     budgets: BTreeMap<(String, String), Budget>,
     /// Selectors of Services, by namespace and name: their pods are spread by default.
-    services: HashMap<String, BTreeMap<String, Selector>>,
+    services: HashMap<String, BTreeMap<String, LabelSelector>>,
     /// Pods whose binding is on its way or not yet seen, by uid.
     assumed: HashSet<String>,
     options: Options,

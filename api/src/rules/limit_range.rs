@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 
 use crate::kinds::value::{Get, items_at, object_at};
 use crate::quantity::Quantity;
-use crate::rules::quota::{Amounts, amounts, pod_total};
+use crate::rules::json::spec_resources;
+use crate::rules::quota::{Amounts, amounts};
+use crate::rules::resources::{Field, desired};
 
 /// Tells people what was filled in.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -85,8 +87,14 @@ pub fn faults(range: &Value, resource: &str, object: &Value) -> Vec<String> {
                 }
             }
             ("pods", "Pod") => {
-                let of = |which: &str| pod_total(spec, which);
-                check(item, &of("requests"), &of("limits"), &mut faults);
+                let spec = spec_resources(spec);
+                let of = |field| -> Amounts {
+                    let totals = desired(&spec, field).into_iter();
+                    totals
+                        .map(|(name, total)| (name.to_owned(), total))
+                        .collect()
+                };
+                check(item, &of(Field::Requests), &of(Field::Limits), &mut faults);
             }
             ("persistentvolumeclaims", "PersistentVolumeClaim") => {
                 check_claim(

@@ -1,105 +1,148 @@
-//! What pods and nodes are to each other: labels that select, taints that are tolerated, resources that are handed out. Pure.
+//! Which nodes a pod selects by `nodeSelector` and node affinity.
+//!
+//! Selectors are compiled once per pod and are hashable, so that the scheduler can cache results for equal pods.
 
-use std::collections::BTreeMap;
+use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
 
-use k8s_openapi::api::core::v1::{
-    Node, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration,
-};
+use super::selector::requiring;
+use crate::selector::{LabelSelector, Labels, Operator, Requirement};
 
-/// The only field that the terms of a node affinity may ask for.
+/// The only key that `matchFields` supports.
 pub const NAME_FIELD: &str = "metadata.name";
 
-/// Whether a resource is one that operators or device plugins give to nodes, such as `example.com/dongle`.
-pub fn is_extended_resource(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
+/// A pod's `nodeSelector` and required node affinity. The default matches every node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RequiredNodeAffinity {
+    node_selector: LabelSelector,
+    /// One of them must match. `None` if the pod has no required affinity.
+    terms: Option<Vec<NodeTerm>>,
 }
 
-/// Whether the node selector and one of the affinity's required terms take the node.
-pub fn is_selected(spec: &PodSpec, node: &Node) -> bool {
-    let name = node.metadata.name.as_deref().unwrap_or_default();
-    let none = BTreeMap::new();
-    let labels = node.metadata.labels.as_ref().unwrap_or(&none);
-    let mut wanted = spec.node_selector.iter().flatten();
-    if !wanted.all(|(key, value)| labels.get(key) == Some(value)) {
-        return false;
-    }
-    let affinity = spec
-        .affinity
-        .as_ref()
-        .and_then(|a| a.node_affinity.as_ref());
-    let required = affinity.and_then(|a| {
-        a.required_during_scheduling_ignored_during_execution
-            .as_ref()
-    });
-    required.is_none_or(|required| {
-        let mut terms = required.node_selector_terms.iter();
-        terms.any(|term| takes(term, name, labels))
-    })
+/// One node selector term: all of its requirements on labels and fields must hold.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct NodeTerm {
+    labels: LabelSelector,
+    fields: LabelSelector,
 }
 
-/// An empty term takes nothing.
-fn takes(term: &NodeSelectorTerm, name: &str, labels: &BTreeMap<String, String>) -> bool {
-    let expressions = term.match_expressions.as_deref().unwrap_or_default();
-    let fields = term.match_fields.as_deref().unwrap_or_default();
-    if expressions.is_empty() && fields.is_empty() {
-        return false;
-    }
-    let label = |wanted: &NodeSelectorRequirement| {
-        meets(wanted, labels.get(&wanted.key).map(String::as_str))
-    };
-    // A field has one value, so more than one, or another operator, is a term that takes nothing.
-    let field = |wanted: &NodeSelectorRequirement| {
-        let values = wanted.values.as_deref().unwrap_or_default();
-        let value = (wanted.key == NAME_FIELD).then_some(name);
-        values.len() == 1
-            && matches!(wanted.operator.as_str(), "In" | "NotIn")
-            && meets(wanted, value)
-    };
-    expressions.iter().all(label) && fields.iter().all(field)
-}
-
-fn meets(wanted: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let values = wanted.values.as_deref().unwrap_or_default();
-    let listed = |value: &str| values.iter().any(|listed| listed == value);
-    let compared = || {
-        let (left, right) = (value?.parse::<i64>().ok()?, values.first()?.parse().ok()?);
-        Some(left.cmp(&right))
-    };
-    match wanted.operator.as_str() {
-        "In" => value.is_some_and(listed),
-        "NotIn" => !value.is_some_and(listed),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => compared().is_some_and(std::cmp::Ordering::is_gt),
-        "Lt" => compared().is_some_and(std::cmp::Ordering::is_lt),
-        _ => false, // validation lets no other in
-    }
-}
-
-/// Whether a toleration is about a taint.
-pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let effect = toleration
-        .effect
-        .as_deref()
-        .filter(|effect| !effect.is_empty());
-    let key = toleration.key.as_deref().filter(|key| !key.is_empty());
-    if effect.is_some_and(|effect| effect != taint.effect)
-        || key.is_some_and(|key| key != taint.key)
-    {
-        return false;
-    }
-    match toleration
-        .operator
-        .as_deref()
-        .filter(|operator| !operator.is_empty())
-        .unwrap_or("Equal")
-    {
-        "Exists" => true,
-        "Equal" => {
-            key.is_some()
-                && toleration.value.as_deref().unwrap_or_default()
-                    == taint.value.as_deref().unwrap_or_default()
+impl RequiredNodeAffinity {
+    /// Compiles the constraints of a pod spec.
+    pub fn compile(spec: &PodSpec) -> Self {
+        let required = spec.affinity.as_ref().and_then(|affinity| {
+            let node = affinity.node_affinity.as_ref()?;
+            node.required_during_scheduling_ignored_during_execution
+                .as_ref()
+        });
+        let terms = required.map(|required| &required.node_selector_terms);
+        Self {
+            node_selector: spec
+                .node_selector
+                .as_ref()
+                .map(requiring)
+                .unwrap_or_default(),
+            terms: terms.map(|terms| terms.iter().map(NodeTerm::compile).collect()),
         }
-        _ => false,
+    }
+
+    /// Whether the pod has neither a node selector nor a required affinity.
+    pub fn is_unconstrained(&self) -> bool {
+        self.node_selector.is_everything() && self.terms.is_none()
+    }
+
+    /// Whether a node with this name and these labels is selected.
+    pub fn matches(&self, name: &str, labels: &impl Labels) -> bool {
+        let terms = self.terms.as_ref();
+        self.node_selector.matches(labels)
+            && terms.is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
+    }
+
+    /// Whether this node is selected.
+    pub fn matches_node(&self, node: &Node) -> bool {
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        self.matches(name, &node.metadata.labels)
+    }
+}
+
+impl NodeTerm {
+    /// Compiles a term. An empty or invalid term matches no node.
+    pub fn compile(term: &NodeSelectorTerm) -> Self {
+        let labels = term.match_expressions.as_deref().unwrap_or_default();
+        let fields = term.match_fields.as_deref().unwrap_or_default();
+        let is_empty = labels.is_empty() && fields.is_empty();
+        Self {
+            labels: all_of(labels),
+            fields: match is_empty || !fields.iter().all(is_valid_field) {
+                true => LabelSelector::nothing(),
+                false => all_of(fields),
+            },
+        }
+    }
+
+    /// Whether a node with this name and these labels is selected.
+    pub fn matches(&self, name: &str, labels: &impl Labels) -> bool {
+        self.labels.matches(labels) && self.fields.matches([(NAME_FIELD, name)].as_slice())
+    }
+}
+
+fn is_valid_field(field: &NodeSelectorRequirement) -> bool {
+    field.key == NAME_FIELD
+        && matches!(field.operator.as_str(), "In" | "NotIn")
+        && matches!(field.values.as_deref(), Some([_]))
+}
+
+fn all_of(requirements: &[NodeSelectorRequirement]) -> LabelSelector {
+    let compile = |requirement: &NodeSelectorRequirement| {
+        Some(Requirement {
+            key: requirement.key.clone(),
+            operator: match requirement.operator.as_str() {
+                "Gt" => Operator::GreaterThan,
+                "Lt" => Operator::LessThan,
+                name => Operator::from_name(name)?,
+            },
+            values: requirement.values.clone().unwrap_or_default(),
+        })
+    };
+    let compiled: Option<Vec<_>> = requirements.iter().map(compile).collect();
+    compiled.map_or_else(LabelSelector::nothing, LabelSelector::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::rules::typed;
+
+    #[test]
+    fn a_node_must_match_the_selector_and_one_term() {
+        let node =
+            typed(&json!({"metadata": {"name": "n1", "labels": {"disk": "ssd", "cores": "8"}}}));
+        let term = |list: &str, key: &str, operator: &str, values: &[&str]| {
+            let requirement = json!({"key": key, "operator": operator, "values": values});
+            json!({list: [requirement]})
+        };
+        let cores =
+            |operator: &str, values: &[&str]| term("matchExpressions", "cores", operator, values);
+        let name =
+            |operator: &str, values: &[&str]| term("matchFields", NAME_FIELD, operator, values);
+        for (disk, terms, expected) in [
+            ("ssd", json!([cores("In", &["8"])]), true),
+            ("hdd", json!([cores("In", &["8"])]), false),
+            ("ssd", json!([cores("Lt", &["10"])]), true),
+            ("ssd", json!([cores("Gt", &["8"])]), false),
+            ("ssd", json!([cores("Gt", &[])]), false),
+            ("ssd", json!([cores("Unknown", &["8"])]), false),
+            ("ssd", json!([]), false),
+            ("ssd", json!([{}]), false),
+            ("ssd", json!([{}, name("In", &["n1"])]), true),
+            ("ssd", json!([name("NotIn", &["n1"])]), false),
+            ("ssd", json!([name("In", &["n1", "n2"])]), false),
+        ] {
+            let spec = json!({"nodeSelector": {"disk": disk}, "affinity": {"nodeAffinity": {
+                "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}});
+            let affinity = RequiredNodeAffinity::compile(&typed(&spec));
+            assert_eq!(affinity.matches_node(&node), expected, "{spec}");
+        }
+        assert!(RequiredNodeAffinity::compile(&PodSpec::default()).matches_node(&node));
     }
 }

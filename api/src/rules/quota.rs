@@ -9,15 +9,14 @@ use serde_json::Value;
 
 use crate::kinds::value::Get;
 use crate::quantity::{Format, Quantity};
+use crate::selector::Operator;
 
 mod claim;
-mod held;
 mod pod;
 #[cfg(test)]
 mod tests;
 
 pub use pod::missing as missing_in_pod;
-pub(crate) use pod::{of_containers, total as pod_total};
 
 /// Amounts by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
@@ -100,18 +99,19 @@ pub fn takes_in(spec: &Value, group: &str, resource: &str, object: &Value) -> bo
     if scopes.is_empty() && expressions.is_empty() {
         return true;
     }
-    let in_scope: fn(&Value, &str, &str, &[&str]) -> bool = match (group, resource) {
+    let in_scope: fn(&Value, &str, Operator, &[&str]) -> bool = match (group, resource) {
         ("", "pods") => pod::in_scope,
         ("", "persistentvolumeclaims") => claim::in_scope,
         _ => return false,
     };
     let mut plain = scopes.iter().filter_map(Value::as_str);
-    plain.all(|scope| in_scope(object, scope, "Exists", &[]))
+    plain.all(|scope| in_scope(object, scope, Operator::Exists, &[]))
         && expressions.iter().all(|expression| {
             let values = expression.list("values").iter().filter_map(Value::as_str);
             let values: Vec<&str> = values.collect();
-            let (scope, operator) = (expression.text("scopeName"), expression.text("operator"));
-            in_scope(object, scope, operator, &values)
+            let operator =
+                Operator::from_name(expression.text("operator")).unwrap_or(Operator::Exists);
+            in_scope(object, expression.text("scopeName"), operator, &values)
         })
 }
 

@@ -1,6 +1,7 @@
 //! Label selectors as a list of requirements, all of which must hold. Reading text is in `parse`, reading JSON in
 //! `structured`. Invariant: requirements are sorted by key, values are sorted and unique.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -55,6 +56,7 @@ impl Labels for Map<String, Value> {
 }
 
 impl Labels for BTreeMap<String, String> {
+    #[inline]
     fn get_label(&self, key: &str) -> Option<&str> {
         self.get(key).map(String::as_str)
     }
@@ -77,6 +79,36 @@ impl Labels for [(&str, &str)] {
         self.iter()
             .find(|(found, _)| *found == key)
             .map(|(_, value)| *value)
+    }
+}
+
+impl Operator {
+    /// The operator with this name in a label selector's `matchExpressions`, where `Gt` and `Lt` are not allowed.
+    pub fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "In" => Some(Self::In),
+            "NotIn" => Some(Self::NotIn),
+            "Exists" => Some(Self::Exists),
+            "DoesNotExist" => Some(Self::DoesNotExist),
+            _ => None,
+        }
+    }
+
+    /// Whether a label's value (`None` if the label is absent) satisfies this operator with these `values`.
+    pub fn accepts(self, values: &[impl AsRef<str>], label: Option<&str>) -> bool {
+        let listed = |label: &str| values.iter().any(|value| value.as_ref() == label);
+        let order = || {
+            let limit: i64 = values.first()?.as_ref().parse().ok()?;
+            Some(label?.parse::<i64>().ok()?.cmp(&limit))
+        };
+        match self {
+            Self::In | Self::Equals => label.is_some_and(listed),
+            Self::NotIn | Self::NotEquals => !label.is_some_and(listed),
+            Self::Exists => label.is_some(),
+            Self::DoesNotExist => label.is_none(),
+            Self::GreaterThan => order().is_some_and(Ordering::is_gt),
+            Self::LessThan => order().is_some_and(Ordering::is_lt),
+        }
     }
 }
 
@@ -139,23 +171,8 @@ impl Requirement {
 
     /// Whether labels fulfil it.
     pub fn matches(&self, labels: &(impl Labels + ?Sized)) -> bool {
-        let found = labels.get_label(&self.key);
-        let listed = |found: &str| self.values.iter().any(|value| value == found);
-        let number = |order: std::cmp::Ordering| {
-            let (found, wanted) = (
-                found.and_then(|found| found.parse::<i64>().ok()),
-                self.values[0].parse::<i64>(),
-            );
-            matches!((found, wanted), (Some(found), Ok(wanted)) if found.cmp(&wanted) == order)
-        };
-        match self.operator {
-            Operator::In | Operator::Equals => found.is_some_and(listed),
-            Operator::NotIn | Operator::NotEquals => !found.is_some_and(listed),
-            Operator::Exists => found.is_some(),
-            Operator::DoesNotExist => found.is_none(),
-            Operator::GreaterThan => number(std::cmp::Ordering::Greater),
-            Operator::LessThan => number(std::cmp::Ordering::Less),
-        }
+        self.operator
+            .accepts(&self.values, labels.get_label(&self.key))
     }
 }
 

@@ -44,17 +44,11 @@ pub(super) fn from_json(value: &Value) -> Result<LabelSelector, SelectorError> {
             .filter_map(Value::as_str)
             .map(str::to_owned)
             .collect();
-        let operator = match text("operator") {
-            "In" => Operator::In,
-            "NotIn" => Operator::NotIn,
-            "Exists" => Operator::Exists,
-            "DoesNotExist" => Operator::DoesNotExist,
-            other => {
-                return Err(SelectorError(format!(
-                    "{} is not a valid label selector operator",
-                    quote(other)
-                )));
-            }
+        let Some(operator) = Operator::from_name(text("operator")) else {
+            return Err(SelectorError(format!(
+                "{} is not a valid label selector operator",
+                quote(text("operator"))
+            )));
         };
         requirements.push(Requirement::new(text("key"), operator, values)?);
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::selector::LabelSelector;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use serde_json::Value;
@@ -93,9 +94,13 @@ pub(super) fn stale(roles: &BTreeMap<String, Value>) -> Vec<Value> {
         let Some(selectors) = role["aggregationRule"]["clusterRoleSelectors"].as_array() else {
             continue;
         };
+        let selectors: Vec<_> = selectors
+            .iter()
+            .flat_map(LabelSelector::from_json)
+            .collect();
         let mut rules: Vec<Rule> = Vec::new();
         for (other, source) in roles {
-            if other != name && selectors.iter().any(|selector| matches(selector, source)) {
+            if other != name && selectors.iter().any(|s| s.matches_object(source)) {
                 for rule in rules_of(source) {
                     if !rules.contains(&rule) {
                         rules.push(rule);
@@ -110,30 +115,4 @@ pub(super) fn stale(roles: &BTreeMap<String, Value>) -> Vec<Value> {
         }
     }
     out
-}
-
-/// A label selector; an empty one matches everything, as everywhere.
-fn matches(selector: &Value, role: &Value) -> bool {
-    let labels = &role["metadata"]["labels"];
-    let equal = selector["matchLabels"].as_object().into_iter().flatten();
-    let expressions = selector["matchExpressions"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    equal
-        .into_iter()
-        .all(|(key, value)| labels[key.as_str()] == *value)
-        && expressions.iter().all(|expression| {
-            let value = &labels[expression["key"].as_str().unwrap_or_default()];
-            let listed = expression["values"]
-                .as_array()
-                .is_some_and(|values| values.contains(value));
-            match expression["operator"].as_str() {
-                Some("In") => listed,
-                Some("NotIn") => !listed,
-                Some("Exists") => !value.is_null(),
-                Some("DoesNotExist") => value.is_null(),
-                _ => false,
-            }
-        })
 }

@@ -4,7 +4,9 @@
 //! budget before the pod is deleted.
 
 use corten_api::kinds::core::pod::binding::bind as apply;
+use corten_api::kinds::policy::eviction::ignores_budgets;
 use corten_api::meta;
+use corten_api::rules::json::is_ready;
 use corten_api::selector::LabelSelector;
 use corten_api::status::{Reason, Status};
 use serde_json::{Map, Value, json};
@@ -96,9 +98,7 @@ impl Registry {
         };
         self.admission
             .validate(self, &review, Some(eviction), Some(&object))?;
-        let phase = object["status"]["phase"].as_str().unwrap_or("Pending");
-        let harmless =
-            meta::is_deleting(&object) || matches!(phase, "Succeeded" | "Failed" | "Pending");
+        let harmless = ignores_budgets(&object);
         let budgets = match harmless {
             true => Vec::new(),
             false => self.budgets_of(&pod, &item)?,
@@ -250,13 +250,7 @@ fn set_disruption_target(pod: &mut Value, now: jiff::Timestamp) {
 
 /// A pod that is not ready takes nothing away from an application that is healthy without it.
 fn needs_budget(budget: &Value, pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    let ready = conditions.is_some_and(|conditions| {
-        conditions
-            .iter()
-            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-    });
-    if ready {
+    if is_ready(pod) {
         return true;
     }
     if budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow" {

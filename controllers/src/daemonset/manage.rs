@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::core::v1::Pod;
@@ -114,7 +115,7 @@ fn wait_for(world: &World<'_>, pod: &Pod) -> Duration {
 
 /// Whether a pod goes on. Says what is about to happen to one that does not, or when to look again.
 fn is_kept(world: &World<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> bool {
-    let (kind, reason, word, end) = match pods::phase(pod) {
+    let (kind, reason, word, end) = match rules::pod::phase(pod) {
         "Failed" => (EventKind::Warning, "FailedDaemonPod", "failed", "kill"),
         "Succeeded" => (
             EventKind::Normal,
@@ -155,7 +156,7 @@ fn surplus<'a>(world: &World<'_>, running: &[&'a Arc<Pod>], work: &mut Work<'a>)
     let others = running.iter().copied().filter(|pod| !is_first(pod));
     work.delete.extend(others);
     if let (Some(new), Some(old)) = (new, old)
-        && (!pods::is_ready(old) || world.is_available(new))
+        && (!rules::pod::is_ready(old) || world.is_available(new))
     {
         work.delete.push(old);
     }

@@ -1,6 +1,7 @@
 //! Which nodes a DaemonSet's pods belong on: node name, node selector, required node affinity, taints. Pure.
 
-use corten_api::rules::node_affinity::{is_selected, tolerates};
+use corten_api::rules::node_affinity::RequiredNodeAffinity;
+use corten_api::rules::taint::is_tolerated;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, PodSpec, Toleration};
 
@@ -21,6 +22,7 @@ pub(super) enum Verdict {
 /// Where the pods of one set belong.
 pub(super) struct Placement<'a> {
     spec: Option<&'a PodSpec>,
+    affinity: RequiredNodeAffinity,
     tolerations: Vec<Toleration>,
 }
 
@@ -35,6 +37,7 @@ impl<'a> Placement<'a> {
         let spec = template.and_then(|template| template.spec.as_ref());
         Self {
             spec,
+            affinity: spec.map(RequiredNodeAffinity::compile).unwrap_or_default(),
             tolerations: spec.map(pod::tolerations).unwrap_or_default(),
         }
     }
@@ -43,13 +46,13 @@ impl<'a> Placement<'a> {
         let Some(spec) = self.spec else {
             return Verdict::Goes;
         };
-        if !is_named(spec, node) || !is_selected(spec, node) {
+        if !is_named(spec, node) || !self.affinity.matches_node(node) {
             return Verdict::Goes;
         }
         let borne = |effects: &[&str]| {
             taints(node)
                 .filter(|taint| effects.contains(&taint.effect.as_str()))
-                .all(|taint| self.tolerations.iter().any(|by| tolerates(by, taint)))
+                .all(|taint| is_tolerated(&self.tolerations, taint))
         };
         if borne(&["NoSchedule", "NoExecute"]) {
             Verdict::Runs

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::int_or_percent::scaled;
 use corten_client::runner::Plan;
 use k8s_openapi::api::apps::v1::{DaemonSet, RollingUpdateDaemonSet};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::manage::{Work, carry_out};
 use super::{Verdict, World};
-use crate::amount::scaled;
 
 /// The settings of a set that rolls. `None` for one that waits for its pods to be deleted.
 fn settings(set: &DaemonSet) -> Option<RollingUpdateDaemonSet> {

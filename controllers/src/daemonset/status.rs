@@ -1,5 +1,6 @@
 //! The status of a DaemonSet: nodes that ought to have a pod, and how those do that have one.
 
+use corten_api::rules;
 use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
@@ -56,7 +57,7 @@ fn compute(world: &World<'_>) -> DaemonSetStatus {
         desired += 1;
         let Some(pod) = first else { continue };
         current += 1;
-        ready += i32::from(pods::is_ready(pod));
+        ready += i32::from(rules::pod::is_ready(pod));
         available += i32::from(world.is_available(pod));
         updated += i32::from(world.is_updated(pod));
     }

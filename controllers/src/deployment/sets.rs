@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::int_or_percent::scaled;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -10,7 +11,6 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
 
 use super::{create, template};
-use crate::amount::scaled;
 
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 pub(super) const HISTORY: &str = "deployment.kubernetes.io/revision-history";

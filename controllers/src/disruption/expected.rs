@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules::int_or_percent::scaled;
 use corten_client::cache::Cache;
 use corten_client::object::controller_of;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-
-use crate::amount::scaled;
 
 /// The size of what manages a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::runner::{Action, Controller, Plan};
@@ -27,9 +28,9 @@ pub struct StaleDisruptions {
 
 /// When the condition of a pod is stale, if it can become so.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
-    let condition = pods::condition(pod, DISRUPTION_TARGET)?;
+    let condition = rules::pod::condition(pod, DISRUPTION_TARGET)?;
     let waits = condition.status == "True" && condition.reason.as_deref() != Some(BY_NODE_AGENT);
-    if !waits || !pods::is_active(pod) {
+    if !waits || !rules::pod::is_active(pod) {
         return None;
     }
     let since = condition.last_transition_time.as_ref();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -12,7 +13,6 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatu
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 use super::expected::{self, Scale};
-use crate::pods;
 
 /// How long an eviction that was let through counts as under way. Upstream's number.
 const DISRUPTED_SECONDS: i64 = 120;
@@ -56,7 +56,7 @@ pub(super) fn of(
     let disrupted = disrupted(budget, &old, covered, now, plan);
     let healthy = covered.iter().filter(|(pod, _)| {
         let leaving = disrupted.contains_key(pod.metadata.name.as_deref().unwrap_or_default());
-        pod.metadata.deletion_timestamp.is_none() && !leaving && pods::is_ready(pod)
+        pod.metadata.deletion_timestamp.is_none() && !leaving && rules::pod::is_ready(pod)
     });
     let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
     let allowed = if expected > 0 {

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules;
 use k8s_openapi::api::core::v1::{
     EndpointAddress, EndpointPort, EndpointSubset, ObjectReference, Pod, Service,
 };
 
-use crate::{pods, services};
+use crate::services;
 
 /// Addresses of one object: upstream's limit. Who needs more reads slices.
 pub(super) const MAX_ADDRESSES: usize = 1_000;
@@ -26,9 +27,9 @@ type Offer = (usize, bool);
 pub(super) fn of(service: &Service, pods: &[Arc<Pod>]) -> Found {
     let publish = services::publishes_unready(service);
     let mut candidates: Vec<(&Pod, bool)> = Vec::new();
-    for pod in pods.iter().filter(|pod| !pods::is_finished(pod)) {
+    for pod in pods.iter().filter(|pod| !rules::pod::is_terminal(pod)) {
         if publish || pod.metadata.deletion_timestamp.is_none() {
-            candidates.push((pod, publish || pods::is_ready(pod)));
+            candidates.push((pod, publish || rules::pod::is_ready(pod)));
         }
     }
     candidates.retain(|(pod, _)| address_of(service, pod).is_some());

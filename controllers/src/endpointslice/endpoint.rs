@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, ForNode, ForZone,
 };
 
-use crate::{pods, services};
+use crate::services;
 
 /// Endpoints that may share slices.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,7 +29,7 @@ pub(super) fn groups(
     let mut all = Vec::new();
     for family in families(service) {
         let mut of_family: Vec<Group> = Vec::new();
-        for pod in pods.iter().filter(|pod| !pods::is_finished(pod)) {
+        for pod in pods.iter().filter(|pod| !rules::pod::is_terminal(pod)) {
             let Some(address) = services::addresses(pod).find(|ip| family_of(ip) == family) else {
                 continue;
             };
@@ -97,7 +98,7 @@ fn endpoint(
     address: &str,
     zones: &BTreeMap<String, String>,
 ) -> Endpoint {
-    let serving = pods::is_ready(pod);
+    let serving = rules::pod::is_ready(pod);
     let terminating = pod.metadata.deletion_timestamp.is_some();
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
     let zone = node.as_ref().and_then(|node| zones.get(node).cloned());

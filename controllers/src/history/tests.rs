@@ -6,6 +6,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::pods;
 
 fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": image}]}})

@@ -7,11 +7,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use corten_api::rules;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use parking_lot::Mutex;
-
-use crate::pods;
 
 /// The wait after the first failure. Upstream's number.
 const FIRST: Duration = Duration::from_secs(10);
@@ -105,7 +104,7 @@ fn by_containers(pod: &Pod) -> Option<Timestamp> {
     let inits = pod.spec.iter().flat_map(|spec| &spec.init_containers);
     let sidecars: Vec<&str> = inits
         .flatten()
-        .filter(|container| container.restart_policy.as_deref() == Some("Always"))
+        .filter(|container| rules::pod::is_sidecar(container))
         .map(|container| container.name.as_str())
         .collect();
     let end = |status: &ContainerStatus| {
@@ -120,7 +119,7 @@ fn by_containers(pod: &Pod) -> Option<Timestamp> {
 }
 
 fn by_readiness(pod: &Pod) -> Option<Timestamp> {
-    let ready = pods::condition(pod, "Ready").filter(|ready| ready.status == "False")?;
+    let ready = rules::pod::condition(pod, "Ready").filter(|ready| ready.status == "False")?;
     ready.last_transition_time.as_ref().map(|at| at.0)
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use corten_api::rules;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::backoff;
@@ -11,7 +12,6 @@ use super::failure_policy::Verdict;
 use super::intervals::Intervals;
 use super::pod;
 use super::sync::{Run, waits_for_the_end};
-use crate::pods;
 
 pub(super) struct Indexes {
     /// As the status has them.
@@ -31,7 +31,9 @@ impl Indexes {
             Intervals::parse(text, run.completions())
         };
         let before = read(run.status.completed_indexes.as_ref());
-        let succeeded = before.with(shown(run, |mine| pods::phase(&mine.pod) == "Succeeded"));
+        let succeeded = before.with(shown(run, |mine| {
+            rules::pod::phase(&mine.pod) == "Succeeded"
+        }));
         let failed = run.spec.backoff_limit_per_index.map(|limit| {
             let failed = shown(run, |mine| fails_index(run, &mine.pod, limit));
             read(run.status.failed_indexes.as_ref()).with(failed)

@@ -1,12 +1,12 @@
 //! Whether a Job is decided, and how. What the status says already stands; then failures are looked at, then success.
 
+use corten_api::rules;
 use k8s_openapi::api::batch::v1::JobCondition;
 
 use super::conditions::holding;
 use super::failure_policy::Verdict;
 use super::success_policy;
 use super::sync::Run;
-use crate::pods;
 
 /// The end that a Job comes to. It is told at once, by a condition of its own, and sealed by another one when all pods are
 /// gone and counted.
@@ -112,7 +112,7 @@ fn has_restarted_too_often(run: &Run<'_>) -> bool {
     let running = run
         .pods
         .iter()
-        .filter(|mine| matches!(pods::phase(&mine.pod), "Running" | "Pending"));
+        .filter(|mine| matches!(rules::pod::phase(&mine.pod), "Running" | "Pending"));
     let statuses = running.filter_map(|mine| mine.pod.status.as_ref());
     let restarts = statuses
         .flat_map(|status| {

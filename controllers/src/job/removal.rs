@@ -3,11 +3,11 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::HashSet;
 
+use corten_api::rules;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::claim::Mine;
 use super::sync::{Run, is_indexed};
-use crate::pods;
 
 /// Pods that have no index of their own, and as many others as it takes to be `least`.
 pub(super) fn superfluous(run: &Run<'_>, least: usize) -> Vec<Mine> {
@@ -35,7 +35,7 @@ fn compare(a: &Pod, b: &Pod) -> Ordering {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
         node.is_some_and(|node| !node.is_empty())
     };
-    let phase = |pod: &Pod| match pods::phase(pod) {
+    let phase = |pod: &Pod| match rules::pod::phase(pod) {
         "Pending" => 0,
         "Unknown" => 1,
         _ => 2,
@@ -51,8 +51,8 @@ fn compare(a: &Pod, b: &Pod) -> Ordering {
     bound(a)
         .cmp(&bound(b))
         .then_with(|| phase(a).cmp(&phase(b)))
-        .then_with(|| pods::is_ready(a).cmp(&pods::is_ready(b)))
-        .then_with(|| age(pods::ready_since(a)).cmp(&age(pods::ready_since(b))))
+        .then_with(|| rules::pod::is_ready(a).cmp(&rules::pod::is_ready(b)))
+        .then_with(|| age(rules::pod::ready_since(a)).cmp(&age(rules::pod::ready_since(b))))
         .then_with(|| restarts(b).cmp(&restarts(a)))
         .then_with(|| age(created(a)).cmp(&age(created(b))))
         .then_with(|| a.metadata.name.cmp(&b.metadata.name))

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::events::EventKind;
 use corten_client::object::controller_of;
 use corten_client::runner::{Action, Plan};
@@ -16,7 +17,7 @@ use super::claim::{self, Mine};
 use super::failure_policy::{self, Verdict};
 use super::indexes::Indexes;
 use super::{Jobs, conditions, has_finalizer, manage, matches, outcome, pod, track};
-use crate::pods::{self, BY_CONTROLLER};
+use crate::pods::BY_CONTROLLER;
 
 /// What a run depends on.
 pub(super) struct Seen {
@@ -44,9 +45,13 @@ impl Seen {
         // A pod that we deleted ourselves lost its finalizer before: its end is no failure.
         let failed = owned.iter().filter(|pod| match has_finalizer(pod) {
             true => has_failed(job.spec.as_ref(), pod),
-            false => pods::phase(pod) == "Failed" && pod.metadata.deletion_timestamp.is_none(),
+            false => {
+                rules::pod::phase(pod) == "Failed" && pod.metadata.deletion_timestamp.is_none()
+            }
         });
-        let succeeded = owned.iter().filter(|pod| pods::phase(pod) == "Succeeded");
+        let succeeded = owned
+            .iter()
+            .filter(|pod| rules::pod::phase(pod) == "Succeeded");
         let record = controller.failures.update(uid, |record| {
             record.note(failed.map(AsRef::as_ref), succeeded.map(AsRef::as_ref));
         });
@@ -107,7 +112,9 @@ impl<'a> Run<'a> {
         let failed = run.fresh(&run.named_failed, |pod| has_failed(Some(spec), pod));
         let failed = count(failed.filter(|mine| run.verdict(&mine.pod).counts()));
         run.failed = run.status.failed.unwrap_or(0) + failed + count(&run.named_failed);
-        let succeeded = run.fresh(&run.named_succeeded, |pod| pods::phase(pod) == "Succeeded");
+        let succeeded = run.fresh(&run.named_succeeded, |pod| {
+            rules::pod::phase(pod) == "Succeeded"
+        });
         let succeeded = count(succeeded) + count(&run.named_succeeded);
         run.succeeded = run.status.succeeded.unwrap_or(0) + succeeded;
         run.indexes = is_indexed(spec).then(|| Indexes::of(&run));
@@ -143,13 +150,15 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn active(&self) -> impl Iterator<Item = &Mine> {
-        self.pods.iter().filter(|mine| pods::is_active(&mine.pod))
+        self.pods
+            .iter()
+            .filter(|mine| rules::pod::is_active(&mine.pod))
     }
 
     /// Pods on their way out that have not ended.
     pub(super) fn terminating(&self) -> impl Iterator<Item = &Mine> {
         self.pods.iter().filter(|mine| {
-            mine.pod.metadata.deletion_timestamp.is_some() && !pods::is_finished(&mine.pod)
+            mine.pod.metadata.deletion_timestamp.is_some() && !rules::pod::is_terminal(&mine.pod)
         })
     }
 
@@ -186,7 +195,7 @@ pub(super) fn waits_for_the_end(spec: &JobSpec) -> bool {
 /// Whether the pod failed, or will not come to another end that we wait for.
 fn has_failed(spec: Option<&JobSpec>, pod: &Pod) -> bool {
     let going = pod.metadata.deletion_timestamp.is_some();
-    match pods::phase(pod) {
+    match rules::pod::phase(pod) {
         "Failed" => true,
         "Succeeded" => false,
         _ => going && !spec.is_some_and(waits_for_the_end),
@@ -231,7 +240,7 @@ pub(super) fn plan(seen: &Seen, now: Timestamp) -> Plan {
     let untracked = track::update(&run, finish.as_ref(), managed.is_some(), &mut plan);
     // From here on a pod that is in the way of nothing else must not hold up the others.
     for mine in &run.pods {
-        let goes = finish.is_some() && pods::is_active(&mine.pod);
+        let goes = finish.is_some() && rules::pod::is_active(&mine.pod);
         let counted = untracked.contains(mine.uid());
         if goes || counted {
             plan.begin_group();

@@ -5,11 +5,13 @@ mod ends;
 mod indexed;
 mod life;
 
+use corten_api::rules;
 use corten_client::cache::CacheOptions;
 use corten_client::client::Patch;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::pods;
 
 const NOW: &str = "2026-01-01T01:00:00Z";
 
@@ -211,7 +213,7 @@ fn so_many_pods_run_as_are_wanted() {
     ];
     for (spec, mut pods, expected) in cases {
         // The one that is not on a node goes first.
-        if let Some(b) = pods.get_mut(1).filter(|pod| pods::is_active(pod)) {
+        if let Some(b) = pods.get_mut(1).filter(|pod| rules::pod::is_active(pod)) {
             b.spec.as_mut().expect("spec").node_name = None;
         }
         let plan = plan(job(spec.clone(), json!({})), pods);

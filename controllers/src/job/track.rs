@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use corten_api::rules;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus, UncountedTerminatedPods};
@@ -12,7 +13,6 @@ use super::claim::Mine;
 use super::conditions::{self, ensure};
 use super::outcome::Finish;
 use super::sync::{Run, count, is_indexed};
-use crate::pods;
 
 /// So many names at most, so that a status stays below 20 KB; the others keep their finalizers until there is room.
 /// Upstream's number.
@@ -27,7 +27,7 @@ pub(super) fn update(
     plan: &mut Plan,
 ) -> HashSet<String> {
     let mut status = run.status.clone();
-    let ready = run.active().filter(|mine| pods::is_ready(&mine.pod));
+    let ready = run.active().filter(|mine| rules::pod::is_ready(&mine.pod));
     status.active = some(count(run.active()));
     status.ready = Some(count(ready));
     status.terminating = Some(count(run.terminating()));
@@ -139,7 +139,7 @@ fn count_ended(run: &Run<'_>, finish: Option<&Finish>, status: &mut JobStatus) -
 
 fn needs_finalizer_no_more(run: &Run<'_>, finish: Option<&Finish>, mine: &Mine) -> bool {
     let over = run.job.metadata.deletion_timestamp.is_some() || finish.is_some();
-    if over || pods::phase(&mine.pod) == "Succeeded" {
+    if over || rules::pod::phase(&mine.pod) == "Succeeded" {
         return true;
     }
     let waits = |index: i32| {
@@ -159,7 +159,7 @@ enum End {
 
 fn end_of(run: &Run<'_>, finish: Option<&Finish>, mine: &Mine) -> End {
     let named_failed = run.named_failed.contains(mine.uid());
-    if pods::phase(&mine.pod) == "Succeeded" && !named_failed {
+    if rules::pod::phase(&mine.pod) == "Succeeded" && !named_failed {
         let known = match &run.indexes {
             Some(indexes) => mine.index.is_none_or(|index| indexes.before.has(index)),
             None => run.named_succeeded.contains(mine.uid()),

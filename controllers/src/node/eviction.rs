@@ -10,6 +10,7 @@ mod tolerate;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::events::EventKind;
@@ -124,7 +125,7 @@ impl Controller for TaintEviction {
             return plan;
         }
         for (pod, age) in &view.pods {
-            if pod.metadata.deletion_timestamp.is_some() || pods::is_finished(pod) {
+            if pod.metadata.deletion_timestamp.is_some() || rules::pod::is_terminal(pod) {
                 continue;
             }
             match tolerate::patience(pod, *age, &view.taints) {

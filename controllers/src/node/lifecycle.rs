@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::events::EventKind;
@@ -26,7 +27,6 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{BY_NODE, truth};
-use crate::pods;
 pub use heartbeats::Heartbeats;
 
 /// Where nodes renew their leases.
@@ -241,7 +241,7 @@ impl Controller for NodeLifecycle {
             plan.push(Action::merge(&**node, patch));
         }
         if is_silent && truth(node, "Ready") == "Unknown" {
-            for pod in view.pods.iter().filter(|pod| pods::is_ready(pod)) {
+            for pod in view.pods.iter().filter(|pod| rules::pod::is_ready(pod)) {
                 plan.push(Action::update_status(&marks::not_ready(pod, now)));
                 plan.push(Action::event(
                     &**pod,

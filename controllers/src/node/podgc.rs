@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::cache::{Cache, Change};
 use corten_client::client::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
@@ -91,7 +92,7 @@ impl PodGarbage {
         {
             return Some(Suspect::OutOfService(Arc::clone(pod)));
         }
-        (pods::is_finished(pod) && !terminating).then(|| Suspect::Finished(Arc::clone(pod)))
+        (rules::pod::is_terminal(pod) && !terminating).then(|| Suspect::Finished(Arc::clone(pod)))
     }
 
     /// Nodes that pods name and that do not exist, and whether their quarantine is over.
@@ -163,7 +164,7 @@ impl Controller for PodGarbage {
 
 /// Deletes at once. A pod that was cut off is marked and failed first, so that its owner learns why.
 fn remove(pod: &Pod, cut_off: Option<&str>, now: Timestamp, plan: &mut Plan) {
-    if let Some(message) = cut_off.filter(|_| !pods::is_finished(pod)) {
+    if let Some(message) = cut_off.filter(|_| !rules::pod::is_terminal(pod)) {
         let mark = pods::disruption_target("DeletionByPodGC", message, now);
         let mut failed = pods::with_condition(pod, mark).unwrap_or_else(|| pod.clone());
         failed.status.get_or_insert_default().phase = Some("Failed".to_owned());

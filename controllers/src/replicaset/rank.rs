@@ -4,10 +4,9 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use corten_api::rules;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-
-use crate::pods;
 
 /// Users may say what a pod costs to lose.
 const COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -38,7 +37,7 @@ fn node(pod: &Pod) -> &str {
 /// `Less` goes first.
 fn compare(a: &Pod, b: &Pod, on_node: &HashMap<&str, i64>, now: Timestamp) -> Ordering {
     let unassigned = |pod: &Pod| node(pod).is_empty();
-    let phase = |pod: &Pod| match pods::phase(pod) {
+    let phase = |pod: &Pod| match rules::pod::phase(pod) {
         "Pending" => 0,
         "Unknown" => 1,
         _ => 2,
@@ -74,10 +73,12 @@ fn compare(a: &Pod, b: &Pod, on_node: &HashMap<&str, i64>, now: Timestamp) -> Or
     unassigned(b)
         .cmp(&unassigned(a))
         .then_with(|| phase(a).cmp(&phase(b)))
-        .then_with(|| pods::is_ready(a).cmp(&pods::is_ready(b)))
+        .then_with(|| rules::pod::is_ready(a).cmp(&rules::pod::is_ready(b)))
         .then_with(|| cost(a).cmp(&cost(b)))
         .then_with(|| crowd(b).cmp(&crowd(a)))
-        .then_with(|| age_class(pods::ready_since(a)).cmp(&age_class(pods::ready_since(b))))
+        .then_with(|| {
+            age_class(rules::pod::ready_since(a)).cmp(&age_class(rules::pod::ready_since(b)))
+        })
         .then_with(|| restarts(b).cmp(&restarts(a)))
         .then_with(|| age_class(created(a)).cmp(&age_class(created(b))))
         .then_with(|| a.metadata.name.cmp(&b.metadata.name))

@@ -4,14 +4,13 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules;
 use corten_client::object::Object;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{
     PodTemplateSpec, ReplicationController, ReplicationControllerCondition,
     ReplicationControllerStatus,
 };
-
-use crate::pods;
 
 /// A kind that keeps a number of pods.
 pub trait Replicated: Object + Clone {
@@ -58,7 +57,7 @@ impl Replicated for ReplicaSet {
 
     fn selects(&self, labels: Option<&BTreeMap<String, String>>) -> bool {
         let spec = self.spec.as_ref();
-        spec.is_some_and(|spec| pods::selects(&spec.selector, labels))
+        spec.is_some_and(|spec| rules::selector::selects(&spec.selector, labels))
     }
 
     fn status(&self) -> Option<ReplicaSetStatus> {
@@ -93,7 +92,7 @@ impl Replicated for ReplicationController {
 
     fn selects(&self, labels: Option<&BTreeMap<String, String>>) -> bool {
         let selector = self.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        selector.is_some_and(|selector| pods::selects_map(selector, labels))
+        selector.is_some_and(|selector| rules::selector::selects_map(selector, labels))
     }
 
     fn status(&self) -> Option<ReplicaSetStatus> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_client::runner::{Action, Failed, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
@@ -10,7 +11,6 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::Replicated;
-use crate::pods;
 
 /// The write that brings the status up to date, if it is not. Asks for another look when a pod's readiness only has to age.
 pub(super) fn update<K: Replicated>(
@@ -42,7 +42,10 @@ fn compute<K: Replicated>(
         .and_then(|template| template.metadata.as_ref())
         .and_then(|metadata| metadata.labels.clone())
         .unwrap_or_default();
-    let active: Vec<&&Arc<Pod>> = mine.iter().filter(|pod| pods::is_active(pod)).collect();
+    let active: Vec<&&Arc<Pod>> = mine
+        .iter()
+        .filter(|pod| rules::pod::is_active(pod))
+        .collect();
     let count = |holds: &dyn Fn(&Pod) -> bool| -> i32 {
         i32::try_from(active.iter().filter(|pod| holds(pod)).count()).unwrap_or(i32::MAX)
     };
@@ -55,13 +58,13 @@ fn compute<K: Replicated>(
     let some = |n: i32| (n > 0).then_some(n);
     let terminating = mine
         .iter()
-        .filter(|pod| pod.metadata.deletion_timestamp.is_some() && !pods::is_finished(pod))
+        .filter(|pod| pod.metadata.deletion_timestamp.is_some() && !rules::pod::is_terminal(pod))
         .count();
     ReplicaSetStatus {
         replicas: count(&|_| true),
         fully_labeled_replicas: some(count(&labelled)),
-        ready_replicas: some(count(&pods::is_ready)),
-        available_replicas: some(count(&|pod| pods::is_available(pod, min_ready, now))),
+        ready_replicas: some(count(&rules::pod::is_ready)),
+        available_replicas: some(count(&|pod| rules::pod::is_available(pod, min_ready, now))),
         terminating_replicas: Some(i32::try_from(terminating).unwrap_or(i32::MAX)),
         observed_generation: set.metadata().generation,
         conditions: conditions(set, failed, now),

@@ -9,6 +9,7 @@
 //!
 //! Invariant: a claim that an earlier set or pod of the same name owns is not touched: it is about to go with it.
 
+use corten_api::rules;
 use corten_client::events::EventKind;
 use corten_client::object::{Object, controller_reference};
 use corten_client::runner::{Action, Plan};
@@ -18,7 +19,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::json;
 
 use super::{Claims, identity, storage};
-use crate::pods;
 
 /// Whether claims are deleted: with the set, and with pods that are scaled away.
 fn policy(set: &StatefulSet) -> (bool, bool) {
@@ -136,7 +136,7 @@ pub(super) fn enforce(set: &StatefulSet, pod: &Pod, claims: &Claims, plan: &mut 
     for claim in names.iter().flatten().filter_map(|name| claims.get(name)) {
         let meta = &claim.metadata;
         let owners = changed(claim, set, pod);
-        let heard = owners.is_some() || pods::phase(pod) == "Pending";
+        let heard = owners.is_some() || rules::pod::phase(pod) == "Pending";
         if heard && is_managed_elsewhere(claim, set, pod) {
             let message = format!(
                 "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a manging controller, the retention policy is ignored for this claim",

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules;
+use corten_api::rules::int_or_percent::scaled;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -11,9 +13,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 
 use super::{Claims, identity, is_rolling, min_ready_seconds, name_of, retention, storage};
-use crate::amount::scaled;
 use crate::history::{self, Versioned, data};
-use crate::pods;
 
 /// A revision as pods are made of it.
 pub(super) struct Release {
@@ -139,7 +139,7 @@ impl<'a> Rollout<'a> {
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
-        pods::is_available(pod, min_ready_seconds(self.set), self.now)
+        rules::pod::is_available(pod, min_ready_seconds(self.set), self.now)
     }
 
     fn is_unavailable(&self, pod: &Pod) -> bool {
@@ -148,19 +148,19 @@ impl<'a> Rollout<'a> {
 
     /// Whether the pods after this one need not wait for it.
     fn is_up(&self, pod: &Pod) -> bool {
-        pods::phase(pod) == "Running" && self.is_available(pod)
+        rules::pod::phase(pod) == "Running" && self.is_available(pod)
     }
 
     /// Looks after a pod that is there.
     fn keep(&self, ordinal: i32, pod: &Pod, plan: &mut Plan) -> Next {
-        if pods::is_finished(pod) {
+        if rules::pod::is_terminal(pod) {
             // How it ended says nothing about why: an evicted pod may have succeeded. The next one comes when it is gone.
             if !is_deleting(pod) {
                 self.delete(pod, plan);
             }
             return Next::Wait;
         }
-        let pending = pods::phase(pod) == "Pending";
+        let pending = rules::pod::phase(pod) == "Pending";
         if pending {
             // It may wait for a claim that somebody deleted.
             if !self.make_claims(ordinal, pod_name(pod), plan).is_empty() {
@@ -332,7 +332,7 @@ impl<'a> Rollout<'a> {
         let outdated: Vec<&Arc<Pod>> = outdated
             .filter(|pod| identity::revision(pod) != self.update.name)
             // A finished one is replaced already.
-            .filter(|pod| !is_deleting(pod) && !pods::is_finished(pod))
+            .filter(|pod| !is_deleting(pod) && !rules::pod::is_terminal(pod))
             .take(left)
             .collect();
         for pod in &outdated {

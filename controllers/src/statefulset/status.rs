@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
@@ -68,7 +69,7 @@ fn compute(
     let count = |holds: &dyn Fn(&Pod) -> bool| -> i32 {
         i32::try_from(pods.iter().filter(|pod| holds(pod)).count()).unwrap_or(i32::MAX)
     };
-    let is_ready = |pod: &Pod| pods::phase(pod) == "Running" && pods::is_ready(pod);
+    let is_ready = |pod: &Pod| rules::pod::phase(pod) == "Running" && rules::pod::is_ready(pod);
     let is_of = |pod: &Pod, revision: &str| {
         pod.metadata.deletion_timestamp.is_none() && identity::revision(pod) == revision
     };
@@ -88,7 +89,7 @@ fn compute(
     let some = |number: i32| (number > 0).then_some(number);
     StatefulSetStatus {
         available_replicas: Some(count(&|pod| {
-            is_ready(pod) && pods::is_available(pod, min_ready, now)
+            is_ready(pod) && rules::pod::is_available(pod, min_ready, now)
         })),
         collision_count: Some(set.collisions()),
         conditions: set.status.as_ref().and_then(|s| s.conditions.clone()),

@@ -4,7 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corten_api::rules::node_affinity::{is_extended_resource, is_selected, tolerates};
+use corten_api::rules::node_affinity::RequiredNodeAffinity;
+use corten_api::rules::qos::QosClass;
+use corten_api::rules::resources::{Field, desired, is_extended_resource, pod_request};
+use corten_api::rules::taint::is_tolerated;
+use corten_api::rules::{host_port, quantity};
 use corten_client::Client;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
@@ -15,9 +19,8 @@ use crate::context::NodeContext;
 use crate::host::Capacity;
 use crate::node::NodeKeeper;
 use crate::pressure::Pressures;
-use crate::spec::resources::{QosClass, pod_request, requested};
+use crate::spec::apparmor;
 use crate::spec::sysctls::{self, Allowed};
-use crate::spec::{apparmor, quantity};
 
 /// Why a pod is not run here; becomes its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +142,7 @@ impl Place<'_> {
         if pod
             .spec
             .as_ref()
-            .is_none_or(|spec| is_selected(spec, self.node))
+            .is_none_or(|spec| RequiredNodeAffinity::compile(spec).matches_node(self.node))
         {
             return Ok(());
         }
@@ -156,7 +159,7 @@ impl Place<'_> {
             .flat_map(|s| s.taints.iter().flatten());
         let mut ending = taints.filter(|taint| taint.effect == "NoExecute");
         let tolerations = || pod.spec.iter().flat_map(|s| s.tolerations.iter().flatten());
-        if ending.all(|taint| tolerations().any(|by| tolerates(by, taint))) {
+        if ending.all(|taint| is_tolerated(tolerations(), taint)) {
             return Ok(());
         }
         let cause = "node(s) had taints that the pod didn't tolerate";
@@ -185,9 +188,8 @@ fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Refusal> {
             effect: "NoSchedule".to_owned(),
             ..Default::default()
         };
-        let mut tolerations = pod.spec.iter().flat_map(|s| s.tolerations.iter().flatten());
-        if QosClass::of(pod) != QosClass::BestEffort || tolerations.any(|by| tolerates(by, &taint))
-        {
+        let tolerations = pod.spec.iter().flat_map(|s| s.tolerations.iter().flatten());
+        if QosClass::of(pod) != QosClass::BestEffort || is_tolerated(tolerations, &taint) {
             return Ok(());
         }
     }
@@ -213,7 +215,11 @@ fn check_system(pod: &Pod) -> Result<(), Refusal> {
 
 /// All of which the others leave too little for a pod.
 pub(super) fn lacks(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> Vec<Lack> {
-    let mut names: BTreeSet<String> = requested(pod);
+    let requests = pod
+        .spec
+        .iter()
+        .flat_map(|spec| desired(spec, Field::Requests));
+    let mut names: BTreeSet<String> = requests.map(|(name, _)| name.to_owned()).collect();
     // What no node has by itself may be handed out by somebody else.
     names.retain(|name| !is_extended_resource(name) || allocatable.contains_key(name));
     let first = ["pods", "cpu", "memory", "ephemeral-storage"];
@@ -243,59 +249,13 @@ pub(super) fn lacks(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> Vec<L
 }
 
 fn check_ports(others: &[&Pod], pod: &Pod) -> Result<(), Refusal> {
-    let ours = host_ports(pod);
-    let mut theirs = others.iter().flat_map(|other| host_ports(other));
-    if theirs.any(|port| ours.iter().any(|own| own.meets(&port))) {
+    let ours = host_port::of_pod(pod);
+    let mut theirs = others.iter().flat_map(|other| host_port::of_pod(other));
+    if theirs.any(|port| ours.iter().any(|own| own.conflicts(&port))) {
         let cause = "node(s) didn't have free ports for the requested pod ports";
         return Err(Refusal::predicate("NodePorts", cause));
     }
     Ok(())
-}
-
-/// A port on the host.
-#[derive(Debug, PartialEq, Eq)]
-struct HostPort {
-    protocol: String,
-    number: i32,
-    /// The one address of the host that it is on; none for all.
-    ip: Option<String>,
-}
-
-impl HostPort {
-    /// Whether both cannot be had: the same port on an address of both.
-    fn meets(&self, other: &Self) -> bool {
-        let same_ip = match (&self.ip, &other.ip) {
-            (Some(one), Some(two)) => one == two,
-            _ => true,
-        };
-        same_ip && self.protocol == other.protocol && self.number == other.number
-    }
-}
-
-fn host_ports(pod: &Pod) -> Vec<HostPort> {
-    let Some(spec) = &pod.spec else {
-        return Vec::new();
-    };
-    let sidecars = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    let ports = spec
-        .containers
-        .iter()
-        .chain(sidecars)
-        .flat_map(|c| c.ports.iter().flatten());
-    ports
-        .filter_map(|port| {
-            let everywhere = |ip: &String| ip.is_empty() || ip == "0.0.0.0" || ip == "::";
-            Some(HostPort {
-                protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
-                number: port.host_port.filter(|number| *number > 0)?,
-                ip: port.host_ip.clone().filter(|ip| !everywhere(ip)),
-            })
-        })
-        .collect()
 }
 
 #[cfg(test)]

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::pod::{is_active, is_terminal};
+use corten_api::rules::qos::QosClass;
+use corten_api::rules::resources::pod_request;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Workers, admission};
@@ -15,9 +18,7 @@ use crate::context::NodeContext;
 use crate::host::Capacity;
 use crate::pod::Event;
 use crate::pod::resize::{Allocation, Pending, Reason, Verdict, message};
-use crate::pod::status::phase_is_over;
 use crate::pod::types::Severity;
-use crate::spec::resources::{QosClass, pod_request};
 use crate::traits::PodRef;
 use crate::worker;
 
@@ -43,7 +44,7 @@ struct Held {
 
 impl Held {
     fn wants(&self) -> bool {
-        let over = phase_is_over(&self.pod) || self.pod.metadata.deletion_timestamp.is_some();
+        let over = !is_active(&self.pod);
         !over && Allocation::of(&self.pod) != self.allocation
     }
 }
@@ -95,7 +96,7 @@ impl Allocator {
             .filter(|(other, _)| *other != uid)
             .filter_map(|(other, worker)| Some((other, worker.counted()?)));
         counted
-            .filter(|(_, pod)| !phase_is_over(pod))
+            .filter(|(_, pod)| !is_terminal(pod))
             .map(|(other, pod)| match self.held.get(other) {
                 Some(held) => held.allocation.onto(&pod),
                 None => pod,

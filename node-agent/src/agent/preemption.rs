@@ -1,8 +1,8 @@
 //! Which pods make room for one that keeps the node itself going, when the node is full. Pure.
 
+use corten_api::rules::qos::QosClass;
+use corten_api::rules::resources::pod_request;
 use k8s_openapi::api::core::v1::Pod;
-
-use crate::spec::resources::{QosClass, pod_request};
 
 /// Pods from this priority on keep the node or the cluster going.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;

@@ -1,10 +1,11 @@
 //! Whether a pod has taken more of the node's disk than it may. Pure over what was measured.
 
+use corten_api::quantity::Format;
+use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::disk::PodDisk;
-use crate::spec::quantity;
 use crate::spec::resources::summed_limit;
 
 const STORAGE: &str = "ephemeral-storage";
@@ -49,7 +50,7 @@ pub(super) fn exceeded(pod: &Pod, disk: &PodDisk) -> Option<String> {
     if let Some(most) = summed_limit(pod, STORAGE).filter(|most| total > *most) {
         return Some(format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",
-            in_binary_units(most)
+            corten_api::quantity::Quantity::new(most, Format::BinarySi)
         ));
     }
     let used = |container: &str| {
@@ -61,18 +62,6 @@ pub(super) fn exceeded(pod: &Pod, disk: &PodDisk) -> Option<String> {
     Some(format!(
         "Container {name} exceeded its local ephemeral storage limit {limit:?}. "
     ))
-}
-
-/// A sum of limits as quantities are written: `3Mi`.
-fn in_binary_units(bytes: i64) -> String {
-    let units = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
-    let mut at = 0;
-    let mut number = bytes;
-    while number != 0 && number % 1024 == 0 && at + 1 < units.len() {
-        number /= 1024;
-        at += 1;
-    }
-    format!("{number}{}", units[at])
 }
 
 #[cfg(test)]

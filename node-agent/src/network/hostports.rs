@@ -3,6 +3,7 @@
 
 use std::net::Ipv4Addr;
 
+use corten_api::rules::host_port;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
@@ -27,33 +28,11 @@ impl HostPort {
 
 /// The host ports that a pod asks for, sidecars' included.
 pub(super) fn host_ports(pod: &Pod, ip: Ipv4Addr) -> Vec<HostPort> {
-    let Some(spec) = &pod.spec else {
-        return Vec::new();
-    };
-    let sidecars = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    let ports = spec
-        .containers
-        .iter()
-        .chain(sidecars)
-        .flat_map(|c| c.ports.iter().flatten());
-    let made = ports.filter_map(|port| {
-        let host_port = u16::try_from(port.host_port?).ok().filter(|p| *p != 0)?;
+    let made = host_port::of_pod(pod).into_iter().filter_map(|port| {
         Some(HostPort {
-            protocol: port
-                .protocol
-                .as_deref()
-                .unwrap_or("TCP")
-                .to_ascii_lowercase(),
-            host_ip: port
-                .host_ip
-                .clone()
-                .filter(|ip| ip != "0.0.0.0")
-                .unwrap_or_default(),
-            host_port,
+            protocol: port.protocol.to_ascii_lowercase(),
+            host_ip: port.ip.unwrap_or_default(),
+            host_port: u16::try_from(port.port).ok()?,
             pod_ip: ip,
             pod_port: u16::try_from(port.container_port).ok()?,
         })

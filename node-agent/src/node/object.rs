@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use corten_api::rules::node_affinity::is_extended_resource;
+use corten_api::rules::quantity;
+use corten_api::rules::resources::is_extended_resource;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints,
@@ -15,7 +16,6 @@ use serde_json::{Value, json};
 
 use super::NodeKeeper;
 use crate::host;
-use crate::spec::quantity;
 use crate::traits::ImageRecord;
 
 /// Images shown at most.

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules::pod::is_sidecar;
+use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
@@ -11,7 +13,7 @@ use serde_json::json;
 
 use crate::cgroup::GroupLimits;
 use crate::spec::resources::group_of;
-use crate::spec::{ContainerKind, containers, quantity};
+use crate::spec::{ContainerKind, containers};
 
 /// Condition of a pod whose node does not give what is asked for, and says why.
 pub const PENDING: &str = "PodResizePending";
@@ -44,7 +46,7 @@ impl Allocation {
         }
         let mut pod = (**pod).clone();
         if let Some(spec) = &mut pod.spec {
-            let sidecar = |c: &&mut Container| c.restart_policy.as_deref() == Some("Always");
+            let sidecar = |c: &&mut Container| is_sidecar(c);
             let init = spec.init_containers.iter_mut().flatten().filter(sidecar);
             for container in spec.containers.iter_mut().chain(init) {
                 if let Some(promised) = self.0.get(&container.name) {

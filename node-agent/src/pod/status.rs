@@ -1,10 +1,12 @@
 //! What the API shows of a pod, rendered from its machine. Pure: the same machine at the same moment gives the same status.
 //! Conditions of other owners (readiness gates, disruption) are not ours and are left out.
 
+use corten_api::rules::pod::is_terminal_phase;
+use corten_api::rules::qos::QosClass;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,
-    ContainerStateWaiting, ContainerStatus, ContainerUser, HostIP, Pod, PodCondition, PodIP,
-    PodStatus, VolumeMountStatus,
+    ContainerStateWaiting, ContainerStatus, ContainerUser, HostIP, PodCondition, PodIP, PodStatus,
+    VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -13,7 +15,6 @@ use super::container::{ContainerMachine, Ended, Run, State};
 use super::machine::{Part, PodMachine, SHOW_ERROR, TERMINATION_BY_NODE};
 use super::types::Now;
 use crate::spec::ContainerKind;
-use crate::spec::resources::QosClass;
 
 /// Prefix of container ids.
 pub const ID_SCHEME: &str = "corten://";
@@ -125,15 +126,6 @@ pub fn phase(machine: &PodMachine) -> &'static str {
     } else {
         "Pending"
     }
-}
-
-/// Whether an object says that it will never run again.
-pub fn phase_is_over(pod: &Pod) -> bool {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// The run of a container as the API shows it: while its postStart hook runs it is still being started. A pod that is being
@@ -378,7 +370,7 @@ fn conditions(machine: &PodMachine, phase: &str, now: Now) -> Vec<PodCondition> 
         target.message = Some(message.clone());
         list.push(target);
     }
-    if !matches!(phase, "Succeeded" | "Failed") {
+    if !is_terminal_phase(phase) {
         list.extend(machine.resize_conditions(now));
     }
     for condition in &mut list {

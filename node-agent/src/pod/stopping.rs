@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use corten_api::rules::pod::is_terminal;
+
 use super::container::{ContainerMachine, State, Stop};
 use super::machine::{Part, PodMachine, positive_seconds};
 use super::types::{Action, Now, Severity};
@@ -70,8 +72,7 @@ impl PodMachine {
 
     /// The API showed a terminal phase before this agent knew the pod: it never runs again.
     pub fn is_frozen(&self) -> bool {
-        let phase = self.pod.status.as_ref().and_then(|s| s.phase.as_deref());
-        matches!(phase, Some("Succeeded" | "Failed"))
+        is_terminal(&self.pod)
     }
 
     /// Every app container has ended for good, or an init container has failed for good.

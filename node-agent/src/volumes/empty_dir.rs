@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use corten_api::quote::quote;
+use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, ResourceRequirements};
 
 use super::{Access, ensure_mounted, fs_group, make_once};
-use crate::spec::{quantity, resources};
+use crate::spec::resources;
 use crate::traits::VolumeRequest;
 
 const HUGE_PAGES: &str = "HugePages";

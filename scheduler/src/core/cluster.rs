@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use corten_api::rules::selector::LabelMap;
+
 use super::groups::{Groups, Namespaces};
 use super::node::{Extra, NodeInfo, NodeSpec};
 use super::pod::PodInfo;
-use super::selector::Labels;
 use super::statics::Statics;
 use super::topology::Topologies;
 
@@ -168,7 +169,7 @@ impl Cluster {
     }
 
     /// Takes over a namespace's labels.
-    pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) -> bool {
+    pub fn set_namespace(&mut self, name: &str, labels: Option<LabelMap>) -> bool {
         let before = match labels.clone() {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
             None => self.namespaces.remove(name),

@@ -3,16 +3,17 @@
 
 use std::collections::HashSet;
 
+use corten_api::rules::selector;
+use corten_api::selector::LabelSelector;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use super::pod::PodInfo;
-use super::selector::Selector;
 
 /// How many more pods of a kind may go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {
     pub namespace: String,
-    pub selector: Selector,
+    pub selector: LabelSelector,
     pub allowed: i32,
     /// Pods that are counted as gone already.
     pub disrupted: HashSet<String>,
@@ -26,7 +27,7 @@ impl Budget {
         let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
         Self {
             namespace: budget.metadata.namespace.clone().unwrap_or_default(),
-            selector: Selector::compile(selector),
+            selector: selector::compile(selector),
             allowed: status.map_or(0, |status| status.disruptions_allowed),
             disrupted: disrupted
                 .into_iter()

@@ -4,15 +4,16 @@
 
 use std::collections::HashMap;
 
+use corten_api::rules::selector::LabelMap;
+
 use super::node::NodeInfo;
 use super::pod::{PodInfo, PodSelector, Siblings, Term};
-use super::selector::Labels;
 
 /// Groups kept; each costs four bytes per node and one match per pod that comes or goes in its namespaces.
 const GROUPS_LIMIT: usize = 1_024;
 
 /// Labels of namespaces, for terms that select namespaces.
-pub type Namespaces = HashMap<String, Labels>;
+pub type Namespaces = HashMap<String, LabelMap>;
 
 /// Which pods are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -4,24 +4,18 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Node;
+use corten_api::rules::host_port::HostPort;
+use corten_api::rules::quantity;
+use corten_api::rules::selector::LabelMap;
+use k8s_openapi::api::core::v1::{Node, Taint};
 
-use super::pod::{HostPort, PodInfo};
+use super::pod::PodInfo;
 use super::resources::Resources;
-use super::selector::Labels;
-
-/// A taint.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Taint {
-    pub key: String,
-    pub value: String,
-    pub effect: String,
-}
 
 /// What a Node object says, as far as it decides placements.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeSpec {
-    pub labels: Labels,
+    pub labels: LabelMap,
     pub taints: Vec<Taint>,
     pub unschedulable: bool,
     pub allocatable: Resources,
@@ -36,9 +30,7 @@ impl NodeSpec {
         let spec = node.spec.as_ref();
         let status = node.status.as_ref();
         let allocatable = status.and_then(|status| status.allocatable.as_ref());
-        let pods = allocatable
-            .and_then(|map| map.get("pods"))
-            .and_then(|pods| pods.0.parse().ok());
+        let pods = quantity::of(allocatable, "pods").and_then(|pods| usize::try_from(pods).ok());
         let mut images = HashMap::new();
         for image in status
             .and_then(|status| status.images.as_ref())
@@ -56,9 +48,9 @@ impl NodeSpec {
                 .into_iter()
                 .flatten()
                 .map(|taint| Taint {
-                    key: taint.key.clone(),
-                    value: taint.value.clone().unwrap_or_default(),
-                    effect: taint.effect.clone(),
+                    // A new timestamp alone must not count as a change of the node.
+                    time_added: None,
+                    ..taint.clone()
                 })
                 .collect(),
             unschedulable: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
@@ -151,4 +143,17 @@ fn fits_beside(wanted: &Resources, total: &Resources, used: &Resources) -> bool 
         && room(wanted.memory, total.memory, used.memory)
         && room(wanted.ephemeral, total.ephemeral, used.ephemeral)
         && (wanted.extended.is_empty() || wanted.exceeding(total, used).next().is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The canonical form of 1000 is `1k`, which used to be read as room for no pods.
+    #[test]
+    fn allocatable_pods_is_a_quantity() {
+        let node = serde_json::json!({"status": {"allocatable": {"pods": "1k"}}});
+        let node = serde_json::from_value(node).expect("a node");
+        assert_eq!(NodeSpec::read(&node).pods_limit, 1000);
+    }
 }

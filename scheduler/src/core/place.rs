@@ -191,7 +191,7 @@ fn by_statics(pod: &PodInfo, node: &NodeSpec, verdict: Verdict) -> Option<Reason
     if let Some(taint) = pod.statics.untolerated(node) {
         return Some(Reason::Taint {
             key: taint.key.clone(),
-            value: taint.value.clone(),
+            value: taint.value.clone().unwrap_or_default(),
         });
     }
     Some(Reason::NodeAffinity)

@@ -1,52 +1,40 @@
 //! All that scheduling needs of a pod, read once. Parts that many pods share (`StaticSpec`, terms) compare and hash by
 //! value, so that what was computed for one serves the others.
 
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use corten_api::rules::host_port::{self, HostPort};
+use corten_api::rules::node_affinity::{NodeTerm, RequiredNodeAffinity};
+use corten_api::rules::selector::{self, LabelMap};
+use corten_api::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Pod, PodAffinityTerm, PodSpec, Toleration as ApiToleration, TopologySpreadConstraint,
+    Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint,
 };
 
 use super::resources::{Resources, pod_requests, pod_score_requests};
-use super::selector::{Labels, NodeTerm, Requirement, Selector};
 
 /// What a pod asks of a node's labels and taints, independent of what runs there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StaticSpec {
-    pub node_selector: Vec<Requirement>,
-    /// Any of them must match; `None` asks nothing.
-    pub node_affinity: Option<Vec<NodeTerm>>,
+    pub required: RequiredNodeAffinity,
     /// Weighted wishes.
     pub preferred: Vec<(i32, NodeTerm)>,
-    pub tolerations: Vec<Toleration>,
+    pub tolerations: Tolerations,
 }
 
-/// A toleration.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Toleration {
-    pub key: String,
-    pub exists: bool,
-    pub value: String,
-    /// Empty: all effects.
-    pub effect: String,
-}
+/// A pod's tolerations as part of a hash key; the API type implements neither `Eq` nor `Hash`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Tolerations(pub Vec<Toleration>);
 
-impl Toleration {
-    fn compile(toleration: &ApiToleration) -> Self {
-        Self {
-            key: toleration.key.clone().unwrap_or_default(),
-            exists: toleration.operator.as_deref() == Some("Exists"),
-            value: toleration.value.clone().unwrap_or_default(),
-            effect: toleration.effect.clone().unwrap_or_default(),
+impl Eq for Tolerations {}
+
+impl Hash for Tolerations {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        for toleration in &self.0 {
+            (&toleration.key, &toleration.value).hash(state);
         }
-    }
-
-    /// Whether it tolerates a taint.
-    pub fn tolerates(&self, key: &str, value: &str, effect: &str) -> bool {
-        (self.effect.is_empty() || self.effect == effect)
-            && (self.key.is_empty() || self.key == key)
-            && (self.exists || (!self.key.is_empty() && self.value == value))
     }
 }
 
@@ -54,8 +42,8 @@ impl Toleration {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodSelector {
     pub namespaces: Vec<String>,
-    pub namespace_selector: Option<Selector>,
-    pub selector: Selector,
+    pub namespace_selector: Option<LabelSelector>,
+    pub selector: LabelSelector,
 }
 
 /// A term of inter-pod affinity.
@@ -68,7 +56,7 @@ pub struct Term {
 impl Term {
     fn compile(term: &PodAffinityTerm, namespace: &str) -> Self {
         // What `matchLabelKeys` and the like ask for, the API server has made part of it.
-        let selector = Selector::compile(term.label_selector.as_ref());
+        let selector = selector::compile(term.label_selector.as_ref());
         let mut namespaces = term.namespaces.clone().unwrap_or_default();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.push(namespace.to_owned());
@@ -77,7 +65,7 @@ impl Term {
         let namespace_selector = term
             .namespace_selector
             .as_ref()
-            .map(|selector| Selector::compile(Some(selector)));
+            .map(|selector| selector::compile(Some(selector)));
         let pods = PodSelector {
             namespaces,
             namespace_selector,
@@ -96,7 +84,7 @@ pub enum Siblings {
     /// Pods of the namespace with these labels.
     Selected {
         namespace: String,
-        selector: Selector,
+        selector: LabelSelector,
     },
     /// Pods of the same controller.
     Owned { uid: String },
@@ -117,7 +105,7 @@ pub struct Spread {
 
 impl Spread {
     fn compile(constraint: &TopologySpreadConstraint, namespace: &str) -> Self {
-        let selector = Selector::compile(constraint.label_selector.as_ref());
+        let selector = selector::compile(constraint.label_selector.as_ref());
         Self {
             topology_key: constraint.topology_key.clone(),
             siblings: Siblings::Selected {
@@ -132,25 +120,6 @@ impl Spread {
     }
 }
 
-/// A port of the host.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct HostPort {
-    pub protocol: String,
-    pub port: i32,
-    /// `0.0.0.0` stands for all addresses.
-    pub ip: String,
-}
-
-impl HostPort {
-    /// Whether both cannot be on one host.
-    pub fn conflicts(&self, other: &Self) -> bool {
-        let any = |ip: &str| ip == "0.0.0.0";
-        self.port == other.port
-            && self.protocol == other.protocol
-            && (self.ip == other.ip || any(&self.ip) || any(&other.ip))
-    }
-}
-
 /// A pod as the scheduler sees it.
 #[derive(Clone, Debug)]
 pub struct PodInfo {
@@ -159,7 +128,7 @@ pub struct PodInfo {
     pub generation: i64,
     pub namespace: String,
     pub name: String,
-    pub labels: Labels,
+    pub labels: LabelMap,
     /// The uid of the managing controller, unless it spreads its pods itself (DaemonSet, node).
     pub owner: Option<String>,
     pub priority: i32,
@@ -225,7 +194,7 @@ impl PodInfo {
             terminating: meta.deletion_timestamp.is_some(),
             requests: pod_requests(pod),
             score_requests: pod_score_requests(pod),
-            ports: host_ports(spec),
+            ports: host_port::of_pod(pod),
             images: spec
                 .containers
                 .iter()
@@ -304,70 +273,18 @@ fn static_spec(spec: &PodSpec) -> StaticSpec {
         .affinity
         .as_ref()
         .and_then(|affinity| affinity.node_affinity.as_ref());
-    let required = affinity.and_then(|affinity| {
-        affinity
-            .required_during_scheduling_ignored_during_execution
-            .as_ref()
-    });
     let preferred = affinity.and_then(|affinity| {
         affinity
             .preferred_during_scheduling_ignored_during_execution
             .as_ref()
     });
     StaticSpec {
-        node_selector: spec
-            .node_selector
-            .iter()
-            .flatten()
-            .map(|(key, value)| Requirement::equals(key, value))
-            .collect(),
-        node_affinity: required.map(|required| {
-            required
-                .node_selector_terms
-                .iter()
-                .map(NodeTerm::compile)
-                .collect()
-        }),
+        required: RequiredNodeAffinity::compile(spec),
         preferred: preferred
             .into_iter()
             .flatten()
             .map(|wish| (wish.weight, NodeTerm::compile(&wish.preference)))
             .collect(),
-        tolerations: spec
-            .tolerations
-            .iter()
-            .flatten()
-            .map(Toleration::compile)
-            .collect(),
+        tolerations: Tolerations(spec.tolerations.clone().unwrap_or_default()),
     }
-}
-
-fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    // Sidecars keep their ports as long as the pod runs; other init containers are gone by then.
-    let sidecars = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .filter(|container| container.restart_policy.as_deref() == Some("Always"));
-    let mut ports = Vec::new();
-    for port in spec
-        .containers
-        .iter()
-        .chain(sidecars)
-        .flat_map(|container| container.ports.iter().flatten())
-    {
-        let Some(number) = port.host_port.filter(|number| *number > 0) else {
-            continue;
-        };
-        ports.push(HostPort {
-            protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
-            port: number,
-            ip: port
-                .host_ip
-                .clone()
-                .filter(|ip| !ip.is_empty())
-                .unwrap_or_else(|| "0.0.0.0".to_owned()),
-        });
-    }
-    ports
 }

@@ -2,11 +2,11 @@
 //! cpu, bytes for memory and ephemeral storage, counts for the rest.
 
 use std::collections::BTreeMap;
-use std::str::FromStr;
 
-use corten_api::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
+use corten_api::quantity::{Format, Quantity};
+use corten_api::rules::quantity::{ResourceList, base_units, entries};
+use corten_api::rules::resources::{Field, in_use, in_use_with_defaults};
+use k8s_openapi::api::core::v1::Pod;
 
 /// What a container that asks for nothing counts as in scores, so that such pods spread too.
 const DEFAULT_CPU_MILLI: i64 = 100;
@@ -22,23 +22,23 @@ pub struct Resources {
     pub extended: BTreeMap<String, i64>,
 }
 
-type Map = BTreeMap<String, ApiQuantity>;
-
 impl Resources {
     /// Reads the API's form. What is not a quantity counts as nothing (the API server refuses such objects).
-    pub fn read(map: Option<&Map>) -> Self {
+    pub fn read(list: Option<&ResourceList>) -> Self {
+        Self::from_quantities(entries(list))
+    }
+
+    fn from_quantities<'a>(quantities: impl IntoIterator<Item = (&'a str, Quantity)>) -> Self {
         let mut resources = Self::default();
-        for (name, quantity) in map.into_iter().flatten() {
-            let Ok(quantity) = Quantity::from_str(&quantity.0) else {
-                continue;
-            };
-            match name.as_str() {
-                "cpu" => resources.cpu_milli = quantity.milli_value(),
-                "memory" => resources.memory = quantity.value(),
-                "ephemeral-storage" => resources.ephemeral = quantity.value(),
-                "pods" => {}
+        for (name, quantity) in quantities {
+            let value = base_units(name, quantity);
+            match name {
+                "cpu" => resources.cpu_milli = value,
+                "memory" => resources.memory = value,
+                "ephemeral-storage" => resources.ephemeral = value,
+                _ if name == "pods" || value == 0 => {}
                 _ => {
-                    resources.extended.insert(name.clone(), quantity.value());
+                    resources.extended.insert(name.to_owned(), value);
                 }
             }
         }
@@ -56,17 +56,6 @@ impl Resources {
             if *sum == 0 {
                 self.extended.remove(name);
             }
-        }
-    }
-
-    /// The larger of both, resource by resource.
-    pub fn raise_to(&mut self, other: &Self) {
-        self.cpu_milli = self.cpu_milli.max(other.cpu_milli);
-        self.memory = self.memory.max(other.memory);
-        self.ephemeral = self.ephemeral.max(other.ephemeral);
-        for (name, amount) in &other.extended {
-            let mine = self.extended.entry(name.clone()).or_default();
-            *mine = (*mine).max(*amount);
         }
     }
 
@@ -115,108 +104,17 @@ pub struct Shortage<'a> {
 /// What a pod asks for: the larger of what runs together later and what runs while it is set up, plus overhead.
 /// Restartable init containers (sidecars) run from their start to the end.
 pub fn pod_requests(pod: &Pod) -> Resources {
-    combine(pod, &|container| held(pod, container))
+    Resources::from_quantities(in_use(pod, Field::Requests))
 }
 
 /// The same as (cpu, memory) for scores, with defaults for containers that ask for nothing.
 pub fn pod_score_requests(pod: &Pod) -> (i64, i64) {
-    let sum = combine(pod, &|container| {
-        let requests = requests_of(container);
-        let mut resources = held(pod, container);
-        let asks = |name: &str| requests.is_some_and(|requests| requests.contains_key(name));
-        if !asks("cpu") {
-            resources.cpu_milli = resources.cpu_milli.max(DEFAULT_CPU_MILLI);
-        }
-        if !asks("memory") {
-            resources.memory = resources.memory.max(DEFAULT_MEMORY);
-        }
-        resources
-    });
+    let defaults = [
+        ("cpu", Quantity::from_milli(DEFAULT_CPU_MILLI)),
+        ("memory", Quantity::new(DEFAULT_MEMORY, Format::BinarySi)),
+    ];
+    let sum = Resources::from_quantities(in_use_with_defaults(pod, Field::Requests, &defaults));
     (sum.cpu_milli, sum.memory)
-}
-
-fn requests_of(container: &Container) -> Option<&Map> {
-    container.resources.as_ref()?.requests.as_ref()
-}
-
-/// What a container takes of its node. While its size changes that is the larger of what it asks for, what the node has
-/// promised and what it has; what a node can never give is not counted.
-fn held(pod: &Pod, container: &Container) -> Resources {
-    let asked = Resources::read(requests_of(container));
-    let Some(status) = status_of(pod, &container.name) else {
-        return asked;
-    };
-    let Some(has) = &status.resources else {
-        return asked;
-    };
-    let mut most = Resources::read(has.requests.as_ref());
-    most.raise_to(&Resources::read(status.allocated_resources.as_ref()));
-    if !is_infeasible(pod) {
-        most.raise_to(&asked);
-    }
-    most
-}
-
-/// The status of a container that can change its size: of an ordinary one or a sidecar.
-fn status_of<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStatus> {
-    let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
-    let sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
-    let init = spec.init_containers.iter().flatten();
-    let list = match init.into_iter().find(|container| container.name == name) {
-        None => status.container_statuses.as_ref()?,
-        Some(container) if sidecar(&container) => status.init_container_statuses.as_ref()?,
-        Some(_) => return None,
-    };
-    list.iter().find(|status| status.name == name)
-}
-
-fn is_infeasible(pod: &Pod) -> bool {
-    let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_ref());
-    let pending = conditions
-        .into_iter()
-        .flatten()
-        .find(|condition| condition.type_ == "PodResizePending");
-    pending.is_some_and(|pending| pending.reason.as_deref() == Some("Infeasible"))
-}
-
-fn combine(pod: &Pod, of: &dyn Fn(&Container) -> Resources) -> Resources {
-    let empty = PodSpec::default();
-    let spec = pod.spec.as_ref().unwrap_or(&empty);
-    let mut running = Resources::default();
-    for container in &spec.containers {
-        running.add(&of(container), 1);
-    }
-    let (mut sidecars, mut peak) = (Resources::default(), Resources::default());
-    for container in spec.init_containers.iter().flatten() {
-        let own = of(container);
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars.add(&own, 1);
-            peak.raise_to(&sidecars);
-        } else {
-            let mut now = sidecars.clone();
-            now.add(&own, 1);
-            peak.raise_to(&now);
-        }
-    }
-    running.add(&sidecars, 1);
-    running.raise_to(&peak);
-    let whole = spec
-        .resources
-        .as_ref()
-        .and_then(|resources| resources.requests.as_ref());
-    if let Some(whole) = whole {
-        // What is asked for the pod as a whole counts instead of the sum of its containers.
-        let asked = Resources::read(Some(whole));
-        if whole.contains_key("cpu") {
-            running.cpu_milli = asked.cpu_milli;
-        }
-        if whole.contains_key("memory") {
-            running.memory = asked.memory;
-        }
-        running.extended.extend(asked.extended);
-    }
-    running.add(&Resources::read(spec.overhead.as_ref()), 1);
-    running
 }
 
 #[cfg(test)]

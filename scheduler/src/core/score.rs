@@ -254,7 +254,7 @@ fn sibling_counts(
     all: &[Spread],
 ) -> Domains {
     let kind = Kind::Siblings(constraint.siblings.clone());
-    let everywhere = pod.statics.node_affinity.is_none() && pod.statics.node_selector.is_empty();
+    let everywhere = pod.statics.required.is_unconstrained();
     if (everywhere || !constraint.honor_affinity) && !constraint.honor_taints {
         return count(cluster, &kind, &constraint.topology_key).0;
     }

@@ -4,7 +4,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::node::{NodeInfo, NodeSpec, Taint};
+use corten_api::rules::taint::is_tolerated;
+use k8s_openapi::api::core::v1::Taint;
+
+use super::node::{NodeInfo, NodeSpec};
 use super::pod::StaticSpec;
 
 /// Kinds of pods kept; each costs 16 bytes per node.
@@ -38,22 +41,19 @@ const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 impl StaticSpec {
     /// Judges a node.
     pub fn judge(&self, name: &str, node: &NodeSpec) -> Verdict {
-        let by_selector = self
-            .node_selector
-            .iter()
-            .all(|req| req.accepts(node.labels.get(&req.key).map(String::as_str)));
-        let by_affinity = self
-            .node_affinity
-            .as_ref()
-            .is_none_or(|terms| terms.iter().any(|term| term.matches(name, &node.labels)));
+        let cordon = || Taint {
+            key: UNSCHEDULABLE.to_owned(),
+            effect: "NoSchedule".to_owned(),
+            ..Taint::default()
+        };
         let wishes = self
             .preferred
             .iter()
             .filter(|(_, term)| term.matches(name, &node.labels));
         Verdict {
-            selected: by_selector && by_affinity,
+            selected: self.required.matches(name, &node.labels),
             tolerated: self.untolerated(node).is_none(),
-            open: !node.unschedulable || self.tolerates(UNSCHEDULABLE, "", "NoSchedule"),
+            open: !node.unschedulable || self.tolerates(&cordon()),
             soft_taints: self.soft_taints(node),
             preference: wishes.map(|(weight, _)| weight).sum(),
         }
@@ -62,23 +62,20 @@ impl StaticSpec {
     /// The first taint that forbids scheduling.
     pub fn untolerated<'a>(&self, node: &'a NodeSpec) -> Option<&'a Taint> {
         node.taints.iter().find(|taint| {
-            matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
-                && !self.tolerates(&taint.key, &taint.value, &taint.effect)
+            matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute") && !self.tolerates(taint)
         })
     }
 
     fn soft_taints(&self, node: &NodeSpec) -> u16 {
-        let soft = node.taints.iter().filter(|taint| {
-            taint.effect == "PreferNoSchedule"
-                && !self.tolerates(&taint.key, &taint.value, &taint.effect)
-        });
+        let soft = node
+            .taints
+            .iter()
+            .filter(|taint| taint.effect == "PreferNoSchedule" && !self.tolerates(taint));
         u16::try_from(soft.count()).unwrap_or(u16::MAX)
     }
 
-    fn tolerates(&self, key: &str, value: &str, effect: &str) -> bool {
-        self.tolerations
-            .iter()
-            .any(|toleration| toleration.tolerates(key, value, effect))
+    fn tolerates(&self, taint: &Taint) -> bool {
+        is_tolerated(&self.tolerations.0, taint)
     }
 }
 

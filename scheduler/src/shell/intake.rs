@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use corten_api::rules::pod::is_terminal;
+use corten_api::rules::selector;
 use corten_client::cache::Change;
 use k8s_openapi::api::core::v1::{
     Container, ContainerStatus, Namespace, Node, Pod, PodSpec, PodStatus, Service,
@@ -19,7 +21,6 @@ use crate::core::explain::waits;
 use crate::core::node::NodeSpec;
 use crate::core::pod::{PodInfo, Siblings};
 use crate::core::resources::pod_requests;
-use crate::core::selector::Selector;
 
 /// The default scheduler's name: pods that name none are its.
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
@@ -113,7 +114,7 @@ impl State {
     }
 
     fn pod_is(&mut self, old: Option<&Pod>, pod: &Pod) {
-        if is_done(pod) {
+        if is_terminal(pod) {
             return self.pod_gone(&pod.metadata);
         }
         let unchanged = old.is_some_and(|old| same_asks(old, pod));
@@ -237,7 +238,7 @@ impl State {
         let services = self.services.entry(namespace.clone()).or_default();
         match (change, selector) {
             (Change::Added(_) | Change::Updated { .. }, Some(selector)) => {
-                services.insert(name, Selector::labels(selector));
+                services.insert(name, selector::requiring(selector));
             }
             _ => {
                 services.remove(&name);
@@ -277,14 +278,6 @@ fn node_of(pod: &Pod) -> Option<&str> {
         .filter(|name| !name.is_empty())
 }
 
-fn is_done(pod: &Pod) -> bool {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
-}
-
 /// Whether its node says something of its size that its spec does not.
 fn is_sized(pod: &Pod) -> bool {
     let says = |status: &PodStatus| {
@@ -305,5 +298,5 @@ fn same_asks(old: &Pod, new: &Pod) -> bool {
         && old.metadata.deletion_timestamp.is_some() == new.metadata.deletion_timestamp.is_some()
         && nominated(old) == nominated(new)
         && (!is_sized(old) && !is_sized(new) || pod_requests(old) == pod_requests(new))
-        && is_done(old) == is_done(new)
+        && is_terminal(old) == is_terminal(new)
 }

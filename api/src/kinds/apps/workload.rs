@@ -8,6 +8,7 @@ use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::strategy::immutable;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path};
+use crate::rules::int_or_percent;
 use crate::selector::LabelSelector;
 
 /// Upstream's words for a selector that would not find the template's pods.
@@ -163,7 +164,7 @@ pub(crate) fn validate_int_or_percent(
 
 /// The percentage in a value such as `25%`.
 pub(crate) fn percent(value: &Value) -> Option<i64> {
-    value.as_str()?.strip_suffix('%')?.parse().ok()
+    int_or_percent::percent(value.as_str()?)
 }
 
 /// Whether a count is zero, as a number or as a percentage. What is neither counts as nothing.

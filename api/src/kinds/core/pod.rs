@@ -3,7 +3,6 @@
 //! Invariant: once made, the spec of a pod stays but for what `update.rs` lists.
 
 pub mod binding;
-pub mod qos;
 
 mod annotations;
 mod defaults;
@@ -39,6 +38,7 @@ use crate::kinds::{
     Column, Errors, Fields, GracefulDelete, Path, ResourceDescriptor, Rules, Strategy, Subresource,
 };
 use crate::meta::format_time;
+use crate::rules;
 
 /// `pods` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -129,7 +129,8 @@ impl Strategy for Pod {
         // Admission may have added containers, volumes or an account.
         self.default(object);
         label_keys::merge(object);
-        let mut status = json!({"phase": "Pending", "qosClass": qos::class(object.at("spec"))});
+        let class = rules::json::qos_class(object.at("spec"));
+        let mut status = json!({"phase": "Pending", "qosClass": class.name()});
         if !object.at("spec").is_empty_at("schedulingGates") {
             let condition = json!({
                 "type": "PodScheduled",
@@ -286,8 +287,7 @@ impl Strategy for Pod {
             .or_else(|| spec.int("terminationGracePeriodSeconds"))
             .unwrap_or(0);
         // Nobody runs it yet, or any more: there is nothing to wait for.
-        let finished = matches!(object.at("status").text("phase"), "Succeeded" | "Failed");
-        if spec.is_empty_at("nodeName") || finished {
+        if spec.is_empty_at("nodeName") || rules::json::is_terminal(object) {
             seconds = 0;
         }
         if seconds < 0 {

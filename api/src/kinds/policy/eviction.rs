@@ -5,6 +5,7 @@ use serde_json::Value;
 use crate::field::FieldError;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path};
+use crate::rules::pod::is_terminal_phase;
 
 /// All that is wrong with an eviction posted to the pod `name` in `namespace`.
 pub fn validate(eviction: &Value, namespace: &str, name: &str) -> Vec<FieldError> {
@@ -27,10 +28,8 @@ pub fn validate(eviction: &Value, namespace: &str, name: &str) -> Vec<FieldError
 
 /// Whether a budget holds for a pod in this phase: pods that are done, or never started, may always go.
 pub fn ignores_budgets(pod: &Value) -> bool {
-    matches!(
-        pod.at("status").text("phase"),
-        "Succeeded" | "Failed" | "Pending"
-    ) || pod.at("metadata").has("deletionTimestamp")
+    let phase = pod.at("status").opt_text("phase").unwrap_or("Pending");
+    phase == "Pending" || is_terminal_phase(phase) || pod.at("metadata").has("deletionTimestamp")
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use super::{Amounts, one};
 use crate::kinds::core::persistent_volume::class;
 use crate::kinds::value::Get;
 use crate::quantity::{Format, Quantity};
+use crate::selector::Operator;
 
 /// The storage asked for, in all and by class, and one claim of the class.
 pub(super) fn usage(claim: &Value) -> Amounts {
@@ -41,7 +42,7 @@ fn storage(claim: &Value) -> Option<Quantity> {
 }
 
 /// Whether a claim is in a scope.
-pub(super) fn in_scope(claim: &Value, scope: &str, operator: &str, values: &[&str]) -> bool {
+pub(super) fn in_scope(claim: &Value, scope: &str, operator: Operator, values: &[&str]) -> bool {
     if scope != "VolumeAttributesClass" {
         return false;
     }
@@ -57,10 +58,10 @@ pub(super) fn in_scope(claim: &Value, scope: &str, operator: &str, values: &[&st
     .into_iter()
     .filter(|class| !class.is_empty())
     .collect();
-    match operator {
-        "In" => classes.iter().any(|class| values.contains(class)),
-        "NotIn" => classes.is_empty() || classes.iter().any(|class| !values.contains(class)),
-        "DoesNotExist" => classes.is_empty(),
-        _ => !classes.is_empty(),
+    if classes.is_empty() {
+        return operator.accepts(values, None);
     }
+    classes
+        .into_iter()
+        .any(|class| operator.accepts(values, Some(class)))
 }

@@ -6,25 +6,27 @@ use serde_json::Value;
 
 use super::{Amounts, one};
 use crate::kinds::value::Get;
-use crate::quantity::Quantity;
+use crate::rules::json;
+use crate::rules::qos::QosClass;
+use crate::rules::resources::{Field, in_use};
+use crate::selector::Operator;
 
 /// What a pod that has not ended uses; nothing of one that has.
 pub(super) fn usage(pod: &Value) -> Amounts {
-    if matches!(pod.at("status").text("phase"), "Succeeded" | "Failed") {
+    if json::is_terminal(pod) {
         return Amounts::new();
     }
     let mut amounts = Amounts::from([("pods".to_owned(), one())]);
-    let spec = super::held::spec(pod);
-    for (name, amount) in total(&spec, "requests") {
-        let native = is_native(&name);
-        if native {
-            amounts.insert(name.clone(), amount);
+    let pod = json::pod_resources(pod);
+    for (name, amount) in in_use(&pod, Field::Requests) {
+        if is_native(name) {
+            amounts.insert(name.to_owned(), amount);
         }
         // What is not Kubernetes' own can be asked for but not limited apart.
         amounts.insert(format!("requests.{name}"), amount);
     }
-    for (name, amount) in total(&spec, "limits") {
-        if is_native(&name) && !name.starts_with("hugepages-") {
+    for (name, amount) in in_use(&pod, Field::Limits) {
+        if is_native(name) && !name.starts_with("hugepages-") {
             amounts.insert(format!("limits.{name}"), amount);
         }
     }
@@ -33,64 +35,6 @@ pub(super) fn usage(pod: &Value) -> Amounts {
 
 fn is_native(name: &str) -> bool {
     matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-")
-}
-
-/// Requests or limits of all containers together, or of the hungriest moment of a pod's start.
-pub(crate) fn of_containers(spec: &Value, which: &str) -> Amounts {
-    let of = |container: &Value| super::amounts(container.at("resources").at(which));
-    let mut running = Amounts::new();
-    for container in spec.list("containers") {
-        add(&mut running, &of(container));
-    }
-    let (mut sidecars, mut highest) = (Amounts::new(), Amounts::new());
-    for container in spec.list("initContainers") {
-        let own = of(container);
-        if container.text("restartPolicy") == "Always" {
-            add(&mut running, &own);
-            add(&mut sidecars, &own);
-            raise(&mut highest, &sidecars);
-        } else {
-            let mut moment = sidecars.clone();
-            add(&mut moment, &own);
-            raise(&mut highest, &moment);
-        }
-    }
-    raise(&mut running, &highest);
-    running
-}
-
-/// Requests or limits of the whole pod with its overhead.
-pub(crate) fn total(spec: &Value, which: &str) -> Amounts {
-    let mut running = of_containers(spec, which);
-    // What is said of the pod as a whole counts instead.
-    for (name, amount) in super::amounts(spec.at("resources").at(which)) {
-        running.insert(name, amount);
-    }
-    let overhead = super::amounts(spec.at("overhead"));
-    if which == "requests" {
-        add(&mut running, &overhead);
-    } else {
-        for (name, amount) in overhead {
-            if let Some(limit) = running.get_mut(&name) {
-                *limit = limit.plus(amount);
-            }
-        }
-    }
-    running
-}
-
-fn add(to: &mut Amounts, more: &Amounts) {
-    for (name, amount) in more {
-        let sum = to.get(name).map_or(*amount, |held| held.plus(*amount));
-        to.insert(name.clone(), sum);
-    }
-}
-
-pub(super) fn raise(to: &mut Amounts, other: &Amounts) {
-    for (name, amount) in other {
-        let higher = to.get(name).map_or(*amount, |held| (*held).max(*amount));
-        to.insert(name.clone(), higher);
-    }
 }
 
 /// Of these names, those that some container does not say, with the containers; quotas of them need every container to.
@@ -127,42 +71,20 @@ pub fn missing<'a>(pod: &Value, names: impl Iterator<Item = &'a String>) -> Stri
 }
 
 /// Whether a pod is in a scope.
-pub(super) fn in_scope(pod: &Value, scope: &str, operator: &str, values: &[&str]) -> bool {
+pub(super) fn in_scope(pod: &Value, scope: &str, operator: Operator, values: &[&str]) -> bool {
     let spec = pod.at("spec");
     match scope {
-        "BestEffort" => is_best_effort(spec),
-        "NotBestEffort" => !is_best_effort(spec),
+        "BestEffort" => json::qos_class(spec) == QosClass::BestEffort,
+        "NotBestEffort" => json::qos_class(spec) != QosClass::BestEffort,
         "Terminating" => spec.has("activeDeadlineSeconds"),
         "NotTerminating" => !spec.has("activeDeadlineSeconds"),
         "PriorityClass" => {
             let class = spec.text("priorityClassName");
-            match operator {
-                "In" => values.contains(&class),
-                "NotIn" => !values.contains(&class),
-                "DoesNotExist" => class.is_empty(),
-                _ => !class.is_empty(),
-            }
+            operator.accepts(values, (!class.is_empty()).then_some(class))
         }
         "CrossNamespacePodAffinity" => reaches_other_namespaces(spec),
         _ => false,
     }
-}
-
-/// Nothing asked for and nothing limited, of cpu and memory.
-fn is_best_effort(spec: &Value) -> bool {
-    let plain = |holder: &Value| {
-        ["requests", "limits"].iter().all(|which| {
-            let amounts = super::amounts(holder.at("resources").at(which));
-            let says = |name: &str| {
-                amounts
-                    .get(name)
-                    .is_some_and(|amount: &Quantity| !amount.is_zero())
-            };
-            !says("cpu") && !says("memory")
-        })
-    };
-    let containers = spec.list("containers").iter();
-    plain(spec) && containers.chain(spec.list("initContainers")).all(plain)
 }
 
 fn reaches_other_namespaces(spec: &Value) -> bool {

@@ -4,6 +4,7 @@
 
 use corten_api::field::{FieldError, FieldPath};
 use corten_api::meta::GroupKind;
+use corten_api::rules::pod::is_terminal_phase;
 use corten_api::status::Status;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -111,7 +112,7 @@ fn log(pod: &Value, query: &str) -> Result<Location, Status> {
 
 fn command(subresource: &str, pod: &Value, query: &str) -> Result<Location, Status> {
     let phase = pod["status"]["phase"].as_str().unwrap_or_default();
-    if matches!(phase, "Succeeded" | "Failed") {
+    if is_terminal_phase(phase) {
         let what = if subresource == "exec" {
             "exec into"
         } else {

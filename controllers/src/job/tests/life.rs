@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules;
+
 use super::*;
 
 struct World {
@@ -81,7 +83,7 @@ impl World {
     fn collect(&mut self, name: &str) {
         let pod = &self.pods[name];
         if pod.metadata.deletion_timestamp.is_some()
-            && pods::is_finished(pod)
+            && rules::pod::is_terminal(pod)
             && !has_finalizer(pod)
         {
             self.pods.remove(name);
@@ -95,7 +97,7 @@ impl World {
             let (ends, fails) = (self.below(2) == 0, self.below(10) < failing);
             let pod = self.pods.get_mut(&name).expect("pod");
             let going = pod.metadata.deletion_timestamp.is_some();
-            if pods::is_finished(pod) || !ends {
+            if rules::pod::is_terminal(pod) || !ends {
                 continue;
             }
             let fails = fails || going;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corten_api::rules::node_affinity::tolerates;
+use corten_api::rules::taint::tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
 
 /// How much longer.

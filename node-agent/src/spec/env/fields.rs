@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{Container, ObjectFieldSelector, Pod, ResourceFieldSelector};
 
 use super::PodFacts;
-use crate::spec::{SpecError, containers, quantity};
+use crate::spec::{SpecError, containers};
 
 /// The value of a downward API field.
 pub fn field_value(

@@ -6,9 +6,11 @@
 use serde_json::Value;
 
 use super::annotations::MIRROR;
-use super::{qos, validate_spec};
+use super::validate_spec;
 use crate::kinds::value::{Get, items_at, keep, object_at, same, set};
 use crate::kinds::{Errors, Path};
+use crate::rules::json::{is_sidecar, qos_class, spec_resources};
+use crate::rules::resources::has_pod_level;
 
 /// The subresource.
 pub(super) const RESIZE: &str = "resize";
@@ -70,17 +72,17 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
         return;
     }
     let class = match old.at("status").text("qosClass") {
-        "" => qos::class(before),
+        "" => qos_class(before).name(),
         class => class,
     };
-    if class != qos::class(spec) {
+    if class != qos_class(spec).name() {
         let detail = "Pod QOS Class may not change as a result of resizing";
         errors.invalid(&path, class, detail);
     }
     if !node_knows_resizes(old) {
         errors.forbidden(&path, "Pod running on node without support for resize");
     }
-    if [spec, before].into_iter().any(speaks_of_the_whole) {
+    if has_pod_level(&spec_resources(spec)) || has_pod_level(&spec_resources(before)) {
         errors.forbidden(
             &POD,
             "resize of pods with pod-level resources is forbidden when \
@@ -111,11 +113,6 @@ fn node_knows_resizes(pod: &Value) -> bool {
         .iter()
         .find(|status| status.at("state").has("running"));
     running.is_none_or(|status| status.has("resources"))
-}
-
-fn speaks_of_the_whole(spec: &Value) -> bool {
-    let resources = spec.at("resources");
-    !resources.is_empty_at("requests") || !resources.is_empty_at("limits")
 }
 
 fn same_containers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) -> bool {
@@ -168,10 +165,6 @@ fn containers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
             }
         }
     }
-}
-
-fn is_sidecar(container: &Value) -> bool {
-    container.text("restartPolicy") == "Always"
 }
 
 fn nothing_removed(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::kinds::duration;
 use crate::kinds::value::Get;
+use crate::rules::json::{is_ready, is_sidecar, is_terminal};
 
 /// Restarts so far, and when the last one was.
 #[derive(Clone, Copy, Default)]
@@ -69,18 +70,13 @@ pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
         reason = word.unwrap_or(reason);
         // Some have ended well, but others are at work.
         if reason == "Completed" && running {
-            reason = if condition(status, "Ready") {
-                "Running"
-            } else {
-                "NotReady"
-            }
-            .to_owned();
+            reason = if is_ready(pod) { "Running" } else { "NotReady" }.to_owned();
         }
     }
     if meta.has("deletionTimestamp") {
         if status.text("reason") == "NodeLost" {
             reason = "Unknown".to_owned();
-        } else if !matches!(status.text("phase"), "Succeeded" | "Failed") {
+        } else if !is_terminal(pod) {
             reason = "Terminating".to_owned();
         }
     }
@@ -142,10 +138,6 @@ fn condition(status: &Value, kind: &str) -> bool {
         .list("conditions")
         .iter()
         .any(|c| c.text("type") == kind && c.text("status") == "True")
-}
-
-fn is_sidecar(container: &Value) -> bool {
-    container.text("restartPolicy") == "Always"
 }
 
 fn init_containers(spec: &Value, status: &Value) -> Init {

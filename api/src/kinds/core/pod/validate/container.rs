@@ -6,6 +6,7 @@ use super::volume::{Volumes, mounts};
 use super::{env, probe, resources, security};
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
+use crate::rules::json::is_sidecar;
 
 const PULL_POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
 const RESTART_POLICIES: &[&str] = &["Always", "Never", "OnFailure"];
@@ -67,7 +68,7 @@ fn init(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Error
         unique_name(container, spec.list("containers"), &at, errors);
         unique_name(container, &containers[..i], &at, errors);
         restart_policy(container, &at, errors);
-        if container.text("restartPolicy") == "Always" {
+        if is_sidecar(container) {
             probe::lifecycle(
                 container.at("lifecycle"),
                 grace,

@@ -6,7 +6,8 @@ use crate::kinds::errors::NOT_NEGATIVE;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 use crate::quantity::Quantity;
-use crate::rules::node_affinity::is_extended_resource as is_extended;
+use crate::rules::resources::{Field, is_extended_resource as is_extended, of_containers};
+use crate::rules::{json, quota};
 
 const HUGE_PAGES: &str = "hugepages-";
 
@@ -216,19 +217,19 @@ pub(super) fn whole(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         }
     }
     resources(whole, &at, errors);
-    let requests = crate::rules::quota::amounts(whole.at("requests"));
+    let requests = quota::amounts(whole.at("requests"));
     let list = at.child("requests");
-    for (name, sum) in crate::rules::quota::of_containers(spec, "requests") {
-        if let Some(own) = requests.get(&name).filter(|own| **own < sum) {
+    for (name, sum) in of_containers(&json::spec_resources(spec), Field::Requests) {
+        if let Some(own) = requests.get(name).filter(|own| **own < sum) {
             let detail =
                 format!("must be greater than or equal to aggregate container requests of {sum}");
-            errors.invalid(&list.key(&name), own.to_string(), detail);
+            errors.invalid(&list.key(name), own.to_string(), detail);
         }
     }
-    let limits = crate::rules::quota::amounts(whole.at("limits"));
+    let limits = quota::amounts(whole.at("limits"));
     let list = at.child("containers");
     for (i, container) in spec.list("containers").iter().enumerate() {
-        for (name, limit) in crate::rules::quota::amounts(container.at("resources").at("limits")) {
+        for (name, limit) in quota::amounts(container.at("resources").at("limits")) {
             if let Some(own) = limits.get(&name).filter(|own| **own < limit) {
                 let detail = format!("must be less than or equal to pod limits of {own}");
                 let item = list.index(i);

@@ -1,0 +1,115 @@
+//! Adapters from JSON objects, which the API server works on, to the typed rules.
+//!
+//! Deserializing a whole pod would slow down every write, so only the fields that a rule reads are converted. The
+//! tests of each rule run their cases through both forms, which catches a field that is missing or misspelt here.
+
+use k8s_openapi::api::core::v1::{
+    Container, ContainerStatus, Pod, PodCondition, PodSpec, PodStatus, ResourceRequirements,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::Value;
+
+use super::pod;
+use super::qos::QosClass;
+use super::quantity::ResourceList;
+use crate::kinds::value::Get;
+
+/// [`pod::is_terminal`] for a JSON pod.
+pub fn is_terminal(pod: &Value) -> bool {
+    pod::is_terminal_phase(pod.at("status").text("phase"))
+}
+
+/// [`pod::is_ready`] for a JSON pod.
+pub fn is_ready(pod: &Value) -> bool {
+    pod::is_ready(&Pod {
+        status: Some(conditions(pod.at("status"))),
+        ..Pod::default()
+    })
+}
+
+/// [`pod::is_sidecar`] for a JSON init container.
+pub(crate) fn is_sidecar(init_container: &Value) -> bool {
+    pod::is_sidecar_policy(init_container.opt_text("restartPolicy"))
+}
+
+/// [`QosClass::of`] for a JSON pod spec.
+pub(crate) fn qos_class(spec: &Value) -> QosClass {
+    QosClass::of_spec(&spec_resources(spec))
+}
+
+/// A pod with only the fields that [`super::resources`] reads.
+pub(crate) fn pod_resources(pod: &Value) -> Pod {
+    let status = pod.at("status");
+    let statuses = |key| Some(status.list(key).iter().map(container_status).collect());
+    Pod {
+        spec: Some(spec_resources(pod.at("spec"))),
+        status: Some(PodStatus {
+            container_statuses: statuses("containerStatuses"),
+            init_container_statuses: statuses("initContainerStatuses"),
+            ..conditions(status)
+        }),
+        ..Pod::default()
+    }
+}
+
+/// A pod spec with only the fields that [`super::resources`] reads.
+pub(crate) fn spec_resources(spec: &Value) -> PodSpec {
+    let containers = |key| spec.list(key).iter().map(container).collect();
+    PodSpec {
+        containers: containers("containers"),
+        init_containers: Some(containers("initContainers")),
+        resources: spec.opt("resources").map(requirements),
+        overhead: resource_list(spec.at("overhead")),
+        ..PodSpec::default()
+    }
+}
+
+fn container(container: &Value) -> Container {
+    Container {
+        name: container.text("name").to_owned(),
+        restart_policy: container.opt_text("restartPolicy").map(str::to_owned),
+        resources: container.opt("resources").map(requirements),
+        ..Container::default()
+    }
+}
+
+fn container_status(status: &Value) -> ContainerStatus {
+    ContainerStatus {
+        name: status.text("name").to_owned(),
+        resources: status.opt("resources").map(requirements),
+        allocated_resources: resource_list(status.at("allocatedResources")),
+        ..ContainerStatus::default()
+    }
+}
+
+fn conditions(status: &Value) -> PodStatus {
+    let convert = |condition: &Value| PodCondition {
+        type_: condition.text("type").to_owned(),
+        status: condition.text("status").to_owned(),
+        reason: condition.opt_text("reason").map(str::to_owned),
+        ..PodCondition::default()
+    };
+    PodStatus {
+        conditions: Some(status.list("conditions").iter().map(convert).collect()),
+        ..PodStatus::default()
+    }
+}
+
+fn requirements(resources: &Value) -> ResourceRequirements {
+    ResourceRequirements {
+        requests: resource_list(resources.at("requests")),
+        limits: resource_list(resources.at("limits")),
+        claims: None,
+    }
+}
+
+fn resource_list(list: &Value) -> Option<ResourceList> {
+    let convert = |(name, value): (&String, &Value)| {
+        let text = match value {
+            Value::String(text) => text.trim().to_owned(),
+            number => number.to_string(),
+        };
+        (name.clone(), Quantity(text))
+    };
+    Some(list.as_object()?.iter().map(convert).collect())
+}

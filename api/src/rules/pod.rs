@@ -1,0 +1,134 @@
+//! The lifecycle of a pod: phase, readiness, availability, and which of its containers are sidecars.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodSpec};
+
+/// `status.phase`, or `Pending` if it is not set.
+pub fn phase(pod: &Pod) -> &str {
+    let status = pod.status.as_ref();
+    status.and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
+}
+
+/// Whether the pod has succeeded or failed. A terminal pod never runs again and uses no resources.
+pub fn is_terminal(pod: &Pod) -> bool {
+    is_terminal_phase(phase(pod))
+}
+
+/// [`is_terminal`] for a value of `status.phase`.
+pub fn is_terminal_phase(phase: &str) -> bool {
+    matches!(phase, "Succeeded" | "Failed")
+}
+
+/// Whether the pod is neither terminal nor being deleted.
+pub fn is_active(pod: &Pod) -> bool {
+    !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()
+}
+
+/// The first status condition of this type.
+pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == type_)
+}
+
+/// Whether the Ready condition is true.
+pub fn is_ready(pod: &Pod) -> bool {
+    ready_condition(pod).is_some()
+}
+
+/// When the pod became ready. `None` if it is not ready or the condition has no transition time.
+pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
+    Some(ready_condition(pod)?.last_transition_time.as_ref()?.0)
+}
+
+/// Whether the pod has been ready for at least `min_ready_seconds`.
+pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
+    let long_enough =
+        |since: Timestamp| now.as_second() - since.as_second() >= i64::from(min_ready_seconds);
+    is_ready(pod) && (min_ready_seconds == 0 || ready_since(pod).is_some_and(long_enough))
+}
+
+/// Whether an init container is a sidecar, which keeps running beside the app containers.
+pub fn is_sidecar(init_container: &Container) -> bool {
+    is_sidecar_policy(init_container.restart_policy.as_deref())
+}
+
+/// The app containers, then the sidecars: those that run once the pod is initialized.
+pub fn long_running_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    let init = spec.init_containers.iter().flatten();
+    spec.containers.iter().chain(init.filter(|c| is_sidecar(c)))
+}
+
+/// The app containers, then all init containers. Ephemeral containers have no resources and are left out.
+pub(super) fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    spec.containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten())
+}
+
+pub(super) fn is_sidecar_policy(restart_policy: Option<&str>) -> bool {
+    restart_policy == Some("Always")
+}
+
+fn ready_condition(pod: &Pod) -> Option<&PodCondition> {
+    condition(pod, "Ready").filter(|ready| ready.status == "True")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::rules::{self, typed};
+
+    const EPOCH: Option<&str> = Some("1970-01-01T00:00:00Z");
+
+    #[test]
+    fn a_pod_is_active_until_it_is_terminal_or_deleted() {
+        for (phase, deleted, terminal, active) in [
+            (None, None, false, true),
+            (Some("Running"), None, false, true),
+            (Some("Unknown"), None, false, true),
+            (Some("Running"), EPOCH, false, false),
+            (Some("Succeeded"), None, true, false),
+            (Some("Failed"), None, true, false),
+        ] {
+            let pod =
+                json!({"metadata": {"deletionTimestamp": deleted}, "status": {"phase": phase}});
+            assert_eq!(is_terminal(&typed(&pod)), terminal, "{pod}");
+            assert_eq!(rules::json::is_terminal(&pod), terminal, "{pod}");
+            assert_eq!(is_active(&typed(&pod)), active, "{pod}");
+        }
+    }
+
+    #[test]
+    fn a_ready_pod_is_available_after_min_ready_seconds() {
+        let now = Timestamp::from_second(10).expect("in range");
+        for (type_, status, since, seconds, ready, available) in [
+            ("Ready", "True", EPOCH, 10, true, true),
+            ("Ready", "True", EPOCH, 11, true, false),
+            ("Ready", "True", None, 0, true, true),
+            ("Ready", "True", None, 1, true, false),
+            ("Ready", "False", EPOCH, 0, false, false),
+            ("ContainersReady", "True", EPOCH, 0, false, false),
+        ] {
+            let condition = json!({"type": type_, "status": status, "lastTransitionTime": since});
+            let pod = json!({"status": {"conditions": [condition]}});
+            assert_eq!(is_ready(&typed(&pod)), ready, "{pod}");
+            assert_eq!(rules::json::is_ready(&pod), ready, "{pod}");
+            assert_eq!(is_available(&typed(&pod), seconds, now), available, "{pod}");
+        }
+    }
+
+    #[test]
+    fn only_restart_policy_always_makes_a_sidecar() {
+        for (policy, expected) in [
+            (Some("Always"), true),
+            (Some("OnFailure"), false),
+            (None, false),
+        ] {
+            let container = json!({"name": "c", "restartPolicy": policy});
+            assert_eq!(is_sidecar(&typed(&container)), expected);
+            assert_eq!(rules::json::is_sidecar(&container), expected);
+        }
+    }
+}

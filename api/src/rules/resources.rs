@@ -1,0 +1,186 @@
+//! The effective requests and limits of a pod.
+//!
+//! For each resource, a pod needs the larger of two sums: its app containers and sidecars, or an init container and the
+//! sidecars that start before it. A pod-level value (`spec.resources`) replaces that result. Overhead is added last.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, ResourceRequirements};
+
+use super::pod::{condition, containers, is_sidecar};
+use super::quantity::{self, ResourceList, entries};
+use crate::quantity::Quantity;
+
+/// Parsed quantities by resource name. The names are borrowed from the pod.
+pub type Totals<'a> = BTreeMap<&'a str, Quantity>;
+
+/// Which half of `resources` to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Field {
+    /// `resources.requests`.
+    Requests,
+    /// `resources.limits`. A container without a limit adds nothing; see [`enforced_limit`].
+    Limits,
+}
+
+impl Field {
+    pub(super) fn of(self, resources: &Option<ResourceRequirements>) -> Option<&ResourceList> {
+        match self {
+            Self::Requests => resources.as_ref()?.requests.as_ref(),
+            Self::Limits => resources.as_ref()?.limits.as_ref(),
+        }
+    }
+}
+
+/// The effective requests or limits according to the spec.
+pub fn desired(spec: &PodSpec, field: Field) -> Totals<'_> {
+    with_pod_level_and_overhead(of_containers(spec, field), spec, field)
+}
+
+/// One entry of the [`desired`] requests in base units (millicores, bytes); 0 if the pod does not request it.
+pub fn pod_request(pod: &Pod, name: &str) -> i64 {
+    let Some(spec) = &pod.spec else { return 0 };
+    let request = desired(spec, Field::Requests).remove(name);
+    request.map_or(0, |request| quantity::base_units(name, request))
+}
+
+/// The requests or limits that count against a node or a quota. They differ from [`desired`] during an in-place resize,
+/// when a container counts with the largest of its desired, allocated and actual resources.
+pub fn in_use(pod: &Pod, field: Field) -> Totals<'_> {
+    in_use_with_defaults(pod, field, &[])
+}
+
+/// Like [`in_use`], but a container whose spec omits a resource of `defaults` counts with at least that quantity.
+pub fn in_use_with_defaults<'a>(
+    pod: &'a Pod,
+    field: Field,
+    defaults: &[(&'a str, Quantity)],
+) -> Totals<'a> {
+    let Some(spec) = &pod.spec else {
+        return Totals::new();
+    };
+    // The node will never carry out an infeasible resize, so its desired resources do not count.
+    let pending = condition(pod, "PodResizePending");
+    let infeasible = pending.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
+    let totals = aggregate(spec, |container, long_running| {
+        let desired = field.of(&container.resources);
+        let status = status_with_resources(pod, &container.name).filter(|_| long_running);
+        let mut own = Totals::new();
+        if let Some(status) = status {
+            raise(&mut own, entries(field.of(&status.resources)));
+            if field == Field::Requests {
+                raise(&mut own, entries(status.allocated_resources.as_ref()));
+            }
+        }
+        if status.is_none() || !infeasible {
+            raise(&mut own, entries(desired));
+        }
+        let omitted = |name: &str| desired.is_none_or(|list| !list.contains_key(name));
+        raise(
+            &mut own,
+            defaults.iter().copied().filter(|(name, _)| omitted(name)),
+        );
+        own
+    });
+    with_pod_level_and_overhead(totals, spec, field)
+}
+
+/// The requests or limits of the containers alone, without pod-level resources and overhead.
+pub fn of_containers(spec: &PodSpec, field: Field) -> Totals<'_> {
+    aggregate(spec, |container, _| entries(field.of(&container.resources)))
+}
+
+/// The limit for the pod's cgroup in base units. `None` if there is no pod-level limit and any container is unlimited.
+pub fn enforced_limit(pod: &Pod, name: &str) -> Option<i64> {
+    let spec = pod.spec.as_ref()?;
+    let limit_of = |resources| quantity::positive(Field::Limits.of(resources), name);
+    let limit = match limit_of(&spec.resources) {
+        Some(pod_level) => pod_level,
+        None if containers(spec).any(|c| limit_of(&c.resources).is_none()) => return None,
+        None => of_containers(spec, Field::Limits).remove(name)?,
+    };
+    let overhead = quantity::get(spec.overhead.as_ref(), name).unwrap_or(Quantity::ZERO);
+    Some(quantity::base_units(name, limit + overhead))
+}
+
+/// Whether `spec.resources` has any request or limit. An empty value is the same as none.
+pub fn has_pod_level(spec: &PodSpec) -> bool {
+    let is_set = |field: Field| {
+        field
+            .of(&spec.resources)
+            .is_some_and(|list| !list.is_empty())
+    };
+    is_set(Field::Requests) || is_set(Field::Limits)
+}
+
+/// Whether operators or device plugins advertise this resource, as with `example.com/dongle`.
+pub fn is_extended_resource(name: &str) -> bool {
+    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
+}
+
+/// `of` returns the resources of one container. Its second argument is true for app containers and sidecars.
+fn aggregate<'a, I>(spec: &'a PodSpec, of: impl Fn(&'a Container, bool) -> I) -> Totals<'a>
+where
+    I: IntoIterator<Item = (&'a str, Quantity)>,
+{
+    let (mut running, mut sidecars, mut init_peak) = (Totals::new(), Totals::new(), Totals::new());
+    for container in &spec.containers {
+        add(&mut running, of(container, true));
+    }
+    for container in spec.init_containers.iter().flatten() {
+        if is_sidecar(container) {
+            add(&mut sidecars, of(container, true));
+            continue;
+        }
+        for (name, own) in of(container, false) {
+            let started = sidecars.get(name).copied().unwrap_or(Quantity::ZERO);
+            raise(&mut init_peak, [(name, started + own)]);
+        }
+    }
+    add(&mut running, sidecars);
+    raise(&mut running, init_peak);
+    running
+}
+
+fn with_pod_level_and_overhead<'a>(
+    mut totals: Totals<'a>,
+    spec: &'a PodSpec,
+    field: Field,
+) -> Totals<'a> {
+    totals.extend(entries(field.of(&spec.resources)));
+    for (name, overhead) in entries(spec.overhead.as_ref()) {
+        // Overhead must not put a limit on an unlimited resource.
+        if field == Field::Requests || totals.contains_key(name) {
+            add(&mut totals, [(name, overhead)]);
+        }
+    }
+    totals
+}
+
+fn status_with_resources<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStatus> {
+    let status = pod.status.as_ref()?;
+    let lists = status
+        .container_statuses
+        .iter()
+        .chain(&status.init_container_statuses);
+    lists
+        .flatten()
+        .find(|status| status.name == name && status.resources.is_some())
+}
+
+fn add<'a>(totals: &mut Totals<'a>, more: impl IntoIterator<Item = (&'a str, Quantity)>) {
+    for (name, quantity) in more {
+        let total = totals.entry(name).or_insert(Quantity::ZERO);
+        *total = total.plus(quantity);
+    }
+}
+
+fn raise<'a>(totals: &mut Totals<'a>, floors: impl IntoIterator<Item = (&'a str, Quantity)>) {
+    for (name, floor) in floors {
+        let total = totals.entry(name).or_insert(floor);
+        *total = (*total).max(floor);
+    }
+}
+
+#[cfg(test)]
+mod tests;
