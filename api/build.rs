@@ -15,7 +15,7 @@ fn main() {
     println!("cargo::rerun-if-changed=Cargo.toml");
     let out =
         PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR")).join("descriptions.txt");
-    let text = sources().map(|folder| collect(&folder)).unwrap_or_default();
+    let text = sources().map(|dir| collect(&dir)).unwrap_or_default();
     fs::write(out, text).expect("OUT_DIR is writable");
 }
 
@@ -24,29 +24,29 @@ fn sources() -> Option<PathBuf> {
     let manifest = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR")?);
     let lock = manifest
         .ancestors()
-        .find_map(|folder| fs::read_to_string(folder.join("Cargo.lock")).ok())?;
+        .find_map(|dir| fs::read_to_string(dir.join("Cargo.lock")).ok())?;
     let (_, rest) = lock.split_once("name = \"k8s-openapi\"\nversion = \"")?;
     let version = rest.split('"').next()?;
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
     let home =
         home.or_else(|| env::var_os("HOME").map(|home| PathBuf::from(home).join(".cargo")))?;
     let registries = fs::read_dir(home.join("registry/src")).ok()?;
-    let folders = registries.flatten().map(|entry| {
+    let dirs = registries.flatten().map(|entry| {
         entry
             .path()
             .join(format!("k8s-openapi-{version}/src/{VERSION}"))
     });
-    let mut folders = folders.filter(|folder| folder.is_dir());
-    folders.next()
+    let mut dirs = dirs.filter(|dir| dir.is_dir());
+    dirs.next()
 }
 
 /// One line `=DEFINITION<tab>INDEX` for each type, one `FIELD<tab>INDEX` for each described field, and after an empty line the
 /// descriptions, which are often the same, one per line.
-fn collect(folder: &Path) -> String {
+fn collect(dir: &Path) -> String {
     let (mut index, mut texts) = (HashMap::new(), Vec::new());
     let mut out = String::new();
     let mut files = Vec::new();
-    list(folder, &mut files);
+    list(dir, &mut files);
     files.sort();
     for file in files {
         let Ok(source) = fs::read_to_string(&file) else {
@@ -99,8 +99,8 @@ fn collect(folder: &Path) -> String {
     out
 }
 
-fn list(folder: &Path, files: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn list(dir: &Path, files: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
             list(&path, files);

@@ -20,7 +20,7 @@ mod tests;
 mod walk;
 mod yaml;
 
-pub use patched::{check_patched, decode_applied, parse_telling};
+pub use patched::{check_patched, decode_applied, parse_with_duplicates};
 use walk::Fault;
 use yaml::from_yaml;
 
@@ -115,7 +115,7 @@ pub fn parse(bytes: &[u8], encoding: Encoding) -> Result<Value, Status> {
         Encoding::Json => {
             serde_json::from_slice(bytes).map_err(|error| Status::bad_request(syntax_error(&error)))
         }
-        Encoding::Yaml => parse_telling(bytes).map(|(value, _)| value),
+        Encoding::Yaml => parse_with_duplicates(bytes).map(|(value, _)| value),
     }
 }
 
@@ -139,10 +139,10 @@ fn finish(
     validation: FieldValidation,
 ) -> Result<Decoded, Status> {
     let (failure, faults) = context.finish();
-    judge(result, failure, faults, body, gvk, validation)
+    apply_field_validation(result, failure, faults, body, gvk, validation)
 }
 
-fn judge(
+fn apply_field_validation(
     result: Result<Value, String>,
     failure: Option<String>,
     faults: Vec<Fault>,

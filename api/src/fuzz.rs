@@ -225,7 +225,7 @@ fn patches() {
 fn applies() {
     run(
         (any::<usize>(), edits(), edits(), edits(), any::<bool>()),
-        |(pick, of_live, of_wish, of_managers, force)| {
+        |(pick, of_live, of_config, of_managers, force)| {
             let (ty, gvk, object) = document(pick);
             let check =
                 |tree| decode::check(tree, &gvk, FieldValidation::Ignore).map(|read| read.object);
@@ -245,14 +245,14 @@ fn applies() {
             )
             .to_json();
             let managers = Managers::read(&bent(noted, &of_managers)).unwrap_or_default();
-            if let (Ok(live), Ok(wish)) = (
+            if let (Ok(live), Ok(config)) = (
                 check(bent(object.clone(), &of_live)),
-                check(bent(object, &of_wish)),
+                check(bent(object, &of_config)),
             ) {
                 let _ = managed::update(
                     ty,
                     &live,
-                    &wish,
+                    &config,
                     managers.clone(),
                     &writer,
                     "2026-01-01T00:00:02Z",
@@ -260,13 +260,13 @@ fn applies() {
                 if let Ok(applied) = managed::apply(
                     ty,
                     &live,
-                    &wish,
+                    &config,
                     managers,
                     &writer,
                     force,
                     "2026-01-01T00:00:03Z",
                 ) {
-                    bounded(&applied.object, &[&live, &wish]);
+                    bounded(&applied.object, &[&live, &config]);
                     prop_assert!(check(applied.object).is_ok());
                 }
             }

@@ -18,9 +18,9 @@ use crate::schema::Type;
 mod apply;
 mod compare;
 mod entries;
-#[cfg(test)]
-mod laws;
 mod merge;
+#[cfg(test)]
+mod properties;
 mod set;
 #[cfg(test)]
 mod tests;
@@ -30,7 +30,7 @@ mod walk;
 pub use apply::{Applied, Conflict, apply, conflicts_status, keep_parts};
 pub use entries::{Managers, Operation, Writer};
 pub use set::{Element, Set};
-use versions::Seen;
+use versions::VersionedChanges;
 
 /// Fields that the server owns, and that no manager is named for.
 const UNTRACKED: [&[&str]; 11] = [
@@ -75,7 +75,7 @@ pub fn update(
         // Whom nobody owned anything of when it was made is only tracked again from its first apply on.
         return managers;
     }
-    let seen = Seen::new(ty, (old, new), &managers, writer);
+    let seen = VersionedChanges::new(ty, (old, new), &managers, writer);
     managers.take_from_others(None, &seen);
     let set = &seen.own().changed;
     if !set.is_empty() {

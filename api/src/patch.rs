@@ -13,7 +13,7 @@ use crate::status::{Reason, Status};
 
 mod json;
 #[cfg(test)]
-mod laws;
+mod properties;
 mod strategic;
 #[cfg(test)]
 mod tests;
@@ -57,7 +57,7 @@ impl From<PatchError> for Status {
 
 /// Reads the bytes of a patch, with a text for each duplicate field. Some clients send YAML, which JSON is a part of.
 pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
-    decode::parse_telling(bytes)
+    decode::parse_with_duplicates(bytes)
         .map_err(|status| Status::bad_request(format!("error decoding patch: {}", status.message)))
 }
 

@@ -8,12 +8,12 @@ use std::sync::LazyLock;
 
 use crate::meta::GroupVersionKind;
 
-mod held;
+mod by_value;
 mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use held::{ByStruct, by_struct};
+pub(crate) use by_value::{ByStruct, by_struct};
 
 /// The package of the types every group shares.
 pub const META_V1: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";

@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::meta::GroupResource;
 
-mod answers;
+mod constructors;
 mod json;
 mod reason;
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use corten_api::kinds::ResourceDescriptor;
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
-use corten_api::rules::quota::{self, Amounts};
+use corten_api::rules::quota::{self, Quantities};
 use corten_client::cache::{Cache, Change};
 use corten_client::object::Cached;
 use corten_client::runner::{Action, Controller, Plan};
@@ -162,7 +162,7 @@ impl Quotas {
     }
 
     /// Of kinds that the quota counts and nobody looks into.
-    fn counts(&self, namespace: &str, hard: &Amounts) -> BTreeMap<String, i64> {
+    fn counts(&self, namespace: &str, hard: &Quantities) -> BTreeMap<String, i64> {
         let mut counts = BTreeMap::new();
         let kinds = self.graph.kinds.iter();
         for (kind, cache) in kinds.filter(|(kind, _)| !is_looked_into(kind)) {
@@ -218,7 +218,8 @@ impl Controller for Quotas {
         let hard = hard_of(quota);
         let status = json!({"hard": quota::to_json(&hard), "used": quota::to_json(&used(&spec, &hard, view))});
         let before = value(&quota.status);
-        let same = |which: &str| quota::amounts(&status[which]) == quota::amounts(&before[which]);
+        let same =
+            |which: &str| quota::quantities(&status[which]) == quota::quantities(&before[which]);
         let complete = before["used"].as_object().is_some() || hard.is_empty();
         if !(same("hard") && same("used") && complete) {
             let mut changed = (**quota).clone();
@@ -229,17 +230,17 @@ impl Controller for Quotas {
     }
 }
 
-fn hard_of(quota: &ResourceQuota) -> Amounts {
-    quota::amounts(&value(&quota.spec)["hard"])
+fn hard_of(quota: &ResourceQuota) -> Quantities {
+    quota::quantities(&value(&quota.spec)["hard"])
 }
 
-fn used(spec: &Value, hard: &Amounts, view: &View) -> Amounts {
-    let mut used: Amounts = hard
+fn used(spec: &Value, hard: &Quantities, view: &View) -> Quantities {
+    let mut used: Quantities = hard
         .iter()
         .map(|(name, amount)| (name.clone(), Quantity::new(0, amount.format())))
         .collect();
     for (group, resource, object) in &view.objects {
-        if !quota::takes_in(spec, group, resource, object) {
+        if !quota::matches_scopes(spec, group, resource, object) {
             continue;
         }
         for (name, amount) in quota::usage(group, resource, object) {
@@ -250,7 +251,7 @@ fn used(spec: &Value, hard: &Amounts, view: &View) -> Amounts {
     }
     for (name, count) in &view.counts {
         // Scopes speak of pods only.
-        if quota::takes_in(spec, "", "", &Value::Null)
+        if quota::matches_scopes(spec, "", "", &Value::Null)
             && let Some(sum) = used.get_mut(name)
         {
             *sum = Quantity::new(*count, Format::DecimalSi);

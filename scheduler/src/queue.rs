@@ -21,7 +21,7 @@ const WAIT_SETS: usize = 8;
 type Rank = (Reverse<i32>, u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum Stage {
     Ready(Rank),
     Backoff(Instant, u64),
     Waiting { bits: u8, since: Instant },
@@ -35,7 +35,7 @@ struct Entry {
     attempts: u32,
     failed_at: Option<Instant>,
     added: Instant,
-    place: Place,
+    stage: Stage,
 }
 
 impl Entry {
@@ -51,7 +51,7 @@ impl Entry {
 
 /// A pod that was taken to be placed.
 #[derive(Clone, Debug)]
-pub struct Turn {
+pub struct QueuedPod {
     pub pod: Arc<PodInfo>,
     /// The attempt's number, from 1.
     pub attempt: u32,
@@ -96,7 +96,7 @@ impl Queue {
                 attempts: 0,
                 failed_at: None,
                 added: now,
-                place: Place::Gated,
+                stage: Stage::Gated,
             };
             self.entries.insert(uid.clone(), entry);
             if !gated {
@@ -105,9 +105,9 @@ impl Queue {
             return;
         };
         entry.pod = pod;
-        match entry.place {
-            Place::Gated if !gated => self.make_ready(&uid),
-            Place::Waiting { .. } if asks_changed => self.activate(&uid, now),
+        match entry.stage {
+            Stage::Gated if !gated => self.make_ready(&uid),
+            Stage::Waiting { .. } if asks_changed => self.activate(&uid, now),
             _ => {}
         }
     }
@@ -119,13 +119,13 @@ impl Queue {
     }
 
     /// The next pod whose turn it is.
-    pub fn take(&mut self, now: Instant) -> Option<Turn> {
+    pub fn take(&mut self, now: Instant) -> Option<QueuedPod> {
         self.release_due(now);
         let (_, uid) = self.ready.pop_first()?;
         let entry = self.entries.get_mut(&uid)?;
-        entry.place = Place::Taken;
+        entry.stage = Stage::Taken;
         entry.attempts += 1;
-        Some(Turn {
+        Some(QueuedPod {
             pod: Arc::clone(&entry.pod),
             attempt: entry.attempts,
             added: entry.added,
@@ -138,7 +138,7 @@ impl Queue {
             return;
         };
         entry.failed_at = Some(now);
-        entry.place = Place::Waiting { bits, since: now };
+        entry.stage = Stage::Waiting { bits, since: now };
         self.waiting[usize::from(bits) % WAIT_SETS].insert(uid.to_owned());
     }
 
@@ -178,7 +178,7 @@ impl Queue {
             .entries
             .iter()
             .filter(|(_, entry)| {
-                matches!(entry.place, Place::Waiting { since, .. } if now.saturating_duration_since(since) >= WAIT_MAX)
+                matches!(entry.stage, Stage::Waiting { since, .. } if now.saturating_duration_since(since) >= WAIT_MAX)
             })
             .map(|(uid, _)| uid.clone())
             .collect();
@@ -193,7 +193,7 @@ impl Queue {
     }
 
     /// Whether a pod could be taken at `now`.
-    pub fn has_turn(&self, now: Instant) -> bool {
+    pub fn has_ready(&self, now: Instant) -> bool {
         !self.ready.is_empty() || self.next_due().is_some_and(|due| due <= now)
     }
 
@@ -207,7 +207,7 @@ impl Queue {
         let gated = self
             .entries
             .values()
-            .filter(|entry| entry.place == Place::Gated)
+            .filter(|entry| entry.stage == Stage::Gated)
             .count();
         Depths {
             ready: self.ready.len(),
@@ -236,7 +236,7 @@ impl Queue {
         match entry.backoff_end().filter(|end| *end > now) {
             Some(end) => {
                 self.turn += 1;
-                entry.place = Place::Backoff(end, self.turn);
+                entry.stage = Stage::Backoff(end, self.turn);
                 self.backoff.insert((end, self.turn), uid.to_owned());
             }
             None => self.make_ready(uid),
@@ -249,23 +249,23 @@ impl Queue {
         };
         self.turn += 1;
         let rank = (Reverse(entry.pod.priority), self.turn);
-        entry.place = Place::Ready(rank);
+        entry.stage = Stage::Ready(rank);
         self.ready.insert(rank, uid.to_owned());
     }
 
     /// Takes a pod out of the place it is in.
     fn unlink(&mut self, uid: &str) {
-        match self.entries.get(uid).map(|entry| entry.place) {
-            Some(Place::Ready(rank)) => {
+        match self.entries.get(uid).map(|entry| entry.stage) {
+            Some(Stage::Ready(rank)) => {
                 self.ready.remove(&rank);
             }
-            Some(Place::Backoff(at, turn)) => {
+            Some(Stage::Backoff(at, turn)) => {
                 self.backoff.remove(&(at, turn));
             }
-            Some(Place::Waiting { bits, .. }) => {
+            Some(Stage::Waiting { bits, .. }) => {
                 self.waiting[usize::from(bits) % WAIT_SETS].remove(uid);
             }
-            Some(Place::Gated | Place::Taken) | None => {}
+            Some(Stage::Gated | Stage::Taken) | None => {}
         }
     }
 }

@@ -30,7 +30,7 @@ use crate::core::disruption::Budget;
 use crate::core::place::Options;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
-use bind::{Binder, Bound};
+use bind::{BindResult, Binder};
 use report::Reporter;
 
 /// Changes taken in before placing goes on, and attempts before changes are looked at again: neither starves the other.
@@ -46,7 +46,7 @@ enum Event {
     Namespace(Change<Namespace>),
     Budget(Change<PodDisruptionBudget>),
     Service(Change<Service>),
-    Bound(Bound),
+    BindResult(BindResult),
     /// Time passed, or we began to lead.
     Look,
     Stop,
@@ -59,7 +59,7 @@ struct Sources {
     namespaces: Changes<Namespace>,
     budgets: Changes<PodDisruptionBudget>,
     services: Changes<Service>,
-    bound: mpsc::Receiver<Bound>,
+    bound: mpsc::Receiver<BindResult>,
 }
 
 /// The picture.
@@ -154,7 +154,7 @@ impl Shell {
                 Err("the first lists are not complete".to_owned())
             }
         });
-        let (answers, bound) = mpsc::channel(config.binds_at_once);
+        let (results, bound) = mpsc::channel(config.binds_at_once);
         let sources = Sources {
             pods: caches.pods.subscribe(),
             nodes: caches.nodes.subscribe(),
@@ -178,7 +178,7 @@ impl Shell {
         let binder = Binder::new(
             client.clone(),
             recorder.clone(),
-            answers,
+            results,
             config.binds_at_once,
         );
         let pods = caches.pods.clone();
@@ -213,7 +213,7 @@ impl Shell {
             "caches are synced, scheduling"
         );
         loop {
-            let busy = self.take_in() | self.place_some();
+            let busy = self.handle_event() | self.place_some();
             self.tick();
             if busy {
                 tokio::task::yield_now().await;
@@ -244,17 +244,17 @@ impl Shell {
                 Some(change) = sources.pods.next() => Event::Pod(change),
                 () = &mut synced => return,
             };
-            state.take_in(change);
+            state.handle_event(change);
         }
     }
 
     /// Takes in what is there, without waiting; whether there was anything.
-    fn take_in(&mut self) -> bool {
+    fn handle_event(&mut self) -> bool {
         let mut taken = 0;
         while taken < INTAKE_AT_ONCE {
             let sources = &mut self.sources;
             let event = if let Ok(bound) = sources.bound.try_recv() {
-                Event::Bound(bound)
+                Event::BindResult(bound)
             } else if let Some(change) = sources.nodes.try_next() {
                 Event::Node(change)
             } else if let Some(change) = sources.pods.try_next() {
@@ -304,7 +304,7 @@ impl Shell {
         tokio::select! {
             biased;
             () = shutdown.wait() => Event::Stop,
-            Some(bound) = sources.bound.recv() => Event::Bound(bound),
+            Some(bound) = sources.bound.recv() => Event::BindResult(bound),
             Some(change) = sources.nodes.next() => Event::Node(change),
             Some(change) = sources.pods.next() => Event::Pod(change),
             Some(change) = sources.namespaces.next() => Event::Namespace(change),
@@ -317,15 +317,15 @@ impl Shell {
 
     fn apply(&mut self, event: Event) {
         match event {
-            Event::Bound(bound) => self.bound(bound),
+            Event::BindResult(bound) => self.bound(bound),
             Event::Look | Event::Stop => {}
-            change => self.state.take_in(change),
+            change => self.state.handle_event(change),
         }
     }
 
     /// What a binding came to.
-    fn bound(&mut self, bound: Bound) {
-        self.binder.answered();
+    fn bound(&mut self, bound: BindResult) {
+        self.binder.completed();
         let uid = &bound.pod.uid;
         match bound.result {
             Ok(()) => {
@@ -356,7 +356,7 @@ impl Shell {
         self.next_tick = now + TICK;
         self.state.queue.wake_overdue(now);
         self.log
-            .depth(self.state.queue.depths().total(), self.binder.under_way());
+            .depth(self.state.queue.depths().total(), self.binder.in_flight());
         self.metrics
             .depths(self.state.queue.depths(), self.state.cluster.len());
     }

@@ -69,7 +69,7 @@ impl Cluster {
 
     /// One scheduler for each entry, which says whether it takes part in the election.
     async fn with_schedulers(elections: &[bool]) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let server = Server::build_on(&server_config(dir.path()), corten_store::memory::channel())
             .await
             .expect("a server");
@@ -128,15 +128,15 @@ impl Cluster {
 
     /// Asks until there is an answer.
     async fn until<T>(&self, what: &str, ask: impl AsyncFn(&Client) -> Option<T>) -> T {
-        let answer = async {
+        let result = async {
             loop {
-                if let Some(answer) = ask(&self.admin).await {
-                    return answer;
+                if let Some(result) = ask(&self.admin).await {
+                    return result;
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(LIMIT, answer)
+        tokio::time::timeout(LIMIT, result)
             .await
             .unwrap_or_else(|_| panic!("not in time: {what}"))
     }
@@ -198,13 +198,13 @@ impl Cluster {
     }
 
     async fn unschedulable(&self, name: &str) -> String {
-        self.until(&format!("{name} is told why it waits"), async |_| {
+        self.until(&format!("{name} is marked unschedulable"), async |_| {
             let conditions = self.get(name).await.status?.conditions?;
-            let told = conditions.into_iter().find(|condition| {
+            let reported = conditions.into_iter().find(|condition| {
                 condition.type_ == "PodScheduled" && condition.status == "False"
             })?;
-            assert_eq!(told.reason.as_deref(), Some("Unschedulable"));
-            told.message
+            assert_eq!(reported.reason.as_deref(), Some("Unschedulable"));
+            reported.message
         })
         .await
     }
@@ -391,11 +391,11 @@ async fn a_host_port_is_given_once_per_node() {
                     .status?
                     .conditions
                     .unwrap_or_default();
-                let told = conditions
+                let reported = conditions
                     .into_iter()
                     .find(|it| it.type_ == "PodScheduled" && it.status == "False");
-                if let Some(told) = told {
-                    return Some((name, told.message.unwrap_or_default()));
+                if let Some(reported) = reported {
+                    return Some((name, reported.message.unwrap_or_default()));
                 }
             }
             None

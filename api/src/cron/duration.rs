@@ -35,8 +35,8 @@ pub(super) fn parse(text: &str) -> Result<SignedDuration, String> {
                 quote(text)
             ));
         };
-        let amount = amount(whole, fraction, unit).ok_or_else(invalid)?;
-        nanoseconds = nanoseconds.saturating_add(amount);
+        let quantity = quantity(whole, fraction, unit).ok_or_else(invalid)?;
+        nanoseconds = nanoseconds.saturating_add(quantity);
         rest = after;
     }
     if text.starts_with('-') {
@@ -64,7 +64,7 @@ fn nanoseconds_of(unit: &str) -> Option<i128> {
     })
 }
 
-fn amount(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
+fn quantity(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
     let number = |digits: &str| match digits {
         "" => Some(0),
         digits => digits.parse::<i64>().ok().map(i128::from),

@@ -8,17 +8,17 @@ use serde_json::Value;
 
 use super::walk::{self, Fault};
 use super::yaml::from_yaml;
-use super::{Decoded, FieldValidation, check_kind, judge, strict_error};
+use super::{Decoded, FieldValidation, apply_field_validation, check_kind, strict_error};
 use crate::field::{FieldError, FieldPath};
 use crate::meta::{self, GroupKind, GroupVersionKind};
 use crate::status::{Reason, Status};
 use crate::{managed, schema};
 
 /// Reads YAML, which JSON is a part of, that has no schema; with a text for each duplicate field.
-pub fn parse_telling(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
+pub fn parse_with_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
     let context = walk::Context::of_yaml();
     let result = from_yaml(bytes, |yaml| {
-        yaml.deserialize_any(walk::AnyVisitor::telling(&context))
+        yaml.deserialize_any(walk::AnyVisitor::reporting_duplicates(&context))
     });
     let value = result.map_err(Status::bad_request)?;
     let (_, faults) = context.finish();
@@ -68,13 +68,14 @@ pub fn decode_applied(
     gvk: &GroupVersionKind,
     validation: FieldValidation,
 ) -> Result<Decoded, Status> {
-    let context = walk::Context::of_wishes();
+    let context = walk::Context::for_apply();
     let result = from_yaml(bytes, |yaml| walk::root(gvk, &context).deserialize(yaml));
     let (failure, faults) = context.finish();
-    let (unknown, doubles): (Vec<_>, Vec<_>) = faults
+    let (unknown, duplicates): (Vec<_>, Vec<_>) = faults
         .into_iter()
         .partition(|fault| fault.what == "unknown");
-    let decoded = judge(result, failure, doubles, Some(bytes), gvk, validation)?;
+    let decoded =
+        apply_field_validation(result, failure, duplicates, Some(bytes), gvk, validation)?;
     let undeclared = |fault: &Fault| format!(".{}: field not declared in schema", fault.path);
     let mut faults: Vec<String> = unknown.iter().map(undeclared).collect();
     if let Some(ty) = schema::lookup(gvk) {

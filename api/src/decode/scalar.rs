@@ -25,7 +25,7 @@ pub(super) fn quantity(text: &str) -> Result<String, String> {
 }
 
 /// An amount of a `ResourceList`: upstream keeps nothing finer than thousandths there, and rounds up.
-pub(super) fn resource_amount(text: &str) -> String {
+pub(super) fn resource_quantity(text: &str) -> String {
     let quantity: Result<Quantity, _> = text.parse();
     quantity.map_or_else(|_| text.to_owned(), |it| it.up_to_milli().to_string())
 }

@@ -39,7 +39,7 @@ impl<'de> DeserializeSeed<'de> for Root<'_> {
         match self.ty {
             None => deserializer.deserialize_any(AnyVisitor::SILENT),
             Some(ty) => deserializer.deserialize_any(Walk {
-                goal: Goal::Root(ty),
+                goal: Expected::Root(ty),
                 path: Path::ROOT,
                 context: self.context,
             }),
@@ -48,14 +48,14 @@ impl<'de> DeserializeSeed<'de> for Root<'_> {
 }
 
 #[derive(Clone, Copy)]
-enum Goal {
+enum Expected {
     Root(&'static Type),
     Shape(&'static Shape),
 }
 
 /// One step of the walk.
 struct Walk<'a> {
-    goal: Goal,
+    goal: Expected,
     path: Path<'a>,
     context: &'a Context,
 }
@@ -65,7 +65,9 @@ impl<'de> DeserializeSeed<'de> for Walk<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
         match self.goal {
-            Goal::Shape(shape) if any(shape) => deserializer.deserialize_any(AnyVisitor::SILENT),
+            Expected::Shape(shape) if any(shape) => {
+                deserializer.deserialize_any(AnyVisitor::SILENT)
+            }
             _ => deserializer.deserialize_any(self),
         }
     }
@@ -100,13 +102,13 @@ fn zero(shape: &Shape) -> Value {
 impl Walk<'_> {
     fn wrong<E: Error>(&self, found: &str) -> E {
         let go_type = match self.goal {
-            Goal::Root(_) => {
+            Expected::Root(_) => {
                 let wanted = r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
                 return self.context.fail(format!(
                     "json: cannot unmarshal {found} into Go value of type {wanted}"
                 ));
             }
-            Goal::Shape(shape) => shape.go_type(),
+            Expected::Shape(shape) => shape.go_type(),
         };
         let field = self.path.go_field();
         self.context.fail(format!(
@@ -115,7 +117,7 @@ impl Walk<'_> {
     }
 
     fn number<E: Error>(&self, number: Number) -> Result<Value, E> {
-        let Goal::Shape(shape) = self.goal else {
+        let Expected::Shape(shape) = self.goal else {
             return Err(self.wrong("number"));
         };
         let fits = match shape {
@@ -135,7 +137,7 @@ impl Walk<'_> {
     }
 
     fn text<E: Error>(&self, text: &str) -> Result<Value, E> {
-        let Goal::Shape(shape) = self.goal else {
+        let Expected::Shape(shape) = self.goal else {
             return Err(self.wrong("string"));
         };
         let canonical = match shape {
@@ -170,12 +172,12 @@ impl Walk<'_> {
             };
             let path = self.path.step(Step::Field(ty, field));
             let walk = Walk {
-                goal: Goal::Shape(&field.shape),
+                goal: Expected::Shape(&field.shape),
                 path,
                 context: self.context,
             };
             let mut value = map.next_value_seed(walk)?;
-            special::round_amounts(ty, field, &mut value);
+            special::round_quantities(ty, field, &mut value);
             let earlier = out.get_mut(field.name).map(Value::take);
             if earlier.is_some() || dropped.contains(&field.name) {
                 self.context.fault("duplicate", &self.path, field.name);
@@ -186,8 +188,8 @@ impl Walk<'_> {
             let is_empty = !field.required
                 && is_empty_container(&field.shape, &value)
                 && !special::means_empty(ty, field);
-            let says_nothing = value.is_null() || is_empty;
-            if says_nothing && self.context.drops_empty() {
+            let is_unset = value.is_null() || is_empty;
+            if is_unset && self.context.drops_empty() {
                 out.shift_remove(field.name);
                 dropped.push(field.name);
             } else {
@@ -206,7 +208,7 @@ impl Walk<'_> {
         while let Some(key) = map.next_key::<String>()? {
             let path = self.path.step(Step::Key(&key));
             let value = map.next_value_seed(Walk {
-                goal: Goal::Shape(item),
+                goal: Expected::Shape(item),
                 path,
                 context: self.context,
             })?;
@@ -246,8 +248,8 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_unit<E: Error>(self) -> Result<Value, E> {
         match self.goal {
-            Goal::Root(_) => Ok(Value::Object(Map::new())),
-            Goal::Shape(_) => Ok(Value::Null),
+            Expected::Root(_) => Ok(Value::Object(Map::new())),
+            Expected::Shape(_) => Ok(Value::Null),
         }
     }
 
@@ -261,8 +263,8 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
         match self.goal {
-            Goal::Shape(Shape::Bool) => Ok(Value::Bool(value)),
-            Goal::Shape(Shape::Quantity) => self.text(if value { "true" } else { "false" }),
+            Expected::Shape(Shape::Bool) => Ok(Value::Bool(value)),
+            Expected::Shape(Shape::Quantity) => self.text(if value { "true" } else { "false" }),
             _ => Err(self.wrong("bool")),
         }
     }
@@ -289,13 +291,13 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_string<E: Error>(self, value: String) -> Result<Value, E> {
         match self.goal {
-            Goal::Shape(Shape::String | Shape::IntOrString) => Ok(Value::String(value)),
+            Expected::Shape(Shape::String | Shape::IntOrString) => Ok(Value::String(value)),
             _ => self.text(&value),
         }
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let Goal::Shape(Shape::List(item)) = self.goal else {
+        let Expected::Shape(Shape::List(item)) = self.goal else {
             return Err(self.wrong("array"));
         };
         self.check_depth()?;
@@ -303,7 +305,7 @@ impl<'de> Visitor<'de> for Walk<'_> {
         loop {
             let path = self.path.step(Step::Index(out.len()));
             let walk = Walk {
-                goal: Goal::Shape(item),
+                goal: Expected::Shape(item),
                 path,
                 context: self.context,
             };
@@ -318,11 +320,11 @@ impl<'de> Visitor<'de> for Walk<'_> {
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Value, A::Error> {
         self.check_depth()?;
         match self.goal {
-            Goal::Root(ty) => self.object(ty, map),
-            Goal::Shape(Shape::Object(id)) => self.object(id.get(), map),
-            Goal::Shape(Shape::Map(item)) => self.map(item, map),
-            Goal::Shape(Shape::Quantity) => self.text("{}"),
-            Goal::Shape(_) => Err(self.wrong("object")),
+            Expected::Root(ty) => self.object(ty, map),
+            Expected::Shape(Shape::Object(id)) => self.object(id.get(), map),
+            Expected::Shape(Shape::Map(item)) => self.map(item, map),
+            Expected::Shape(Shape::Quantity) => self.text("{}"),
+            Expected::Shape(_) => Err(self.wrong("object")),
         }
     }
 }

@@ -97,7 +97,7 @@ impl ResourceDescriptor {
 
     /// Whether a client that deletes an object for good is told what it was, as upstream does for these kinds; for the
     /// others it is told that it is gone.
-    pub fn answers_deleted(&self) -> bool {
+    pub fn returns_deleted_object(&self) -> bool {
         match self.group {
             "" => RETURNED_CORE.contains(&self.resource),
             "storage.k8s.io" => self.resource != "csistoragecapacities",

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::compare::compare;
 use super::entries::{Entry, Managers, Operation, Writer};
 use super::set::Set;
-use super::versions::{Seen, owned_of};
+use super::versions::{VersionedChanges, owned_of};
 use super::walk::{View, fields_of, with_parents, without};
 use super::{merge, without_untracked};
 use crate::schema::Type;
@@ -39,11 +39,11 @@ pub struct Conflict {
     pub path: String,
 }
 
-/// Lays the wishes over the live object. `wishes` has been checked, and speaks only of what its writer may set.
+/// Lays the wishes over the live object. `config` has been checked, and speaks only of what its writer may set.
 pub fn apply(
     ty: &'static Type,
     live: &Value,
-    wishes: &Value,
+    config: &Value,
     managers: Managers,
     writer: &Writer,
     force: bool,
@@ -65,17 +65,17 @@ pub fn apply(
         };
         managers.add(&unknown, &live_set, now);
     }
-    let wished = without_untracked(fields_of(view, wishes));
-    let merged = merge::merge(view, live.clone(), wishes);
+    let applied_fields = without_untracked(fields_of(view, config));
+    let merged = merge::merge(view, live.clone(), config);
     let owned = |entry: &Entry| owned_of(ty, &merged, &writer.api_version, entry);
     let last = managers.entry_of(writer).map(owned).unwrap_or_default();
     let first = last.is_empty();
-    managers.replace(writer, wished.clone(), now);
+    managers.replace(writer, applied_fields.clone(), now);
     let all = managers.entries().map(owned);
     let all = all.fold(Set::default(), |all, set| all.union(&set));
     let object = prune(view, &merged, &last, &all);
 
-    let seen = Seen::new(ty, (live, &object), &managers, writer);
+    let seen = VersionedChanges::new(ty, (live, &object), &managers, writer);
     let forgiven = forgiven(view, live, writer, first);
     let mut conflicts = Vec::new();
     for entry in managers.others(writer) {

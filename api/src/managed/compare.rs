@@ -21,7 +21,7 @@ pub(super) struct Changes {
 
 /// What became of one field itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mark {
+enum ChangeKind {
     Same,
     Added,
     Modified,
@@ -29,11 +29,11 @@ enum Mark {
 }
 
 impl Changes {
-    fn put(&mut self, element: &Element, mark: Mark, below: Self) {
+    fn put(&mut self, element: &Element, mark: ChangeKind, below: Self) {
         let parts = [
-            (&mut self.added, Mark::Added, below.added),
-            (&mut self.modified, Mark::Modified, below.modified),
-            (&mut self.removed, Mark::Removed, below.removed),
+            (&mut self.added, ChangeKind::Added, below.added),
+            (&mut self.modified, ChangeKind::Modified, below.modified),
+            (&mut self.removed, ChangeKind::Removed, below.removed),
         ];
         for (set, own, below) in parts {
             set.put(element.clone(), mark == own, below);
@@ -68,8 +68,8 @@ impl<'a> Side<'a> {
 
     /// Whether the field says no more than its absence from the other side, which has the struct around it.
     fn is_like_absent_from(self, other: Self, around: Self, view: View, name: &str) -> bool {
-        let silent = |value| view.says_nothing(name, value);
-        self.there && other.value.is_none() && around.there && self.value.is_none_or(silent)
+        let unset = |value| view.is_unset(name, value);
+        self.there && other.value.is_none() && around.there && self.value.is_none_or(unset)
     }
 }
 
@@ -78,24 +78,24 @@ pub(super) fn compare(ty: &'static Type, old: &Value, new: &Value) -> Changes {
     between(View::of_type(ty), Side::of(Some(old)), Side::of(Some(new))).1
 }
 
-fn between(view: View, old: Side, new: Side) -> (Mark, Changes) {
+fn between(view: View, old: Side, new: Side) -> (ChangeKind, Changes) {
     if old == new {
-        return (Mark::Same, Changes::default());
+        return (ChangeKind::Same, Changes::default());
     }
     let mark = |otherwise| match (old.there, new.there) {
-        (false, true) => Mark::Added,
-        (true, false) => Mark::Removed,
+        (false, true) => ChangeKind::Added,
+        (true, false) => ChangeKind::Removed,
         _ => otherwise,
     };
     let mut values = old.value.into_iter().chain(new.value);
     if values.any(|value| is_leaf(view, value)) || (is_bare(old.value) && is_bare(new.value)) {
-        return (mark(Mark::Modified), Changes::default());
+        return (mark(ChangeKind::Modified), Changes::default());
     }
     let changes = match view.is_list() {
         true => items(view, list(old.value), list(new.value)),
         false => keys(view, old, new),
     };
-    (mark(Mark::Same), changes)
+    (mark(ChangeKind::Same), changes)
 }
 
 pub(super) fn is_bare(value: Option<&Value>) -> bool {
@@ -148,14 +148,14 @@ fn items(view: View, old: &[Value], new: &[Value]) -> Changes {
         let after = new.get(element).map_or(&[][..], Vec::as_slice);
         match (before, after) {
             ([_, _, ..], [_, _, ..]) if before == after => {}
-            ([_, _, ..], [_, _, ..]) => together.push((element, Mark::Modified)),
+            ([_, _, ..], [_, _, ..]) => together.push((element, ChangeKind::Modified)),
             ([_, _, ..], _) => {
                 put_one(element, None, after.first().copied());
-                together.push((element, Mark::Removed));
+                together.push((element, ChangeKind::Removed));
             }
             (_, [_, _, ..]) => {
                 put_one(element, before.first().copied(), None);
-                together.push((element, Mark::Added));
+                together.push((element, ChangeKind::Added));
             }
             _ => put_one(element, before.first().copied(), after.first().copied()),
         }

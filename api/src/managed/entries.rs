@@ -5,7 +5,7 @@
 use serde_json::{Map, Value, json};
 
 use super::set::Set;
-use super::versions::Seen;
+use super::versions::VersionedChanges;
 
 /// Managers by update beyond this number are folded into one: an object must not grow with every new program's name.
 const UPDATERS_MAX: usize = 10;
@@ -141,7 +141,7 @@ impl Managers {
     }
 
     /// What was changed or removed is no longer anybody's but one's.
-    pub(super) fn take_from_others(&mut self, but: Option<&Writer>, seen: &Seen) {
+    pub(super) fn take_from_others(&mut self, but: Option<&Writer>, seen: &VersionedChanges) {
         if seen.own().is_nothing() {
             return;
         }

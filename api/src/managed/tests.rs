@@ -61,17 +61,17 @@ pub(super) fn written(object: &Value, by: &str) -> Value {
 
 pub(super) fn applied(
     live: &Value,
-    wishes: &Value,
+    config: &Value,
     by: &str,
     force: bool,
 ) -> Result<Value, Vec<Conflict>> {
-    applied_as(deployment(), live, wishes, by, force)
+    applied_as(deployment(), live, config, by, force)
 }
 
 pub(super) fn applied_as(
     ty: &'static Type,
     live: &Value,
-    wishes: &Value,
+    config: &Value,
     by: &str,
     force: bool,
 ) -> Result<Value, Vec<Conflict>> {
@@ -80,7 +80,7 @@ pub(super) fn applied_as(
         metadata.shift_remove("managedFields");
     }
     let writer = writer(by, Operation::Apply);
-    let applied = apply(ty, &bare, wishes, Managers::of(live), &writer, force, T2)?;
+    let applied = apply(ty, &bare, config, Managers::of(live), &writer, force, T2)?;
     Ok(stored(applied.object, &applied.managers))
 }
 
@@ -163,14 +163,14 @@ fn apply_merges_by_key_and_keeps_what_others_made() {
         &web(json!([container("c", "a"), container("sidecar", "s")])),
         "injector",
     );
-    let wishes = json!({
+    let config = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "labels": {"team": "x"}},
         "spec": {"template": {"spec": {"containers": [
             {"name": "new", "image": "n"},
             {"name": "c", "env": [{"name": "A", "value": "1"}]},
         ]}}},
     });
-    let after = applied(&live, &wishes, "me", false).expect("no conflict");
+    let after = applied(&live, &config, "me", false).expect("no conflict");
     let containers = &after["spec"]["template"]["spec"]["containers"];
     let names: Vec<&str> = containers
         .as_array()
@@ -194,14 +194,14 @@ fn apply_merges_by_key_and_keeps_what_others_made() {
 #[test]
 fn what_is_no_longer_wished_goes_unless_somebody_owns_it() {
     let live = written(&web(json!([container("c", "a")])), "base");
-    let wishes = |labels: Value, containers: Value| {
+    let config = |labels: Value, containers: Value| {
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "labels": labels},
             "spec": {"template": {"spec": {"containers": containers}}}})
     };
     let mine = json!({"name": "mine", "image": "m", "env": [{"name": "A", "value": "1"}, {"name": "B", "value": "2"}]});
     let first = applied(
         &live,
-        &wishes(json!({"a": "1", "b": "2"}), json!([mine])),
+        &config(json!({"a": "1", "b": "2"}), json!([mine])),
         "me",
         false,
     )
@@ -209,7 +209,7 @@ fn what_is_no_longer_wished_goes_unless_somebody_owns_it() {
     // Another applier shares a label with the same value.
     let shared = applied(
         &first,
-        &wishes(json!({"b": "2"}), json!([container("c", "a")])),
+        &config(json!({"b": "2"}), json!([container("c", "a")])),
         "other",
         false,
     )
@@ -233,7 +233,7 @@ fn what_is_no_longer_wished_goes_unless_somebody_owns_it() {
     let touched = stored(touched, &managers);
 
     let fewer = json!({"name": "mine", "image": "m", "env": [{"name": "B", "value": "2"}]});
-    let after = applied(&touched, &wishes(json!({}), json!([fewer])), "me", false).expect("fine");
+    let after = applied(&touched, &config(json!({}), json!([fewer])), "me", false).expect("fine");
     assert_eq!(after["metadata"]["labels"], json!({"app": "web", "b": "2"}));
     let kept = &after["spec"]["template"]["spec"]["containers"][1];
     assert_eq!(kept["env"], json!([{"name": "B", "value": "2"}]));
@@ -243,7 +243,7 @@ fn what_is_no_longer_wished_goes_unless_somebody_owns_it() {
     // Without the item at all: it goes with all that is in it, since nobody else owns the item itself.
     let none = applied(
         &after,
-        &wishes(json!({}), json!([container("c", "a")])),
+        &config(json!({}), json!([container("c", "a")])),
         "me",
         false,
     )
@@ -257,9 +257,9 @@ fn what_is_no_longer_wished_goes_unless_somebody_owns_it() {
 #[test]
 fn foreign_fields_are_conflicts_and_force_takes_them() {
     let live = written(&web(json!([container("c", "a")])), "kube-scaler");
-    let wishes = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+    let config = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
         "spec": {"replicas": 7}});
-    let conflicts = applied(&live, &wishes, "me", false).expect_err("another's");
+    let conflicts = applied(&live, &config, "me", false).expect_err("another's");
     let status = conflicts_status(&conflicts).to_json();
     assert_eq!(
         status["message"],
@@ -273,14 +273,14 @@ fn foreign_fields_are_conflicts_and_force_takes_them() {
         status["details"]["causes"],
         json!([{"reason": "FieldManagerConflict", "message": "conflict with \"kube-scaler\" using apps/v1", "field": ".spec.replicas"}])
     );
-    let forced = applied(&live, &wishes, "me", true).expect("forced");
+    let forced = applied(&live, &config, "me", true).expect("forced");
     assert_eq!(forced["spec"]["replicas"], 7);
     assert_eq!(owned(&forced, "me"), [".spec.replicas"]);
     assert!(!owned(&forced, "kube-scaler").contains(&".spec.replicas".to_owned()));
     // The same value is no conflict: it is owned together.
-    let same = applied(&forced, &wishes, "another", false).expect("shared");
+    let same = applied(&forced, &config, "another", false).expect("shared");
     assert_eq!(owned(&same, "me"), owned(&same, "another"));
-    let mut more = wishes.clone();
+    let mut more = config.clone();
     more["spec"]["replicas"] = 8.into();
     more["metadata"]["labels"] = json!({"app": "x"});
     let message = conflicts_status(&applied(&same, &more, "me", false).expect_err("two")).message;
@@ -293,20 +293,20 @@ fn foreign_fields_are_conflicts_and_force_takes_them() {
 
 #[test]
 fn applying_the_same_again_changes_nothing() {
-    let wishes = web(json!([container("c", "a")]));
+    let config = web(json!([container("c", "a")]));
     let empty = json!({});
-    let first = applied(&empty, &wishes, "me", false).expect("created");
+    let first = applied(&empty, &config, "me", false).expect("created");
     let mut bare = first.clone();
     bare["metadata"]
         .as_object_mut()
         .expect("metadata")
         .shift_remove("managedFields");
-    assert_eq!(bare, wishes);
+    assert_eq!(bare, config);
     let by = writer("me", Operation::Apply);
     let again = apply(
         deployment(),
         &bare,
-        &wishes,
+        &config,
         Managers::of(&first),
         &by,
         false,
@@ -320,9 +320,9 @@ fn applying_the_same_again_changes_nothing() {
 #[test]
 fn an_object_without_managers_belongs_to_before() {
     let live = web(json!([container("c", "a")]));
-    let wishes = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+    let config = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
         "spec": {"replicas": 1}});
-    let conflicts = applied(&live, &wishes, "me", false).expect_err("whose is it?");
+    let conflicts = applied(&live, &config, "me", false).expect_err("whose is it?");
     assert_eq!(conflicts[0].manager, "\"before-first-apply\" using apps/v1");
 }
 
@@ -332,10 +332,10 @@ fn kubectl_moves_over_from_client_side_apply() {
     object["metadata"]["annotations"] = json!({
         "kubectl.kubernetes.io/last-applied-configuration": web(json!([container("c", "a")])).to_string()});
     let live = written(&object, "kubectl-client-side-apply");
-    let mut wishes = web(json!([container("c", "b")]));
-    wishes["spec"]["replicas"] = 4.into();
-    assert!(applied(&live, &wishes, "somebody", false).is_err());
-    let after = applied(&live, &wishes, "kubectl", false).expect("it was its own");
+    let mut config = web(json!([container("c", "b")]));
+    config["spec"]["replicas"] = 4.into();
+    assert!(applied(&live, &config, "somebody", false).is_err());
+    let after = applied(&live, &config, "kubectl", false).expect("it was its own");
     assert_eq!(after["spec"]["replicas"], 4);
 }
 
@@ -344,18 +344,18 @@ fn sets_and_atomic_lists() {
     let base = json!({"metadata": {"name": "web", "finalizers": ["a/a", "b/b"]},
         "spec": {"template": {"spec": {"containers": [{"name": "c", "command": ["x", "y"]}]}}}});
     let live = written(&base, "one");
-    let wishes = json!({"metadata": {"name": "web", "finalizers": ["c/c", "a/a"]},
+    let config = json!({"metadata": {"name": "web", "finalizers": ["c/c", "a/a"]},
         "spec": {"template": {"spec": {"containers": [{"name": "c", "command": ["z"]}]}}}});
-    let conflicts = applied(&live, &wishes, "me", false).expect_err("a command is one thing");
+    let conflicts = applied(&live, &config, "me", false).expect_err("a command is one thing");
     assert_eq!(
         conflicts[0].path,
         ".spec.template.spec.containers[name=\"c\"].command"
     );
-    let after = applied(&live, &wishes, "me", true).expect("forced");
+    let after = applied(&live, &config, "me", true).expect("forced");
     assert_eq!(
         after["metadata"]["finalizers"],
         json!(["c/c", "a/a", "b/b"]),
-        "the new one stands before a/a, as wished"
+        "the new one stands before a/a, as applied"
     );
     assert_eq!(
         after["spec"]["template"]["spec"]["containers"][0]["command"],
@@ -401,14 +401,14 @@ fn too_many_updaters_are_folded() {
 #[test]
 fn a_manager_that_lets_go_of_all_leaves_name_and_uid() {
     let mut live = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default", "uid": "u1"}});
-    let mut wishes = live.clone();
-    wishes["metadata"]["finalizers"] = json!(["a/x"]);
-    live = applied(&live, &wishes, "one", false).expect("there is nobody else");
-    wishes["metadata"]
+    let mut config = live.clone();
+    config["metadata"]["finalizers"] = json!(["a/x"]);
+    live = applied(&live, &config, "one", false).expect("there is nobody else");
+    config["metadata"]
         .as_object_mut()
         .expect("metadata")
         .shift_remove("finalizers");
-    let left = applied(&live, &wishes, "one", false).expect("there is nobody else");
+    let left = applied(&live, &config, "one", false).expect("there is nobody else");
     assert_eq!(left["metadata"]["name"], "web", "{left}");
     assert_eq!(left["metadata"]["uid"], "u1", "{left}");
     assert_eq!(left["metadata"].get("finalizers"), None, "{left}");
@@ -416,17 +416,17 @@ fn a_manager_that_lets_go_of_all_leaves_name_and_uid() {
 
 /// Applies an object, lets a controller note a uid in the reference there, and applies it again.
 fn applied_after_its_uid_was_noted(
-    wishes: &Value,
+    config: &Value,
     reference: &str,
 ) -> Result<Value, Vec<Conflict>> {
-    let kind = wishes["kind"].as_str().expect("a kind").to_owned();
+    let kind = config["kind"].as_str().expect("a kind").to_owned();
     let ty = schema::lookup(&GroupVersionKind::new("", "v1", kind)).expect("known");
-    let before = applied_as(ty, &json!({}), wishes, "gitops", false)?;
+    let before = applied_as(ty, &json!({}), config, "gitops", false)?;
     let mut live = before.clone();
     live.pointer_mut(reference).expect("applied")["uid"] = json!("u1");
     let binder = writer("binder", Operation::Update);
     let managers = update(ty, &before, &live, Managers::of(&before), &binder, T2);
-    applied_as(ty, &stored(live, &managers), wishes, "gitops", false)
+    applied_as(ty, &stored(live, &managers), config, "gitops", false)
 }
 
 #[test]
@@ -446,16 +446,16 @@ fn a_null_was_no_wish() {
     let both = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "labels": {"a": "b"}},
         "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}}}});
     let live = applied(&both, &both, "one", true).expect("force takes all");
-    let wish = |spec: Value| json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": spec});
+    let with_spec = |spec: Value| json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": spec});
     // What is one thing is taken away, if its owner agrees.
-    let none = wish(json!({"selector": null}));
+    let none = with_spec(json!({"selector": null}));
     let conflicts = applied(&live, &none, "two", false).expect_err("it belongs to one");
     assert_eq!(conflicts[0].path, ".spec.selector");
     let forced = applied(&live, &none, "two", true).expect("force takes all");
     assert_eq!(forced["spec"]["selector"], Value::Null);
     assert_eq!(owned(&forced, "two"), [".spec.selector"]);
     // Of what merges, nothing is.
-    let mut none = wish(json!({}));
+    let mut none = with_spec(json!({}));
     none["metadata"]["labels"] = Value::Null;
     let kept = applied(&live, &none, "two", false).expect("no conflict");
     assert_eq!(kept["metadata"]["labels"], json!({"a": "b"}));

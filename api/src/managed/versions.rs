@@ -18,13 +18,13 @@ use crate::{kinds, meta};
 
 /// What a write did to the fields that managers are named for.
 #[derive(Debug, Default)]
-pub(super) struct Done {
+pub(super) struct FieldChanges {
     /// Added, or with another value.
     pub(super) changed: Set,
     pub(super) removed: Set,
 }
 
-impl Done {
+impl FieldChanges {
     fn of(changes: Changes) -> Self {
         Self {
             changed: without_untracked(changes.added.union(&changes.modified)),
@@ -38,12 +38,12 @@ impl Done {
 }
 
 /// The same in every version that a manager of the object writes.
-pub(super) struct Seen {
-    own: Done,
-    others: BTreeMap<String, Done>,
+pub(super) struct VersionedChanges {
+    own: FieldChanges,
+    others: BTreeMap<String, FieldChanges>,
 }
 
-impl Seen {
+impl VersionedChanges {
     /// `old` and `new` are of the type `ty`, in the writer's version.
     pub(super) fn new(
         ty: &'static Type,
@@ -51,7 +51,7 @@ impl Seen {
         managers: &Managers,
         writer: &Writer,
     ) -> Self {
-        let own = Done::of(compare(ty, old, new));
+        let own = FieldChanges::of(compare(ty, old, new));
         let mut others = BTreeMap::new();
         let versions = managers.entries().map(|entry| &entry.writer.api_version);
         for version in versions.filter(|version| **version != writer.api_version) {
@@ -60,18 +60,18 @@ impl Seen {
             {
                 // What is only made now was nothing in any version.
                 let old = converted(old, version).map_or_else(|| old.clone(), |(_, old)| old);
-                others.insert(version.clone(), Done::of(compare(ty, &old, &new)));
+                others.insert(version.clone(), FieldChanges::of(compare(ty, &old, &new)));
             }
         }
         Self { own, others }
     }
 
-    pub(super) fn own(&self) -> &Done {
+    pub(super) fn own(&self) -> &FieldChanges {
         &self.own
     }
 
     /// As a manager of this version sees it. Of versions that are no more, the names are taken for ours.
-    pub(super) fn by(&self, api_version: &str) -> &Done {
+    pub(super) fn by(&self, api_version: &str) -> &FieldChanges {
         self.others.get(api_version).unwrap_or(&self.own)
     }
 }
@@ -148,14 +148,14 @@ mod tests {
     /// What is wished of an autoscaler is laid over the live one, which is in any version.
     fn applied(
         live: &(Value, Managers),
-        wish: &Value,
+        config: &Value,
         by: &str,
         force: bool,
     ) -> Result<(Value, Managers), Vec<Conflict>> {
-        let version = wish["apiVersion"].as_str().expect("it says so");
+        let version = config["apiVersion"].as_str().expect("it says so");
         let (ty, old) = converted(&live.0, version).expect("a version");
         let writer = writer(by, Operation::Apply, version);
-        let applied = apply(ty, &old, wish, live.1.clone(), &writer, force, NOW)?;
+        let applied = apply(ty, &old, config, live.1.clone(), &writer, force, NOW)?;
         Ok((applied.object, applied.managers))
     }
 
@@ -166,10 +166,10 @@ mod tests {
     }
 
     /// Made by somebody who applied the CPU target in one version.
-    fn made(wish: &Value) -> (Value, Managers) {
-        let version = wish["apiVersion"].as_str().expect("it says so");
+    fn made(config: &Value) -> (Value, Managers) {
+        let version = config["apiVersion"].as_str().expect("it says so");
         let bare = autoscaler(version, json!({"maxReplicas": 3}));
-        applied(&(bare, Managers::default()), wish, "one", true).expect("force takes all")
+        applied(&(bare, Managers::default()), config, "one", true).expect("force takes all")
     }
 
     #[test]
@@ -213,8 +213,8 @@ mod tests {
 
     #[test]
     fn who_moves_to_another_version_lets_go_of_what_it_wished_before() {
-        let wish = json!({"minReplicas": 2, "targetCPUUtilizationPercentage": 50});
-        let live = made(&autoscaler(V1, wish));
+        let config = json!({"minReplicas": 2, "targetCPUUtilizationPercentage": 50});
+        let live = made(&autoscaler(V1, config));
         let moved = applied(
             &live,
             &autoscaler(V2, json!({"metrics": cpu(50)})),

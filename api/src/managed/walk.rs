@@ -80,7 +80,7 @@ impl View {
     }
 
     /// Whether this value of a field is what objects have that were told nothing of it.
-    pub(super) fn says_nothing(self, name: &str, value: &Value) -> bool {
+    pub(super) fn is_unset(self, name: &str, value: &Value) -> bool {
         let Self::Struct(ty) = self else { return false };
         let Some(field) = ty.field(name) else {
             return false;

@@ -8,12 +8,12 @@ use std::sync::LazyLock;
 const TABLE: &str = include_str!("enums.tsv");
 const PACKAGE: &str = "io.k8s.api.";
 
-static WORDS: LazyLock<HashMap<&str, Vec<&str>>> = LazyLock::new(|| {
+static ENUM_VALUES: LazyLock<HashMap<&str, Vec<&str>>> = LazyLock::new(|| {
     let lines = TABLE.lines().filter(|line| !line.starts_with('#'));
     let rows = lines.filter_map(|line| line.split_once('\t'));
-    let fields = rows.flat_map(|(fields, words)| {
-        let words: Vec<&str> = words.split('|').collect();
-        fields.split(' ').map(move |field| (field, words.clone()))
+    let fields = rows.flat_map(|(fields, values)| {
+        let values: Vec<&str> = values.split('|').collect();
+        fields.split(' ').map(move |field| (field, values.clone()))
     });
     fields.collect()
 });
@@ -21,8 +21,8 @@ static WORDS: LazyLock<HashMap<&str, Vec<&str>>> = LazyLock::new(|| {
 /// The words for a field of a definition; `None` when any text will do.
 pub(super) fn of_field(definition: &str, field: &str) -> Option<&'static [&'static str]> {
     let definition = definition.strip_prefix(PACKAGE)?;
-    let words = WORDS.get(format!("{definition}.{field}").as_str())?;
-    Some(words)
+    let values = ENUM_VALUES.get(format!("{definition}.{field}").as_str())?;
+    Some(values)
 }
 
 #[cfg(test)]
@@ -32,12 +32,15 @@ mod tests {
 
     #[test]
     fn each_field_of_the_table_is_there_and_each_word_in_its_place() {
-        assert!(WORDS.len() > 70);
-        for (place, words) in &*WORDS {
+        assert!(ENUM_VALUES.len() > 70);
+        for (place, values) in &*ENUM_VALUES {
             let (definition, field) = place.rsplit_once('.').expect("a definition and a field");
             let ty = schema::by_name(&format!("{PACKAGE}{definition}"));
             assert!(ty.is_some_and(|ty| ty.field(field).is_some()), "{place}");
-            assert!(words.is_sorted() && words.len() > 1, "{place}: {words:?}");
+            assert!(
+                values.is_sorted() && values.len() > 1,
+                "{place}: {values:?}"
+            );
         }
     }
 }

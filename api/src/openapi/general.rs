@@ -15,7 +15,7 @@ pub(super) struct General {
     id: String,
     tag: String,
     /// The definition of the answer; `None` for JSON that Kubernetes does not define.
-    answer: Option<&'static str>,
+    response: Option<&'static str>,
     types: &'static [&'static str],
     description: &'static str,
 }
@@ -26,18 +26,18 @@ fn of_group(name: &str) -> General {
         path: format!("apis/{name}"),
         id: format!("get{}APIGroup", group(name)),
         tag: tag(name),
-        answer: Some("io.k8s.apimachinery.pkg.apis.meta.v1.APIGroup"),
+        response: Some("io.k8s.apimachinery.pkg.apis.meta.v1.APIGroup"),
         types: &DISCOVERY_TYPES,
         description: "get the versions of a group",
     }
 }
 
 pub(super) fn all() -> Vec<General> {
-    let general = |path: &str, id: &str, tag: &str, answer, types, description| General {
+    let general = |path: &str, id: &str, tag: &str, response, types, description| General {
         path: path.to_owned(),
         id: id.to_owned(),
         tag: tag.to_owned(),
-        answer,
+        response,
         types,
         description,
     };
@@ -94,13 +94,13 @@ pub(super) fn all() -> Vec<General> {
 
 impl Document {
     pub(super) fn add_general(&mut self, general: &General) {
-        let answer = general.answer.map(|answer| self.refer(answer));
+        let response = general.response.map(|response| self.refer(response));
         let mut operation = json!({
             "description": general.description,
             "operationId": general.id,
             "tags": [general.tag],
         });
-        self.write_answers(&mut operation, &[("200", "OK")], answer, general.types);
+        self.write_responses(&mut operation, &[("200", "OK")], response, general.types);
         let path = format!("/{}/", general.path);
         self.paths.insert(path, json!({"get": operation}));
     }

@@ -35,7 +35,7 @@ pub(super) struct Operation {
     /// The definition of the body, when there is one.
     pub(super) body: Option<&'static str>,
     /// The definition of the answer; `None` for text and streams.
-    pub(super) answer: Option<&'static str>,
+    pub(super) response: Option<&'static str>,
     /// In which the answer comes.
     pub(super) types: &'static [&'static str],
     pub(super) id: String,
@@ -119,7 +119,7 @@ pub(super) fn collection_operation(
     // Those over all namespaces are of no single one.
     let all = format!("{kind}{suffix}");
     let object = if suffix.is_empty() { object } else { all };
-    let (method, action, body, answer, id, what) = match verb {
+    let (method, action, body, response, id, what) = match verb {
         "list" => {
             let id = format!("list{version}{object}");
             (
@@ -154,7 +154,7 @@ pub(super) fn collection_operation(
         subresource: "",
         gvk,
         body,
-        answer,
+        response,
         types: if action == "list" {
             &LIST_TYPES
         } else {
@@ -178,7 +178,7 @@ pub(super) fn old_watches(
         subresource: "",
         gvk: GroupVersionKind::from_static(descriptor.group, descriptor.version, kind),
         body: None,
-        answer: Some(WATCH_EVENT),
+        response: Some(WATCH_EVENT),
         types: &LIST_TYPES,
         id: format!("watch{version}{id}"),
         description: format!(
@@ -210,7 +210,7 @@ pub(super) fn item_operation(
     gvk: GroupVersionKind,
     subresource: &'static str,
 ) -> Operation {
-    let (method, action, word, body, answer) = match verb {
+    let (method, action, word, body, response) = match verb {
         "get" => ("get", "get", "read", None, definition),
         "create" => ("post", "post", "create", definition, definition),
         "update" => ("put", "put", "replace", definition, definition),
@@ -221,7 +221,7 @@ pub(super) fn item_operation(
             "delete",
             Some(DELETE_OPTIONS),
             // A namespace, which mostly stays until it is empty, is described otherwise than it is answered.
-            if descriptor.answers_deleted() && descriptor.resource != "namespaces" {
+            if descriptor.returns_deleted_object() && descriptor.resource != "namespaces" {
                 definition
             } else {
                 Some(STATUS)
@@ -240,7 +240,7 @@ pub(super) fn item_operation(
         subresource,
         gvk,
         body,
-        answer,
+        response,
         types: &OBJECT_TYPES,
         id: format!("{word}{}{}", names.version, names.object),
         description: format!("{word} {of}the specified {}", descriptor.kind),

@@ -96,7 +96,7 @@ const DELETE: &[Spec] = &[
     ),
 ];
 
-const PRETTY: Spec = ("pretty", "string", "With `true`, the answer is indented.");
+const PRETTY: Spec = ("pretty", "string", "With `true`, the response is indented.");
 
 /// The query parameters of an action.
 pub(super) fn of_action(dialect: Dialect, action: &str) -> Vec<Value> {

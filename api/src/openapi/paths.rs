@@ -44,17 +44,17 @@ impl Document {
     /// The path that lists a version's resources.
     pub(super) fn add_discovery_of(&mut self, group_version: &GroupVersion) {
         let GroupVersion { group, version } = group_version;
-        let answer = self.refer(RESOURCE_LIST);
+        let response = self.refer(RESOURCE_LIST);
         let id = format!("get{}APIResources", operations::version(group, version));
         let mut operation = json!({
             "description": "get available resources",
             "operationId": id,
             "tags": [format!("{}_{version}", operations::tag(group))],
         });
-        self.write_answers(
+        self.write_responses(
             &mut operation,
             &[("200", "OK")],
-            Some(answer),
+            Some(response),
             &DISCOVERY_TYPES,
         );
         self.paths.insert(
@@ -148,14 +148,14 @@ impl Document {
         });
         let body = operation.body.map(|body| self.refer(body));
         self.write_body(&mut out, operation.action, body);
-        let answers: &[(&str, &str)] = match operation.action {
+        let responses: &[(&str, &str)] = match operation.action {
             "post" => &[("200", "OK"), ("201", "Created"), ("202", "Accepted")],
             "put" | "patch" => &[("200", "OK"), ("201", "Created")],
             "delete" => &[("200", "OK"), ("202", "Accepted")],
             _ => &[("200", "OK")],
         };
-        let answer = operation.answer.map(|answer| self.refer(answer));
-        self.write_answers(&mut out, answers, answer, operation.types);
+        let response = operation.response.map(|response| self.refer(response));
+        self.write_responses(&mut out, responses, response, operation.types);
         out["x-kubernetes-action"] = json!(operation.action);
         out["x-kubernetes-group-version-kind"] = kind_json(&operation.gvk);
         drop_empty(&mut out, "parameters");
@@ -202,29 +202,29 @@ impl Document {
         }
     }
 
-    pub(super) fn write_answers(
+    pub(super) fn write_responses(
         &self,
         operation: &mut Value,
-        answers: &[(&str, &str)],
+        responses: &[(&str, &str)],
         schema: Option<Value>,
         types: &[&str],
     ) {
         // What is no object is text.
         let schema = schema.unwrap_or_else(|| json!({"type": "string"}));
         let mut out = Map::new();
-        for (code, description) in answers {
-            let mut answer = json!({"description": description});
+        for (code, description) in responses {
+            let mut response = json!({"description": description});
             match self.dialect {
-                Dialect::V2 => answer["schema"] = schema.clone(),
+                Dialect::V2 => response["schema"] = schema.clone(),
                 Dialect::V3 => {
                     let content: Map<String, Value> = types
                         .iter()
                         .map(|ty| ((*ty).to_owned(), json!({"schema": schema})))
                         .collect();
-                    answer["content"] = Value::Object(content);
+                    response["content"] = Value::Object(content);
                 }
             }
-            out.insert((*code).to_owned(), answer);
+            out.insert((*code).to_owned(), response);
         }
         out.insert("401".to_owned(), json!({"description": "Unauthorized"}));
         operation["responses"] = Value::Object(out);

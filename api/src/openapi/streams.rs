@@ -134,7 +134,7 @@ fn connect(
         subresource: subresource.name,
         gvk,
         body: None,
-        answer: None,
+        response: None,
         types: &["*/*"],
         id: format!(
             "connect{}{}{}{suffix}",
@@ -161,7 +161,7 @@ pub(super) fn read_log(descriptor: &'static ResourceDescriptor) -> Operation {
         subresource: "log",
         gvk,
         body: None,
-        answer: None,
+        response: None,
         types: &LOG_TYPES,
         id: format!("read{}{}", names.version, names.object),
         description: format!("read the log of the specified {}", descriptor.kind),

@@ -17,7 +17,7 @@ const DELETE_FROM_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 
 /// What is known of a map's fields.
 #[derive(Clone, Copy)]
-enum Known {
+enum MapSchema {
     Fields(&'static Type),
     Values(&'static Shape),
     Nothing,
@@ -26,29 +26,29 @@ enum Known {
 /// What is known of one field.
 #[derive(Clone, Copy)]
 struct Rule {
-    known: Known,
+    known: MapSchema,
     strategy: Strategy,
     merge_key: Option<&'static str>,
 }
 
-impl Known {
+impl MapSchema {
     fn of(shape: &'static Shape) -> Self {
         match shape {
-            Shape::Object(id) => Known::Fields(id.get()),
-            Shape::Map(item) => Known::Values(item),
-            Shape::List(item) => Known::of(item),
-            _ => Known::Nothing,
+            Shape::Object(id) => MapSchema::Fields(id.get()),
+            Shape::Map(item) => MapSchema::Values(item),
+            Shape::List(item) => MapSchema::of(item),
+            _ => MapSchema::Nothing,
         }
     }
 
     fn rule(self, key: &str) -> Rule {
         let (known, strategy, merge_key) = match self {
-            Known::Fields(ty) => match ty.field(key) {
-                Some(field) => (Known::of(&field.shape), field.strategy, field.merge_key),
-                None => (Known::Nothing, Strategy::default(), None),
+            MapSchema::Fields(ty) => match ty.field(key) {
+                Some(field) => (MapSchema::of(&field.shape), field.strategy, field.merge_key),
+                None => (MapSchema::Nothing, Strategy::default(), None),
             },
-            Known::Values(shape) => (Known::of(shape), Strategy::default(), None),
-            Known::Nothing => (Known::Nothing, Strategy::default(), None),
+            MapSchema::Values(shape) => (MapSchema::of(shape), Strategy::default(), None),
+            MapSchema::Nothing => (MapSchema::Nothing, Strategy::default(), None),
         };
         Rule {
             known,
@@ -67,7 +67,7 @@ pub(super) fn apply(
         Value::Object(target) => target,
         _ => Map::new(),
     };
-    merge_maps(target, patch, Known::Fields(ty)).map(Value::Object)
+    merge_maps(target, patch, MapSchema::Fields(ty)).map(Value::Object)
 }
 
 fn malformed(message: impl Into<String>) -> PatchError {
@@ -77,7 +77,7 @@ fn malformed(message: impl Into<String>) -> PatchError {
 fn merge_maps(
     mut target: Map<String, Value>,
     mut patch: Map<String, Value>,
-    known: Known,
+    known: MapSchema,
 ) -> Result<Map<String, Value>, PatchError> {
     if let Some(directive) = patch.shift_remove(PATCH) {
         return match directive.as_str() {
@@ -111,7 +111,7 @@ fn merge_field(
     target: &mut Map<String, Value>,
     key: String,
     value: Value,
-    known: Known,
+    known: MapSchema,
 ) -> Result<(), PatchError> {
     let rule = known.rule(&key);
     let merged = match (target.get_mut(&key).map(Value::take), value) {

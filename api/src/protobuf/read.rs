@@ -151,21 +151,21 @@ fn set(
             let Wire::Bytes(mut entry) = *wire else {
                 return Err(Malformed("a map is no message"));
             };
-            let (mut key, mut held) = (String::new(), Value::Null);
+            let (mut key, mut payload) = (String::new(), Value::Null);
             while let Some((tag, wire)) = next(&mut entry)? {
                 match (tag, &wire) {
                     (1, Wire::Bytes(bytes)) => key = text(bytes)?,
-                    (2, wire) => held = map_value(item, wire, depth)?,
+                    (2, wire) => payload = map_value(item, wire, depth)?,
                     _ => {}
                 }
             }
-            if held.is_null() {
-                held = zero_of(item);
+            if payload.is_null() {
+                payload = zero_of(item);
             }
             let map = into.entry(field.name).or_insert_with(|| json!({}));
             map.as_object_mut()
                 .ok_or(Malformed("a map is also something else"))?
-                .insert(key, held);
+                .insert(key, payload);
         }
         shape => {
             let value = value(shape, wire, depth)?;
@@ -338,9 +338,9 @@ fn next<'a>(bytes: &mut &'a [u8]) -> Result<Option<(u32, Wire<'a>)>> {
         }
         2 => {
             let length = usize::try_from(varint(bytes)?).map_err(|_| Malformed(CUT))?;
-            let (held, rest) = bytes.split_at_checked(length).ok_or(Malformed(CUT))?;
+            let (payload, rest) = bytes.split_at_checked(length).ok_or(Malformed(CUT))?;
             *bytes = rest;
-            Wire::Bytes(held)
+            Wire::Bytes(payload)
         }
         5 => {
             let (_, rest) = bytes.split_first_chunk::<4>().ok_or(Malformed(CUT))?;

@@ -7,22 +7,22 @@ use serde_json::{Value, json};
 use crate::kinds::value::{Get, items_at, object_at};
 use crate::quantity::Quantity;
 use crate::rules::json::spec_resources;
-use crate::rules::quota::{Amounts, amounts};
+use crate::rules::quota::{Quantities, quantities};
 use crate::rules::resources::{Field, desired};
 
 /// Tells people what was filled in.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Fills a pod's containers in, from the defaults of a LimitRange.
-pub fn fill_in(range: &Value, pod: &mut Value) {
-    let (mut requests, mut limits) = (Amounts::new(), Amounts::new());
+pub fn apply_defaults(range: &Value, pod: &mut Value) {
+    let (mut requests, mut limits) = (Quantities::new(), Quantities::new());
     for item in range.at("spec").list("limits") {
         if item.text("type") == "Container" {
-            requests.extend(amounts(item.at("defaultRequest")));
-            limits.extend(amounts(item.at("default")));
+            requests.extend(quantities(item.at("defaultRequest")));
+            limits.extend(quantities(item.at("default")));
         }
     }
-    let mut told = Vec::new();
+    let mut changes = Vec::new();
     let Some(spec) = object_at(pod, "spec") else {
         return;
     };
@@ -32,40 +32,40 @@ pub fn fill_in(range: &Value, pod: &mut Value) {
     ] {
         for container in items_at(spec, list) {
             let name = container.text("name").to_owned();
-            for (which, word, defaults) in [
+            for (which, noun, defaults) in [
                 ("requests", "request", &requests),
                 ("limits", "limit", &limits),
             ] {
                 let set = fill(container, which, defaults);
                 if !set.is_empty() {
-                    told.push(format!("{} {word} for {what} {name}", set.join(", ")));
+                    changes.push(format!("{} {noun} for {what} {name}", set.join(", ")));
                 }
             }
         }
     }
-    if told.is_empty() {
+    if changes.is_empty() {
         return;
     }
     if let Some(annotations) =
         object_at(pod, "metadata").and_then(|metadata| object_at(metadata, "annotations"))
     {
-        annotations[ANNOTATION] = json!(format!("LimitRanger plugin set: {}", told.join("; ")));
+        annotations[ANNOTATION] = json!(format!("LimitRanger plugin set: {}", changes.join("; ")));
     }
 }
 
 /// The names that were missing.
-fn fill(container: &mut Value, which: &str, defaults: &Amounts) -> Vec<String> {
+fn fill(container: &mut Value, which: &str, defaults: &Quantities) -> Vec<String> {
     if defaults.is_empty() {
         return Vec::new();
     }
-    let held = object_at(container, "resources").and_then(|resources| object_at(resources, which));
-    let Some(held) = held.and_then(Value::as_object_mut) else {
+    let list = object_at(container, "resources").and_then(|resources| object_at(resources, which));
+    let Some(list) = list.and_then(Value::as_object_mut) else {
         return Vec::new();
     };
     let mut set = Vec::new();
-    for (name, amount) in defaults {
-        if !held.contains_key(name) {
-            held.insert(name.clone(), amount.to_string().into());
+    for (name, quantity) in defaults {
+        if !list.contains_key(name) {
+            list.insert(name.clone(), quantity.to_string().into());
             set.push(name.clone());
         }
     }
@@ -73,8 +73,8 @@ fn fill(container: &mut Value, which: &str, defaults: &Amounts) -> Vec<String> {
 }
 
 /// What of a pod or a claim is out of the bounds of a LimitRange.
-pub fn faults(range: &Value, resource: &str, object: &Value) -> Vec<String> {
-    let mut faults = Vec::new();
+pub fn violations(range: &Value, resource: &str, object: &Value) -> Vec<String> {
+    let mut violations = Vec::new();
     let spec = object.at("spec");
     for item in range.at("spec").list("limits") {
         match (resource, item.text("type")) {
@@ -82,100 +82,115 @@ pub fn faults(range: &Value, resource: &str, object: &Value) -> Vec<String> {
                 let containers = spec.list("containers").iter();
                 for container in containers.chain(spec.list("initContainers")) {
                     let resources = container.at("resources");
-                    let of = |which: &str| amounts(resources.at(which));
-                    check(item, &of("requests"), &of("limits"), &mut faults);
+                    let of = |which: &str| quantities(resources.at(which));
+                    check(item, &of("requests"), &of("limits"), &mut violations);
                 }
             }
             ("pods", "Pod") => {
                 let spec = spec_resources(spec);
-                let of = |field| -> Amounts {
+                let of = |field| -> Quantities {
                     let totals = desired(&spec, field).into_iter();
                     totals
                         .map(|(name, total)| (name.to_owned(), total))
                         .collect()
                 };
-                check(item, &of(Field::Requests), &of(Field::Limits), &mut faults);
+                check(
+                    item,
+                    &of(Field::Requests),
+                    &of(Field::Limits),
+                    &mut violations,
+                );
             }
             ("persistentvolumeclaims", "PersistentVolumeClaim") => {
                 check_claim(
                     item,
-                    &amounts(spec.at("resources").at("requests")),
-                    &mut faults,
+                    &quantities(spec.at("resources").at("requests")),
+                    &mut violations,
                 );
             }
             _ => {}
         }
     }
-    faults
+    violations
 }
 
-fn check(item: &Value, requests: &Amounts, limits: &Amounts, faults: &mut Vec<String>) {
+fn check(item: &Value, requests: &Quantities, limits: &Quantities, violations: &mut Vec<String>) {
     let kind = item.text("type");
-    for (name, bound) in amounts(item.at("min")) {
-        let told = format!("minimum {name} usage per {kind} is {bound}");
+    for (name, threshold) in quantities(item.at("min")) {
+        let message = format!("minimum {name} usage per {kind} is {threshold}");
         let (request, limit) = (requests.get(&name), limits.get(&name));
-        faults.extend(match (request, limit) {
-            (None, _) => Some(format!("{told}.  No request is specified")),
-            (Some(request), _) if *request < bound => {
-                Some(format!("{told}, but request is {request}"))
+        violations.extend(match (request, limit) {
+            (None, _) => Some(format!("{message}.  No request is specified")),
+            (Some(request), _) if *request < threshold => {
+                Some(format!("{message}, but request is {request}"))
             }
-            (_, Some(limit)) if *limit < bound => Some(format!("{told}, but limit is {limit}")),
-            _ => None,
-        });
-    }
-    for (name, bound) in amounts(item.at("max")) {
-        let told = format!("maximum {name} usage per {kind} is {bound}");
-        let (request, limit) = (requests.get(&name), limits.get(&name));
-        faults.extend(match (request, limit) {
-            (_, None) => Some(format!("{told}.  No limit is specified")),
-            (_, Some(limit)) if *limit > bound => Some(format!("{told}, but limit is {limit}")),
-            (Some(request), _) if *request > bound => {
-                Some(format!("{told}, but request is {request}"))
+            (_, Some(limit)) if *limit < threshold => {
+                Some(format!("{message}, but limit is {limit}"))
             }
             _ => None,
         });
     }
-    for (name, bound) in amounts(item.at("maxLimitRequestRatio")) {
-        let told = format!("{name} max limit to request ratio per {kind} is {bound}");
-        let some = |amounts: &Amounts| {
-            amounts
+    for (name, threshold) in quantities(item.at("max")) {
+        let message = format!("maximum {name} usage per {kind} is {threshold}");
+        let (request, limit) = (requests.get(&name), limits.get(&name));
+        violations.extend(match (request, limit) {
+            (_, None) => Some(format!("{message}.  No limit is specified")),
+            (_, Some(limit)) if *limit > threshold => {
+                Some(format!("{message}, but limit is {limit}"))
+            }
+            (Some(request), _) if *request > threshold => {
+                Some(format!("{message}, but request is {request}"))
+            }
+            _ => None,
+        });
+    }
+    for (name, threshold) in quantities(item.at("maxLimitRequestRatio")) {
+        let message = format!("{name} max limit to request ratio per {kind} is {threshold}");
+        let some = |quantities: &Quantities| {
+            quantities
                 .get(&name)
                 .copied()
-                .filter(|amount| !amount.is_zero())
+                .filter(|quantity| !quantity.is_zero())
         };
-        faults.extend(match (some(requests), some(limits)) {
+        violations.extend(match (some(requests), some(limits)) {
             (None, _) => Some(format!(
-                "{told}, but no request is specified or request is 0"
+                "{message}, but no request is specified or request is 0"
             )),
-            (_, None) => Some(format!("{told}, but no limit is specified or limit is 0")),
+            (_, None) => Some(format!(
+                "{message}, but no limit is specified or limit is 0"
+            )),
             (Some(request), Some(limit)) => {
                 let ratio = limit.as_f64() / request.as_f64();
-                (ratio > bound.as_f64())
-                    .then(|| format!("{told}, but provided ratio is {ratio:.6}"))
+                (ratio > threshold.as_f64())
+                    .then(|| format!("{message}, but provided ratio is {ratio:.6}"))
             }
         });
     }
 }
 
 /// Claims have requests only.
-fn check_claim(item: &Value, requests: &Amounts, faults: &mut Vec<String>) {
+fn check_claim(item: &Value, requests: &Quantities, violations: &mut Vec<String>) {
     let kind = item.text("type");
-    let beyond = |which: &str, word: &str, exceeds: &dyn Fn(Quantity, Quantity) -> bool| {
-        let mut faults = Vec::new();
-        for (name, bound) in amounts(item.at(which)) {
-            let told = format!("{word} {name} usage per {kind} is {bound}");
+    let beyond = |which: &str, noun: &str, exceeds: &dyn Fn(Quantity, Quantity) -> bool| {
+        let mut violations = Vec::new();
+        for (name, threshold) in quantities(item.at(which)) {
+            let message = format!("{noun} {name} usage per {kind} is {threshold}");
             match requests.get(&name) {
-                None => faults.push(format!("{told}.  No request is specified")),
-                Some(request) if exceeds(*request, bound) => {
-                    faults.push(format!("{told}, but request is {request}"));
+                None => violations.push(format!("{message}.  No request is specified")),
+                Some(request) if exceeds(*request, threshold) => {
+                    violations.push(format!("{message}, but request is {request}"));
                 }
                 Some(_) => {}
             }
         }
-        faults
+        violations
     };
-    faults.extend(beyond("min", "minimum", &|request, bound| request < bound));
-    faults.extend(beyond("max", "maximum", &|request, bound| request > bound));
+    violations.extend(beyond("min", "minimum", &|request, threshold| {
+        request < threshold
+    }));
+    violations.extend(beyond("max", "maximum", &|request, threshold| {
+        request > threshold
+    }));
 }
 
 #[cfg(test)]
@@ -199,7 +214,7 @@ mod tests {
             json!([{"type": "Container", "default": {"cpu": "1", "memory": "1Gi"}, "defaultRequest": {"cpu": "100m"}}]),
         );
         let mut object = pod(json!({"cpu": "50m"}), json!({"memory": "2Gi"}));
-        fill_in(&range, &mut object);
+        apply_defaults(&range, &mut object);
         let spec = &object["spec"];
         assert_eq!(
             spec["containers"][0]["resources"],
@@ -219,7 +234,7 @@ mod tests {
     fn bounds_are_told() {
         let mut object = pod(json!({"cpu": "10m"}), json!({"cpu": "4"}));
         object["spec"]["initContainers"] = json!([]);
-        let of = |item: Value| faults(&range(json!([item])), "pods", &object);
+        let of = |item: Value| violations(&range(json!([item])), "pods", &object);
         assert_eq!(
             of(json!({"type": "Container", "min": {"cpu": "50m"}})),
             ["minimum cpu usage per Container is 50m, but request is 10m"]
@@ -240,7 +255,7 @@ mod tests {
             json!([{"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "2Gi"}}]),
         );
         assert_eq!(
-            faults(&bounds, "persistentvolumeclaims", &claim),
+            violations(&bounds, "persistentvolumeclaims", &claim),
             ["maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 3Gi"]
         );
     }

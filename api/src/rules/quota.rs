@@ -19,7 +19,7 @@ mod tests;
 pub use pod::missing as missing_in_pod;
 
 /// Amounts by resource name.
-pub type Amounts = BTreeMap<String, Quantity>;
+pub type Quantities = BTreeMap<String, Quantity>;
 
 /// Core kinds that are also counted under their plain names.
 const PLAIN: [&str; 7] = [
@@ -56,19 +56,19 @@ pub fn counted(group: &str, resource: &str) -> Vec<String> {
 }
 
 /// Everything that an object uses.
-pub fn usage(group: &str, resource: &str, object: &Value) -> Amounts {
+pub fn usage(group: &str, resource: &str, object: &Value) -> Quantities {
     let counts = counted(group, resource);
-    let mut amounts: Amounts = counts.into_iter().map(|name| (name, one())).collect();
+    let mut quantities: Quantities = counts.into_iter().map(|name| (name, one())).collect();
     match (group, resource) {
-        ("", "pods") => amounts.extend(pod::usage(object)),
-        ("", "services") => amounts.extend(service(object)),
-        ("", "persistentvolumeclaims") => amounts.extend(claim::usage(object)),
+        ("", "pods") => quantities.extend(pod::usage(object)),
+        ("", "services") => quantities.extend(service(object)),
+        ("", "persistentvolumeclaims") => quantities.extend(claim::usage(object)),
         _ => {}
     }
-    amounts
+    quantities
 }
 
-fn service(object: &Value) -> Amounts {
+fn service(object: &Value) -> Quantities {
     let spec = object.at("spec");
     let ports = spec.list("ports");
     let given = ports
@@ -84,16 +84,16 @@ fn service(object: &Value) -> Amounts {
     };
     let count = i64::try_from(node_ports).unwrap_or(i64::MAX);
     let balancers = i64::from(spec.text("type") == "LoadBalancer");
-    let amount = |number| Quantity::new(number, Format::DecimalSi);
+    let quantity = |number| Quantity::new(number, Format::DecimalSi);
     BTreeMap::from([
-        ("services.nodeports".to_owned(), amount(count)),
-        ("services.loadbalancers".to_owned(), amount(balancers)),
+        ("services.nodeports".to_owned(), quantity(count)),
+        ("services.loadbalancers".to_owned(), quantity(balancers)),
     ])
 }
 
 /// Whether the scopes of a quota's spec take an object in. Scopes speak of pods, and one of claims: a quota with any takes
 /// nothing else.
-pub fn takes_in(spec: &Value, group: &str, resource: &str, object: &Value) -> bool {
+pub fn matches_scopes(spec: &Value, group: &str, resource: &str, object: &Value) -> bool {
     let expressions = spec.at("scopeSelector").list("matchExpressions");
     let scopes = spec.list("scopes");
     if scopes.is_empty() && expressions.is_empty() {
@@ -116,7 +116,7 @@ pub fn takes_in(spec: &Value, group: &str, resource: &str, object: &Value) -> bo
 }
 
 /// Amounts out of a map of an object, such as `status.used`; what cannot be read is left out.
-pub fn amounts(map: &Value) -> Amounts {
+pub fn quantities(map: &Value) -> Quantities {
     let entries = map.as_object().into_iter().flatten();
     entries
         .filter_map(|(name, value)| Some((name.clone(), Quantity::from_json(value).ok()?)))
@@ -124,16 +124,17 @@ pub fn amounts(map: &Value) -> Amounts {
 }
 
 /// Amounts as they stand in an object.
-pub fn to_json(amounts: &Amounts) -> Value {
-    let entry = |(name, amount): (&String, &Quantity)| (name.clone(), amount.to_string().into());
-    Value::Object(amounts.iter().map(entry).collect())
+pub fn to_json(quantities: &Quantities) -> Value {
+    let entry =
+        |(name, quantity): (&String, &Quantity)| (name.clone(), quantity.to_string().into());
+    Value::Object(quantities.iter().map(entry).collect())
 }
 
 /// `cpu=1,pods=2`.
-pub fn words(amounts: &Amounts) -> String {
-    let words: Vec<String> = amounts
+pub fn display(quantities: &Quantities) -> String {
+    let entries: Vec<String> = quantities
         .iter()
-        .map(|(name, amount)| format!("{name}={amount}"))
+        .map(|(name, quantity)| format!("{name}={quantity}"))
         .collect();
-    words.join(",")
+    entries.join(",")
 }

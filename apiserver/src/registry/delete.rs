@@ -396,7 +396,7 @@ fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -
         meta::set_deletion(&mut last, now, 0);
         return Reply::value(last);
     }
-    if target.descriptor.answers_deleted() {
+    if target.descriptor.returns_deleted_object() {
         return Reply::item(Arc::clone(item));
     }
     Reply::status(Status::success(Some(Details {

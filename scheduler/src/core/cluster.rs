@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corten_api::rules::selector::LabelMap;
 
 use super::groups::{Groups, Namespaces};
-use super::node::{Extra, NodeInfo, NodeSpec};
+use super::node::{NodeInfo, NodeSpec, NominatedUsage};
 use super::pod::PodInfo;
 use super::statics::Statics;
 use super::topology::Topologies;
@@ -258,11 +258,11 @@ pub struct Reservations {
 
 impl Reservations {
     /// What pods that wait for the node, and come before `pod`, will take there.
-    pub fn before(&self, node: &NodeInfo, pod: &PodInfo) -> Option<Extra> {
+    pub fn before(&self, node: &NodeInfo, pod: &PodInfo) -> Option<NominatedUsage> {
         if self.by_node.is_empty() {
             return None;
         }
-        let mut extra = Extra::default();
+        let mut extra = NominatedUsage::default();
         for waiting in self.by_node.get(&node.name)? {
             if waiting.uid != pod.uid && waiting.priority >= pod.priority {
                 extra.count += 1;

@@ -263,7 +263,7 @@ fn avoided(cluster: &mut Cluster, pod: &PodInfo) -> Vec<(Term, Domains)> {
         ..
     } = cluster;
     groups
-        .held()
+        .declared()
         .filter_map(|(kind, per_node)| match kind {
             Kind::Avoiding(term) if term.pods.selects(pod, namespaces) => {
                 let topology = topologies.of(&term.topology_key, nodes);

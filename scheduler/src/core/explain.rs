@@ -88,9 +88,9 @@ impl Reason {
                 total,
             } => format!(
                 "{resource} wants {}, free {} of {}",
-                amount(resource, *wanted),
-                amount(resource, *free),
-                amount(resource, *total)
+                quantity(resource, *wanted),
+                quantity(resource, *free),
+                quantity(resource, *total)
             ),
             Self::TooManyPods => "too many pods".to_owned(),
             Self::Ports => "host port taken".to_owned(),
@@ -138,7 +138,7 @@ impl Reason {
 }
 
 /// An amount as people write it: thousandths of cpu with `m`, bytes with binary units where they come out even.
-fn amount(resource: &str, value: i64) -> String {
+fn quantity(resource: &str, value: i64) -> String {
     match resource {
         "cpu" if value % 1_000 == 0 => (value / 1_000).to_string(),
         "cpu" => format!("{value}m"),

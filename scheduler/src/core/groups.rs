@@ -25,7 +25,7 @@ pub enum Kind {
     /// Pods that have this required anti-affinity term.
     Avoiding(Term),
     /// Pods that wish (or require: weight is `HARD_WEIGHT`) to be near or far from others by this term.
-    Wishing(i32, Term),
+    Preferring(i32, Term),
 }
 
 /// What a required affinity term of a placed pod is worth as a wish.
@@ -71,7 +71,7 @@ struct Group {
 pub struct Groups {
     counted: HashMap<Kind, Group>,
     /// Terms of placed pods: never forgotten while a pod has them.
-    held: HashMap<Kind, Group>,
+    declared: HashMap<Kind, Group>,
     clock: u64,
 }
 
@@ -110,8 +110,8 @@ impl Groups {
     }
 
     /// Terms of placed pods, and how many pods on each node have them.
-    pub fn held(&self) -> impl Iterator<Item = (&Kind, &[u32])> {
-        self.held
+    pub fn declared(&self) -> impl Iterator<Item = (&Kind, &[u32])> {
+        self.declared
             .iter()
             .map(|(kind, group)| (kind, group.per_node.as_slice()))
     }
@@ -123,16 +123,16 @@ impl Groups {
                 group.change(slot, sign);
             }
         }
-        for kind in held_kinds(pod) {
+        for kind in declared_kinds(pod) {
             let fresh = Group {
                 per_node: Vec::new(),
                 total: 0,
                 last_used: 0,
             };
-            let group = self.held.entry(kind.clone()).or_insert(fresh);
+            let group = self.declared.entry(kind.clone()).or_insert(fresh);
             group.change(slot, sign);
             if group.total == 0 {
-                self.held.remove(&kind);
+                self.declared.remove(&kind);
             }
         }
     }
@@ -179,12 +179,12 @@ fn counts(kind: &Kind, pod: &PodInfo, namespaces: &Namespaces) -> bool {
             .iter()
             .all(|selector| selector.selects(pod, namespaces)),
         Kind::Siblings(siblings) => !pod.terminating && siblings.include(pod),
-        Kind::Avoiding(_) | Kind::Wishing(..) => false,
+        Kind::Avoiding(_) | Kind::Preferring(..) => false,
     }
 }
 
 /// The terms of a placed pod that concern pods to come.
-pub fn held_kinds(pod: &PodInfo) -> impl Iterator<Item = Kind> {
+pub fn declared_kinds(pod: &PodInfo) -> impl Iterator<Item = Kind> {
     let avoiding = pod
         .anti_affinity
         .iter()
@@ -192,10 +192,10 @@ pub fn held_kinds(pod: &PodInfo) -> impl Iterator<Item = Kind> {
     let needing = pod
         .affinity
         .iter()
-        .map(|term| Kind::Wishing(HARD_WEIGHT, term.clone()));
-    let wishing = pod
+        .map(|term| Kind::Preferring(HARD_WEIGHT, term.clone()));
+    let preferring = pod
         .preferred
         .iter()
-        .map(|(weight, term)| Kind::Wishing(*weight, term.clone()));
-    avoiding.chain(needing).chain(wishing)
+        .map(|(weight, term)| Kind::Preferring(*weight, term.clone()));
+    avoiding.chain(needing).chain(preferring)
 }

@@ -114,7 +114,7 @@ impl NodeInfo {
     }
 
     /// Whether the pod's requests fit beside what is promised and `extra`.
-    pub fn fits(&self, pod: &PodInfo, extra: Option<&Extra>) -> bool {
+    pub fn fits(&self, pod: &PodInfo, extra: Option<&NominatedUsage>) -> bool {
         let Some(spec) = &self.spec else { return false };
         let count = self.pods.len() + extra.map_or(0, |extra| extra.count);
         if count + 1 > spec.pods_limit {
@@ -131,7 +131,7 @@ impl NodeInfo {
 
 /// What pods that are nominated to a node will take there.
 #[derive(Clone, Debug, Default)]
-pub struct Extra {
+pub struct NominatedUsage {
     pub count: usize,
     pub requests: Resources,
     pub ports: Vec<HostPort>,

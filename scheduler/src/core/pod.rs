@@ -245,26 +245,26 @@ fn terms(spec: &PodSpec, namespace: &str) -> (Vec<Term>, Vec<Term>, Vec<(i32, Te
         far.required_during_scheduling_ignored_during_execution
             .as_ref()
     });
-    let near_wished = near.and_then(|near| {
+    let near_preferred = near.and_then(|near| {
         near.preferred_during_scheduling_ignored_during_execution
             .as_ref()
     });
-    let far_wished = far.and_then(|far| {
+    let far_preferred = far.and_then(|far| {
         far.preferred_during_scheduling_ignored_during_execution
             .as_ref()
     });
-    let near_wished = near_wished
+    let near_preferred = near_preferred
         .into_iter()
         .flatten()
-        .map(|wish| (wish.weight, compile(&wish.pod_affinity_term)));
-    let far_wished = far_wished
+        .map(|weighted| (weighted.weight, compile(&weighted.pod_affinity_term)));
+    let far_preferred = far_preferred
         .into_iter()
         .flatten()
-        .map(|wish| (-wish.weight, compile(&wish.pod_affinity_term)));
+        .map(|weighted| (-weighted.weight, compile(&weighted.pod_affinity_term)));
     (
         near_required.into_iter().flatten().map(compile).collect(),
         far_required.into_iter().flatten().map(compile).collect(),
-        near_wished.chain(far_wished).collect(),
+        near_preferred.chain(far_preferred).collect(),
     )
 }
 
@@ -283,7 +283,7 @@ fn static_spec(spec: &PodSpec) -> StaticSpec {
         preferred: preferred
             .into_iter()
             .flatten()
-            .map(|wish| (wish.weight, NodeTerm::compile(&wish.preference)))
+            .map(|weighted| (weighted.weight, NodeTerm::compile(&weighted.preference)))
             .collect(),
         tolerations: Tolerations(spec.tolerations.clone().unwrap_or_default()),
     }

@@ -50,9 +50,9 @@ impl Resources {
         self.cpu_milli += sign * other.cpu_milli;
         self.memory += sign * other.memory;
         self.ephemeral += sign * other.ephemeral;
-        for (name, amount) in &other.extended {
+        for (name, value) in &other.extended {
             let sum = self.extended.entry(name.clone()).or_default();
-            *sum += sign * amount;
+            *sum += sign * value;
             if *sum == 0 {
                 self.extended.remove(name);
             }

@@ -37,9 +37,9 @@ pub(super) fn totals(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize])
             *total += weight * score;
         }
     };
-    let (taints, wishes) = by_statics(cluster, pod, candidates);
+    let (taints, preferences) = by_statics(cluster, pod, candidates);
     add(WEIGHT_TAINTS, taints);
-    add(WEIGHT_NODE_AFFINITY, wishes);
+    add(WEIGHT_NODE_AFFINITY, preferences);
     add(WEIGHT_POD_AFFINITY, pod_affinity(cluster, pod, candidates));
     add(WEIGHT_SPREAD, spread(cluster, pod, candidates));
     add(WEIGHT_IMAGES, images(cluster, pod, candidates));
@@ -102,7 +102,7 @@ fn by_statics(
         .map(|verdict| i64::from(verdict.soft_taints))
         .max()
         .unwrap_or(0);
-    let wishes_max = verdicts
+    let preference_max = verdicts
         .iter()
         .map(|verdict| i64::from(verdict.preference))
         .max()
@@ -113,13 +113,13 @@ fn by_statics(
             .map(|verdict| SCORE_MAX - i64::from(verdict.soft_taints) * SCORE_MAX / taints_max)
             .collect()
     });
-    let wishes = (wishes_max > 0).then(|| {
+    let preferences = (preference_max > 0).then(|| {
         verdicts
             .iter()
-            .map(|verdict| i64::from(verdict.preference) * SCORE_MAX / wishes_max)
+            .map(|verdict| i64::from(verdict.preference) * SCORE_MAX / preference_max)
             .collect()
     });
-    (taints, wishes)
+    (taints, preferences)
 }
 
 /// Wishes of the pod about pods there, and of pods there about the pod.
@@ -140,8 +140,8 @@ fn pod_affinity(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> O
             namespaces,
             ..
         } = cluster;
-        for (kind, per_node) in groups.held() {
-            let Kind::Wishing(weight, term) = kind else {
+        for (kind, per_node) in groups.declared() {
+            let Kind::Preferring(weight, term) = kind else {
                 continue;
             };
             if term.pods.selects(pod, namespaces) {

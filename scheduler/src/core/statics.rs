@@ -1,5 +1,5 @@
 //! What a node's labels and taints mean for a kind of pod, computed once per (kind, node) and kept until the node changes.
-//! Pods of one Deployment ask the same question thousands of times. Invariant: a kept verdict is what `judge` would say now.
+//! Pods of one Deployment ask the same question thousands of times. Invariant: a kept verdict is what `evaluate` would say now.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,13 +40,13 @@ const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
 impl StaticSpec {
     /// Judges a node.
-    pub fn judge(&self, name: &str, node: &NodeSpec) -> Verdict {
+    pub fn evaluate(&self, name: &str, node: &NodeSpec) -> Verdict {
         let cordon = || Taint {
             key: UNSCHEDULABLE.to_owned(),
             effect: "NoSchedule".to_owned(),
             ..Taint::default()
         };
-        let wishes = self
+        let preferences = self
             .preferred
             .iter()
             .filter(|(_, term)| term.matches(name, &node.labels));
@@ -55,7 +55,7 @@ impl StaticSpec {
             tolerated: self.untolerated(node).is_none(),
             open: !node.unschedulable || self.tolerates(&cordon()),
             soft_taints: self.soft_taints(node),
-            preference: wishes.map(|(weight, _)| weight).sum(),
+            preference: preferences.map(|(weight, _)| weight).sum(),
         }
     }
 
@@ -105,7 +105,7 @@ impl Verdicts<'_> {
             return *verdict;
         }
         let verdict = match &node.spec {
-            Some(spec) => self.spec.judge(&node.name, spec),
+            Some(spec) => self.spec.evaluate(&node.name, spec),
             None => Verdict {
                 selected: false,
                 tolerated: false,

@@ -12,10 +12,10 @@ use crate::core::explain::{NoFit, waits};
 use crate::core::place::place;
 use crate::core::pod::PodInfo;
 use crate::core::preempt::{Preemption, preempt, still_waits};
-use crate::queue::Turn;
+use crate::queue::QueuedPod;
 
 impl Shell {
-    pub(super) fn attempt(&mut self, turn: &Turn) {
+    pub(super) fn attempt(&mut self, turn: &QueuedPod) {
         let begin = Instant::now();
         let state = &mut self.state;
         match place(
@@ -63,7 +63,7 @@ impl Shell {
             nominated: None,
             victims: Vec::new(),
             gives_up,
-            told_before: false,
+            already_reported: false,
         };
         match preemption {
             Ok(preemption) => {
@@ -72,7 +72,9 @@ impl Shell {
                 report.nominated = Some(preemption.node);
                 report.victims = preemption.victims;
             }
-            Err(_) => report.told_before = !gives_up && self.was_told(pod, &report.message),
+            Err(_) => {
+                report.already_reported = !gives_up && self.was_reported(pod, &report.message)
+            }
         }
         let why = format!("{}: {}", pod.full_name(), report.message);
         self.log.failed(Timestamp::now(), why);
@@ -103,11 +105,11 @@ impl Shell {
     }
 
     /// Whether the pod's condition says just this already.
-    fn was_told(&self, pod: &PodInfo, message: &str) -> bool {
-        let Some(held) = self.caches.pods.get(&pod.namespace, &pod.name) else {
+    fn was_reported(&self, pod: &PodInfo, message: &str) -> bool {
+        let Some(cached) = self.caches.pods.get(&pod.namespace, &pod.name) else {
             return false;
         };
-        let conditions = held
+        let conditions = cached
             .status
             .as_ref()
             .and_then(|status| status.conditions.as_ref());

@@ -16,7 +16,7 @@ use tracing::Instrument;
 use crate::core::pod::PodInfo;
 
 /// What came of a binding.
-pub(super) struct Bound {
+pub(super) struct BindResult {
     pub(super) pod: Arc<PodInfo>,
     pub(super) node: String,
     pub(super) result: Result<(), Error>,
@@ -30,48 +30,48 @@ pub(super) struct Bound {
 pub(super) struct Binder {
     client: Client,
     recorder: Recorder,
-    answers: mpsc::Sender<Bound>,
+    results: mpsc::Sender<BindResult>,
     limit: usize,
-    under_way: usize,
+    in_flight: usize,
 }
 
 impl Binder {
     pub(super) fn new(
         client: Client,
         recorder: Recorder,
-        answers: mpsc::Sender<Bound>,
+        results: mpsc::Sender<BindResult>,
         limit: usize,
     ) -> Self {
         Self {
             client,
             recorder,
-            answers,
+            results,
             limit,
-            under_way: 0,
+            in_flight: 0,
         }
     }
 
     /// Whether another binding may be sent.
     pub(super) fn has_room(&self) -> bool {
-        self.under_way < self.limit
+        self.in_flight < self.limit
     }
 
     /// Bindings that have not been answered.
-    pub(super) fn under_way(&self) -> usize {
-        self.under_way
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
     }
 
     /// An answer was taken in.
-    pub(super) fn answered(&mut self) {
-        self.under_way -= 1;
+    pub(super) fn completed(&mut self) {
+        self.in_flight -= 1;
     }
 
     pub(super) fn bind(&mut self, pod: &Arc<PodInfo>, node: &str, added: Instant) {
-        self.under_way += 1;
-        let (client, recorder, answers) = (
+        self.in_flight += 1;
+        let (client, recorder, results) = (
             self.client.clone(),
             self.recorder.clone(),
-            self.answers.clone(),
+            self.results.clone(),
         );
         let (pod, node) = (Arc::clone(pod), node.to_owned());
         // One of thousands a second: no span of its own.
@@ -95,7 +95,7 @@ impl Binder {
                 }
                 Err(_) => {}
             }
-            let bound = Bound {
+            let bound = BindResult {
                 pod,
                 node,
                 result,
@@ -103,7 +103,7 @@ impl Binder {
                 took: begin.elapsed(),
             };
             // Nobody listens only when the process is stopping.
-            let _ = answers.send(bound).await;
+            let _ = results.send(bound).await;
         });
     }
 }

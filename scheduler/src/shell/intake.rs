@@ -66,7 +66,7 @@ fn strip_statuses(statuses: &mut Option<Vec<ContainerStatus>>, own: &BTreeMap<St
     all.retain(|status| {
         let has = status.resources.as_ref().map(|has| &has.requests);
         let asked = own.get(&status.name);
-        let differs = |amounts: &Option<Requests>| amounts.as_ref() != asked;
+        let differs = |list: &Option<Requests>| list.as_ref() != asked;
         has.is_some_and(differs) || differs(&status.allocated_resources)
     });
     for status in &mut *all {
@@ -94,14 +94,14 @@ fn strip_container(container: &mut Container) {
 }
 
 impl State {
-    pub(super) fn take_in(&mut self, event: Event) {
+    pub(super) fn handle_event(&mut self, event: Event) {
         match event {
             Event::Pod(change) => self.pod(change),
             Event::Node(change) => self.node(&change),
             Event::Namespace(change) => self.namespace(&change),
             Event::Budget(change) => self.budget(&change),
             Event::Service(change) => self.service(&change),
-            Event::Bound(_) | Event::Look | Event::Stop => {}
+            Event::BindResult(_) | Event::Look | Event::Stop => {}
         }
     }
 
@@ -117,7 +117,7 @@ impl State {
         if is_terminal(pod) {
             return self.pod_gone(&pod.metadata);
         }
-        let unchanged = old.is_some_and(|old| same_asks(old, pod));
+        let unchanged = old.is_some_and(|old| same_scheduling_inputs(old, pod));
         match node_of(pod) {
             Some(node) => {
                 let was_there = old.is_some_and(|old| node_of(old) == Some(node));
@@ -279,15 +279,15 @@ fn node_of(pod: &Pod) -> Option<&str> {
 }
 
 /// Whether its node says something of its size that its spec does not.
-fn is_sized(pod: &Pod) -> bool {
-    let says = |status: &PodStatus| {
+fn is_resizing(pod: &Pod) -> bool {
+    let has_statuses = |status: &PodStatus| {
         status.container_statuses.is_some() || status.init_container_statuses.is_some()
     };
-    pod.status.as_ref().is_some_and(says)
+    pod.status.as_ref().is_some_and(has_statuses)
 }
 
 /// Whether an update leaves alone all that decides placements.
-fn same_asks(old: &Pod, new: &Pod) -> bool {
+fn same_scheduling_inputs(old: &Pod, new: &Pod) -> bool {
     let nominated = |pod: &Pod| {
         pod.status
             .as_ref()
@@ -297,6 +297,6 @@ fn same_asks(old: &Pod, new: &Pod) -> bool {
         && old.metadata.labels == new.metadata.labels
         && old.metadata.deletion_timestamp.is_some() == new.metadata.deletion_timestamp.is_some()
         && nominated(old) == nominated(new)
-        && (!is_sized(old) && !is_sized(new) || pod_requests(old) == pod_requests(new))
+        && (!is_resizing(old) && !is_resizing(new) || pod_requests(old) == pod_requests(new))
         && is_terminal(old) == is_terminal(new)
 }

@@ -34,7 +34,7 @@ pub(super) struct Report {
     /// Who has to go for it.
     pub(super) victims: Vec<Arc<PodInfo>>,
     /// The condition says so already: only the event is repeated.
-    pub(super) told_before: bool,
+    pub(super) already_reported: bool,
 }
 
 enum Job {
@@ -109,10 +109,10 @@ impl Worker {
             }
             Job::NoFit(report) if self.is_late(&report.pod) => {
                 let pod = report.pod.full_name();
-                tracing::debug!(pod, "a report came too late");
+                tracing::debug!(pod, "dropped a stale status update");
             }
             Job::NoFit(report) => {
-                if !report.told_before {
+                if !report.already_reported {
                     self.patch(&report.pod, unschedulable(&report)).await;
                 }
                 let regarding = reference(&report.pod);
@@ -163,8 +163,8 @@ impl Worker {
     }
 
     fn is_late(&self, pod: &PodInfo) -> bool {
-        let held = self.pods.get(&pod.namespace, &pod.name);
-        has_moved_on(held.as_deref(), pod)
+        let cached = self.pods.get(&pod.namespace, &pod.name);
+        has_moved_on(cached.as_deref(), pod)
     }
 
     async fn patch(&self, pod: &PodInfo, patch: Value) {
@@ -182,14 +182,14 @@ impl Worker {
 }
 
 /// Reports wait in a queue: meanwhile the pod may have got a node, or have gone and come again.
-fn has_moved_on(held: Option<&Pod>, pod: &PodInfo) -> bool {
+fn has_moved_on(cached: Option<&Pod>, pod: &PodInfo) -> bool {
     // Nothing is held before the pod is seen, and after it has gone: the server knows then.
-    let Some(held) = held else { return false };
-    let node = held
+    let Some(cached) = cached else { return false };
+    let node = cached
         .spec
         .as_ref()
         .and_then(|spec| spec.node_name.as_deref());
-    held.metadata.uid.as_deref() != Some(pod.uid.as_str())
+    cached.metadata.uid.as_deref() != Some(pod.uid.as_str())
         || node.is_some_and(|node| !node.is_empty())
 }
 
@@ -237,13 +237,13 @@ mod tests {
     #[test]
     fn a_late_report_told_a_bound_pod_or_its_successor_that_it_fits_nowhere() {
         let info = Arc::new(PodInfo::read(&pod("u1", None)));
-        for (held, late) in [
+        for (cached, late) in [
             (None, false),
             (Some(pod("u1", None)), false),
             (Some(pod("u1", Some("n1"))), true),
             (Some(pod("u2", None)), true),
         ] {
-            assert_eq!(has_moved_on(held.as_ref(), &info), late);
+            assert_eq!(has_moved_on(cached.as_ref(), &info), late);
         }
         let mut report = Report {
             pod: Arc::clone(&info),
@@ -251,7 +251,7 @@ mod tests {
             nominated: None,
             gives_up: false,
             victims: Vec::new(),
-            told_before: false,
+            already_reported: false,
         };
         let patch = of_exactly(&info, unschedulable(&report));
         let condition = &patch["status"]["conditions"][0];

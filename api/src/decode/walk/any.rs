@@ -24,7 +24,7 @@ impl<'a> AnyVisitor<'a> {
     /// Tells of nothing.
     pub(in crate::decode) const SILENT: AnyVisitor<'static> = AnyVisitor { at: None };
 
-    pub(in crate::decode) fn telling(context: &'a Context) -> Self {
+    pub(in crate::decode) fn reporting_duplicates(context: &'a Context) -> Self {
         Self {
             at: Some((context, Path::ROOT)),
         }

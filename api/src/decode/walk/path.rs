@@ -30,7 +30,7 @@ impl fmt::Display for Fault {
 /// What the walk found besides the value. Serde's errors cannot carry it without losing the words.
 #[derive(Default)]
 pub(in crate::decode) struct Context {
-    found: RefCell<Found>,
+    found: RefCell<Findings>,
     /// Whether nulls and empty lists stay, because they say something.
     keeps_empty: bool,
     /// Whether the source is YAML, which Go reads by way of JSON that it writes itself.
@@ -38,14 +38,14 @@ pub(in crate::decode) struct Context {
 }
 
 #[derive(Default)]
-struct Found {
+struct Findings {
     failure: Option<String>,
     faults: Vec<Fault>,
 }
 
 impl Context {
     /// Of what a manager applies: a null is a wish too.
-    pub(in crate::decode) fn of_wishes() -> Self {
+    pub(in crate::decode) fn for_apply() -> Self {
         Self {
             keeps_empty: true,
             ..Self::of_yaml()

@@ -8,18 +8,18 @@ use super::scalar;
 use crate::schema::{Field, Shape, Type};
 
 /// Rounds the amounts of a `ResourceList` up to thousandths (`SetDefaults_ResourceList` of the core group).
-pub(super) fn round_amounts(ty: &Type, field: &Field, value: &mut Value) {
+pub(super) fn round_quantities(ty: &Type, field: &Field, value: &mut Value) {
     let is_list = matches!(&field.shape, Shape::Map(item) if **item == Shape::Quantity);
     if !is_list || !ty.name.starts_with("io.k8s.api.core.v1.") {
         return;
     }
-    for amount in value
+    for quantity in value
         .as_object_mut()
         .into_iter()
         .flat_map(serde_json::Map::values_mut)
     {
-        if let Value::String(text) = amount {
-            *text = scalar::resource_amount(text);
+        if let Value::String(text) = quantity {
+            *text = scalar::resource_quantity(text);
         }
     }
 }

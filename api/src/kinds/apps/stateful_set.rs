@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::workload::{validate_collisions, validate_counts};
-use crate::kinds::core::persistent_volume_claim::amount_warnings;
+use crate::kinds::core::persistent_volume_claim::quantity_warnings;
 use crate::kinds::core::pod;
 use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::strategy::Generation;
@@ -114,7 +114,7 @@ impl Strategy for StatefulSet {
         let mut found = pod::warnings(spec.at("template"), &Path::new("spec.template"));
         let path = Path::new("spec.volumeClaimTemplates");
         for (i, template) in spec.list("volumeClaimTemplates").iter().enumerate() {
-            found.extend(amount_warnings(template.at("spec"), &path.index(i)));
+            found.extend(quantity_warnings(template.at("spec"), &path.index(i)));
         }
         if spec.int("revisionHistoryLimit").is_some_and(|n| n < 0) {
             found.push(

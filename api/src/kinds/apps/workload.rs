@@ -170,8 +170,8 @@ pub(crate) fn percent(value: &Value) -> Option<i64> {
 /// Whether a count is zero, as a number or as a percentage. What is neither counts as nothing.
 pub(crate) fn is_zero(value: &Value) -> bool {
     let in_text = || value.as_str().and_then(|text| text.parse().ok());
-    let amount = percent(value).or_else(|| value.as_i64()).or_else(in_text);
-    amount.unwrap_or(0) == 0
+    let quantity = percent(value).or_else(|| value.as_i64()).or_else(in_text);
+    quantity.unwrap_or(0) == 0
 }
 
 /// What to tell whoever names a workload such that its pods' host names are no DNS labels.

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 pub use self::contents::organizations;
-use self::validate::{Through, validate};
+use self::validate::{WritePath, validate};
 use crate::field::FieldError;
 use crate::kinds::descriptor::{ALL_VERBS, GET_PATCH_UPDATE};
 use crate::kinds::strategy::{NameRule, keep_but_metadata, keep_system_metadata};
@@ -99,15 +99,15 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
-        validate(object, None, Through::Main, errors);
+        validate(object, None, WritePath::Main, errors);
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        validate(new, Some(old), Through::Main, errors);
+        validate(new, Some(old), WritePath::Main, errors);
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        validate(new, Some(old), Through::Status, errors);
+        validate(new, Some(old), WritePath::Status, errors);
     }
 
     fn prepare_for_subresource_update(&self, subresource: &str, new: &mut Value, old: &Value) {
@@ -136,7 +136,7 @@ impl Strategy for CertificateSigningRequest {
         let mut errors = Errors::new();
         object_meta::validate_update(new, old, &mut errors);
         if subresource == APPROVAL {
-            validate(new, Some(old), Through::Approval, &mut errors);
+            validate(new, Some(old), WritePath::Approval, &mut errors);
         }
         errors.finish()
     }

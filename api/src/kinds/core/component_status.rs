@@ -26,7 +26,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     columns: &[
         Column::NAME,
         Column::text("Status", "Whether the component is healthy."),
-        Column::text("Message", "What it answered."),
+        Column::text("Message", "The health check response."),
         Column::text("Error", "What was wrong."),
     ],
     strategy: &ComponentStatus,

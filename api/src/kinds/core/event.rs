@@ -35,7 +35,7 @@ pub(crate) const COLUMNS: &[Column] = &[
     Column::text("Object", "What it happened to."),
     Column::text("Subobject", "Which part of it.").wide(),
     Column::text("Source", "Who reported it.").wide(),
-    Column::text("Message", "What happened, in words."),
+    Column::text("Message", "A description of what happened."),
     Column::text("First Seen", "Time since it first happened.").wide(),
     Column::text("Count", "How often it happened.").wide(),
     Column {

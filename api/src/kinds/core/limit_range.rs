@@ -98,9 +98,9 @@ fn inherit(item: &mut Value, to: &str, from: &str) {
     if given.is_empty() {
         return;
     }
-    if let Some(held) = object_at(item, to).and_then(Value::as_object_mut) {
-        for (name, amount) in given {
-            held.entry(name).or_insert(amount);
+    if let Some(existing) = object_at(item, to).and_then(Value::as_object_mut) {
+        for (name, quantity) in given {
+            existing.entry(name).or_insert(quantity);
         }
     }
 }
@@ -154,11 +154,11 @@ fn validate_order(item: &Value, name: &str, path: &Path<'_>, errors: &mut Errors
                      high: (Option<Quantity>, &str),
                      map: &str,
                      shown: Option<Quantity>| {
-        if let (Some(low_amount), Some(high_amount), Some(shown)) = (low.0, high.0, shown)
-            && low_amount > high_amount
+        if let (Some(low_quantity), Some(high_amount), Some(shown)) = (low.0, high.0, shown)
+            && low_quantity > high_amount
         {
             let detail = format!(
-                "{} {low_amount} is greater than {} {high_amount}",
+                "{} {low_quantity} is greater than {} {high_amount}",
                 low.1, high.1
             );
             let at = path.child(map);

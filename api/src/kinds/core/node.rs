@@ -201,8 +201,8 @@ impl Strategy for Node {
         for list in ["capacity", "allocatable"] {
             let path = Path::new("status");
             let path = path.child(list);
-            for (name, amount) in new.at("status").entries(list) {
-                validate_quantity(name, amount, &path.child(name), errors);
+            for (name, quantity) in new.at("status").entries(list) {
+                validate_quantity(name, quantity, &path.child(name), errors);
             }
         }
         let path = Path::new("status.addresses");

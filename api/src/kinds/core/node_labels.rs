@@ -58,7 +58,7 @@ const SUCCESSORS: &[(&str, &str)] = &[
 /// What to say of a label that should not be used any more.
 pub(crate) fn deprecation(key: &str) -> Option<&'static str> {
     let found = DEPRECATED.iter().find(|(label, _)| *label == key);
-    found.map(|(_, word)| *word)
+    found.map(|(_, notice)| *notice)
 }
 
 /// The label that took the place of a beta one.
@@ -73,10 +73,10 @@ pub(crate) fn expression_warnings(holder: &Value, path: &Path<'_>) -> Vec<String
     let expressions = holder.list("matchExpressions").iter().enumerate();
     let warning = |(i, expression): (usize, &Value)| {
         let key = expression.text("key");
-        let word = deprecation(key)?;
+        let notice = deprecation(key)?;
         let at = at.index(i);
         let at = at.child("key").to_field_path();
-        Some(format!("{at}: {key} is {word}"))
+        Some(format!("{at}: {key} is {notice}"))
     };
     expressions.filter_map(warning).collect()
 }

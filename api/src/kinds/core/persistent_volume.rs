@@ -220,9 +220,9 @@ fn warnings(object: &Value) -> Vec<String> {
 }
 
 /// The storage of a capacity or a request, as rows show it.
-pub(super) fn size(amounts: &Value) -> String {
-    let amount = Quantity::from_json(amounts.at("storage")).unwrap_or(Quantity::ZERO);
-    amount.to_string()
+pub(super) fn size(quantities: &Value) -> String {
+    let quantity = Quantity::from_json(quantities.at("storage")).unwrap_or(Quantity::ZERO);
+    quantity.to_string()
 }
 
 /// The phase, or that the object is on its way out.

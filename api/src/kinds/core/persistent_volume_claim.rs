@@ -189,22 +189,22 @@ fn warnings(object: &Value) -> Vec<String> {
             "metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
         ));
     }
-    found.extend(amount_warnings(object.at("spec"), &Path::new("spec")));
+    found.extend(quantity_warnings(object.at("spec"), &Path::new("spec")));
     found
 }
 
 /// Warns of amounts with parts of bytes, in a claim or a template of claims.
-pub(crate) fn amount_warnings(spec: &Value, path: &Path<'_>) -> Vec<String> {
+pub(crate) fn quantity_warnings(spec: &Value, path: &Path<'_>) -> Vec<String> {
     let path = path.child("resources");
     let warning = |kind: &str| {
-        let amount = spec.at("resources").at(kind).at("storage");
-        let amount = Quantity::from_json(amount)
+        let quantity = spec.at("resources").at(kind).at("storage");
+        let quantity = Quantity::from_json(quantity)
             .ok()
-            .filter(|amount| !amount.is_integer())?;
+            .filter(|quantity| !quantity.is_integer())?;
         let at = path.child(kind);
         let at = at.key("storage").to_field_path();
         Some(format!(
-            "{at}: fractional byte value \"{amount}\" is invalid, must be an integer"
+            "{at}: fractional byte value \"{quantity}\" is invalid, must be an integer"
         ))
     };
     ["requests", "limits"]

@@ -19,7 +19,7 @@ use std::borrow::Cow;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-pub(crate) use defaults::canonical_amounts;
+pub(crate) use defaults::canonicalize_quantities;
 pub use defaults::{default_spec, default_template};
 pub use validate::validate_spec;
 pub(crate) use validate::{

@@ -105,7 +105,7 @@ impl Strategy for ResourceQuota {
     fn validate(&self, object: &Value, errors: &mut Errors) {
         let spec = object.at("spec");
         let path = Path::new("spec");
-        validate_amounts(spec, "hard", &path, errors);
+        validate_quantities(spec, "hard", &path, errors);
         validate_scopes(spec, &path, errors);
         validate_selector(spec, &path, errors);
     }
@@ -127,7 +127,7 @@ impl Strategy for ResourceQuota {
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
         let path = Path::new("status");
         for which in ["hard", "used"] {
-            validate_amounts(new.at("status"), which, &path, errors);
+            validate_quantities(new.at("status"), which, &path, errors);
         }
     }
 
@@ -156,7 +156,7 @@ impl Strategy for ResourceQuota {
     }
 }
 
-fn validate_amounts(holder: &Value, which: &str, path: &Path<'_>, errors: &mut Errors) {
+fn validate_quantities(holder: &Value, which: &str, path: &Path<'_>, errors: &mut Errors) {
     for (name, value) in holder.entries(which) {
         let at = path.child(which);
         let at = at.key(name);
@@ -168,12 +168,12 @@ fn validate_amounts(holder: &Value, which: &str, path: &Path<'_>, errors: &mut E
                 "must be a standard resource type or fully qualified",
             );
         }
-        let Ok(amount) = Quantity::from_json(value) else {
+        let Ok(quantity) = Quantity::from_json(value) else {
             continue;
         };
-        if amount.is_negative() {
+        if quantity.is_negative() {
             errors.invalid(&at, value, "must be greater than or equal to 0");
-        } else if (WHOLE.contains(&name) || name.starts_with("count/")) && !amount.is_integer() {
+        } else if (WHOLE.contains(&name) || name.starts_with("count/")) && !quantity.is_integer() {
             errors.invalid(&at, value, "must be an integer");
         }
     }
@@ -197,9 +197,9 @@ fn validate_scopes(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         if !SCOPES.contains(scope) {
             errors.invalid(&at, spec.at("scopes"), "unsupported scope");
         }
-        let speaks_of =
+        let applies_to =
             |name: &str| *scope != "BestEffort" || name == "pods" || name == "count/pods";
-        if spec.entries("hard").any(|(name, _)| !speaks_of(name)) {
+        if spec.entries("hard").any(|(name, _)| !applies_to(name)) {
             errors.invalid(
                 &at,
                 spec.at("scopes"),

@@ -83,7 +83,7 @@ pub(crate) fn validate_host_path(value: &Value, path: &Path<'_>, errors: &mut Er
         errors.required(&path.child("path"), "");
         return;
     }
-    no_back_steps(text, &path.child("path"), errors);
+    validate_no_backsteps(text, &path.child("path"), errors);
     let kind = value.text("type");
     if !HOST_PATH_TYPES.contains(&kind) {
         errors.not_supported(&path.child("type"), kind, HOST_PATH_TYPES);
@@ -91,7 +91,7 @@ pub(crate) fn validate_host_path(value: &Value, path: &Path<'_>, errors: &mut Er
 }
 
 /// Refuses paths that climb.
-pub(crate) fn no_back_steps(text: &str, path: &Path<'_>, errors: &mut Errors) {
+pub(crate) fn validate_no_backsteps(text: &str, path: &Path<'_>, errors: &mut Errors) {
     if text.split('/').any(|part| part == "..") {
         errors.invalid(path, text, "must not contain '..'");
     }
@@ -113,7 +113,7 @@ pub(crate) fn validate_plugin(key: &str, source: &Value, path: &Path<'_>, errors
             if directory.starts_with('/') {
                 errors.invalid(&at, directory, "must be a relative path");
             }
-            no_back_steps(directory, &at, errors);
+            validate_no_backsteps(directory, &at, errors);
         }
         "flocker" => flocker(source, path, errors),
         "quobyte" => quobyte(source, path, errors),

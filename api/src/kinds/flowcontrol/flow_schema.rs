@@ -33,7 +33,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
         Column::NAME,
         Column::text("PriorityLevel", "Level that its requests go through."),
         Column::text("MatchingPrecedence", "Lower numbers are tried first."),
-        Column::text("DistinguisherMethod", "What tells its flows apart."),
+        Column::text("DistinguisherMethod", "How its flows are distinguished."),
         Column::AGE,
         Column::text("MissingPL", "Whether the level does not exist."),
     ],

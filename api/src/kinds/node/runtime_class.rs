@@ -69,9 +69,9 @@ impl Strategy for RuntimeClass {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let selector = object.at("scheduling").entries("nodeSelector");
-        let words = selector.filter_map(|(key, _)| node_labels::deprecation(key));
-        let warning = |word: &str| format!("scheduling.nodeSelector: {word}");
-        words.map(warning).collect()
+        let notices = selector.filter_map(|(key, _)| node_labels::deprecation(key));
+        let warning = |notice: &str| format!("scheduling.nodeSelector: {notice}");
+        notices.map(warning).collect()
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {

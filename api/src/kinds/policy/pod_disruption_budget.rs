@@ -105,15 +105,15 @@ impl Strategy for PodDisruptionBudget {
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let meta = object.at("metadata");
         let spec = object.at("spec");
-        let amount = |key: &str| match spec.at(key) {
+        let quantity = |key: &str| match spec.at(key) {
             Value::String(percent) => percent.clone(),
             Value::Number(number) => number.to_string(),
             _ => "N/A".to_owned(),
         };
         vec![
             meta.text("name").into(),
-            amount("minAvailable").into(),
-            amount("maxUnavailable").into(),
+            quantity("minAvailable").into(),
+            quantity("maxUnavailable").into(),
             object
                 .at("status")
                 .int("disruptionsAllowed")

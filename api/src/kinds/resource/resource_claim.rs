@@ -97,19 +97,19 @@ impl Strategy for ResourceClaim {
 fn state(object: &Value) -> String {
     let deleted = object.at("metadata").has("deletionTimestamp");
     let status = object.at("status");
-    let mut words = Vec::new();
+    let mut states = Vec::new();
     if deleted {
-        words.push("deleted");
+        states.push("deleted");
     }
     if status.has("allocation") {
-        words.push("allocated");
+        states.push("allocated");
         if !status.is_empty_at("reservedFor") {
-            words.push("reserved");
+            states.push("reserved");
         }
     } else if !deleted {
-        words.push("pending");
+        states.push("pending");
     }
-    words.join(",")
+    states.join(",")
 }
 
 #[cfg(test)]

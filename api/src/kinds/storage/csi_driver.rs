@@ -25,7 +25,10 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     columns: &[
         Column::NAME,
         Column::boolean("AttachRequired", "Whether volumes are attached first."),
-        Column::boolean("PodInfoOnMount", "Whether it is told which pod mounts."),
+        Column::boolean(
+            "PodInfoOnMount",
+            "Whether it receives pod information on mount.",
+        ),
         Column::boolean("StorageCapacity", "Whether it publishes what it has left."),
         Column::text("TokenRequests", "Audiences of the tokens it gets."),
         Column::boolean("RequiresRepublish", "Whether it is called again and again."),

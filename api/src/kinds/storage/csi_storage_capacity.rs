@@ -68,8 +68,8 @@ impl Strategy for CsiStorageCapacity {
         let mut found = node_labels::expression_warnings(topology, &path);
         let at = path.child("matchLabels");
         for (key, _) in topology.entries("matchLabels") {
-            if let Some(word) = node_labels::deprecation(key) {
-                found.push(format!("{}: {word}", at.child(key).to_field_path()));
+            if let Some(notice) = node_labels::deprecation(key) {
+                found.push(format!("{}: {notice}", at.child(key).to_field_path()));
             }
         }
         found

@@ -101,9 +101,9 @@ impl Strategy for StorageClass {
             let at = path.index(i);
             let at = at.child("matchLabelExpressions");
             for (j, expression) in term.list("matchLabelExpressions").iter().enumerate() {
-                if let Some(word) = node_labels::deprecation(expression.text("key")) {
+                if let Some(notice) = node_labels::deprecation(expression.text("key")) {
                     let at = at.index(j);
-                    found.push(format!("{}: {word}", at.child("key").to_field_path()));
+                    found.push(format!("{}: {notice}", at.child("key").to_field_path()));
                 }
             }
         }

@@ -11,7 +11,7 @@ fn with_env(env: &Value) -> Value {
 }
 
 /// No more than variables of the container.
-fn wish(env: &Value) -> Value {
+fn config(env: &Value) -> Value {
     let containers = json!([{"name": "c", "env": env}]);
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default"},
@@ -48,7 +48,7 @@ fn items_of_one_key_are_owned_as_one_and_hinder_nobody() {
         "[name=\"B\"].value",
     ];
     assert_eq!(owned_env, expected);
-    let added = applied(&live, &wish(&json!([variable("C", "4")])), "two", false);
+    let added = applied(&live, &config(&json!([variable("C", "4")])), "two", false);
     let added = added.expect("nobody else speaks of C");
     let env = json!([
         variable("A", "1"),
@@ -62,7 +62,7 @@ fn items_of_one_key_are_owned_as_one_and_hinder_nobody() {
 #[test]
 fn who_applies_one_of_them_replaces_all_by_force_and_may_take_it_back() {
     let live = doubled();
-    let one = wish(&json!([variable("A", "9")]));
+    let one = config(&json!([variable("A", "9")]));
     let conflicts = applied(&live, &one, "two", false).expect_err("they are the maker's");
     let paths: Vec<&str> = conflicts.iter().map(|it| it.path.as_str()).collect();
     assert_eq!(paths, [format!("{ENV}[name=\"A\"]")]);
@@ -72,7 +72,7 @@ fn who_applies_one_of_them_replaces_all_by_force_and_may_take_it_back() {
         &json!([variable("A", "9"), variable("B", "3")])
     );
     // An item without its value was left.
-    let left = applied(&forced, &wish(&json!([])), "two", false).expect("nobody minds");
+    let left = applied(&forced, &config(&json!([])), "two", false).expect("nobody minds");
     assert_eq!(env_of(&left), &json!([variable("B", "3")]));
 }
 
@@ -97,7 +97,7 @@ fn an_update_to_one_or_to_several_of_a_key_takes_them() {
 
 #[test]
 fn what_is_applied_names_everything_once() {
-    let mut object = wish(&json!([variable("D", "1"), variable("D", "2")]));
+    let mut object = config(&json!([variable("D", "1"), variable("D", "2")]));
     object["metadata"]["finalizers"] = json!(["a/b", "c/d", "a/b"]);
     object["spec"]["template"]["spec"]["containers"][0]["ports"] = json!([
         {"containerPort": 80},

@@ -6,7 +6,7 @@
 use serde_json::{Map, Value};
 
 use super::{
-    Known, PATCH, Rule, SET_ELEMENT_ORDER, malformed, merge_maps, unknown_directive,
+    MapSchema, PATCH, Rule, SET_ELEMENT_ORDER, malformed, merge_maps, unknown_directive,
     without_directives,
 };
 use crate::patch::PatchError;
@@ -15,7 +15,7 @@ use crate::patch::PatchError;
 pub(super) fn apply_orders(
     target: &mut Map<String, Value>,
     patch: &mut Map<String, Value>,
-    known: Known,
+    known: MapSchema,
 ) -> Result<(), PatchError> {
     let orders: Vec<String> = patch
         .keys()

@@ -4,32 +4,32 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Amounts, one};
+use super::{Quantities, one};
 use crate::kinds::core::persistent_volume::class;
 use crate::kinds::value::Get;
 use crate::quantity::{Format, Quantity};
 use crate::selector::Operator;
 
 /// The storage asked for, in all and by class, and one claim of the class.
-pub(super) fn usage(claim: &Value) -> Amounts {
-    let mut amounts = Amounts::new();
+pub(super) fn usage(claim: &Value) -> Quantities {
+    let mut quantities = Quantities::new();
     let class = class(claim);
     let name = |what: &str| format!("{class}.storageclass.storage.k8s.io/{what}");
     if !class.is_empty() {
-        amounts.insert(name("persistentvolumeclaims"), one());
+        quantities.insert(name("persistentvolumeclaims"), one());
     }
     if let Some(storage) = storage(claim) {
-        amounts.insert("requests.storage".to_owned(), storage);
+        quantities.insert("requests.storage".to_owned(), storage);
         if !class.is_empty() {
-            amounts.insert(name("requests.storage"), storage);
+            quantities.insert(name("requests.storage"), storage);
         }
     }
-    amounts
+    quantities
 }
 
 /// What is asked for, or what was allocated already when that is more: a growing that failed is asked for less again.
 fn storage(claim: &Value) -> Option<Quantity> {
-    let of = |amounts: &Value| Quantity::from_json(amounts.at("storage")).ok();
+    let of = |quantities: &Value| Quantity::from_json(quantities.at("storage")).ok();
     let requested = of(claim.at("spec").at("resources").at("requests"))?;
     let allocated = of(claim.at("status").at("allocatedResources")).unwrap_or(requested);
     let storage = requested.max(allocated);

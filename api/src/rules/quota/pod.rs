@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{Amounts, one};
+use super::{Quantities, one};
 use crate::kinds::value::Get;
 use crate::rules::json;
 use crate::rules::qos::QosClass;
@@ -12,25 +12,25 @@ use crate::rules::resources::{Field, in_use};
 use crate::selector::Operator;
 
 /// What a pod that has not ended uses; nothing of one that has.
-pub(super) fn usage(pod: &Value) -> Amounts {
+pub(super) fn usage(pod: &Value) -> Quantities {
     if json::is_terminal(pod) {
-        return Amounts::new();
+        return Quantities::new();
     }
-    let mut amounts = Amounts::from([("pods".to_owned(), one())]);
+    let mut quantities = Quantities::from([("pods".to_owned(), one())]);
     let pod = json::pod_resources(pod);
-    for (name, amount) in in_use(&pod, Field::Requests) {
+    for (name, quantity) in in_use(&pod, Field::Requests) {
         if is_native(name) {
-            amounts.insert(name.to_owned(), amount);
+            quantities.insert(name.to_owned(), quantity);
         }
         // What is not Kubernetes' own can be asked for but not limited apart.
-        amounts.insert(format!("requests.{name}"), amount);
+        quantities.insert(format!("requests.{name}"), quantity);
     }
-    for (name, amount) in in_use(&pod, Field::Limits) {
+    for (name, quantity) in in_use(&pod, Field::Limits) {
         if is_native(name) && !name.starts_with("hugepages-") {
-            amounts.insert(format!("limits.{name}"), amount);
+            quantities.insert(format!("limits.{name}"), quantity);
         }
     }
-    amounts
+    quantities
 }
 
 fn is_native(name: &str) -> bool {

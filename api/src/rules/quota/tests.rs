@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::*;
 
-fn said(group: &str, resource: &str, object: &Value) -> String {
-    words(&usage(group, resource, object))
+fn usage_text(group: &str, resource: &str, object: &Value) -> String {
+    display(&usage(group, resource, object))
 }
 
 fn pod(requests: Value, limits: Value) -> Value {
@@ -19,12 +19,12 @@ fn pods_use_what_they_ask_for() {
         json!({"cpu": "1", "example.com/dongle": "2"}),
     );
     assert_eq!(
-        said("", "pods", &object),
+        usage_text("", "pods", &object),
         "count/pods=1,cpu=500m,limits.cpu=1,memory=1Gi,pods=1,requests.cpu=500m,requests.example.com/dongle=2,requests.memory=1Gi"
     );
     let mut ended = object;
     ended["status"] = json!({"phase": "Succeeded"});
-    assert_eq!(said("", "pods", &ended), "count/pods=1");
+    assert_eq!(usage_text("", "pods", &ended), "count/pods=1");
 }
 
 /// A node that has not let go yet, one that has not given yet, and one that never will.
@@ -66,22 +66,25 @@ fn the_hungriest_moment_of_a_start_counts() {
 #[test]
 fn other_kinds_are_counted() {
     assert_eq!(
-        said("apps", "replicasets", &json!({})),
+        usage_text("apps", "replicasets", &json!({})),
         "count/replicasets.apps=1"
     );
-    assert_eq!(said("", "secrets", &json!({})), "count/secrets=1,secrets=1");
+    assert_eq!(
+        usage_text("", "secrets", &json!({})),
+        "count/secrets=1,secrets=1"
+    );
     let service = |kind: &str| json!({"spec": {"type": kind, "ports": [{}, {}]}});
     assert_eq!(
-        said("", "services", &service("LoadBalancer")),
+        usage_text("", "services", &service("LoadBalancer")),
         "count/services=1,services=1,services.loadbalancers=1,services.nodeports=2"
     );
     assert_eq!(
-        said("", "services", &service("ClusterIP")),
+        usage_text("", "services", &service("ClusterIP")),
         "count/services=1,services=1,services.loadbalancers=0,services.nodeports=0"
     );
     let claim = json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1Gi"}}}});
     assert_eq!(
-        said("", "persistentvolumeclaims", &claim),
+        usage_text("", "persistentvolumeclaims", &claim),
         "count/persistentvolumeclaims=1,gold.storageclass.storage.k8s.io/persistentvolumeclaims=1,\
          gold.storageclass.storage.k8s.io/requests.storage=1Gi,persistentvolumeclaims=1,requests.storage=1Gi"
     );
@@ -107,10 +110,16 @@ fn scopes_choose_pods() {
         (class("Exists", json!([])), [false, false, true]),
         (class("DoesNotExist", json!([])), [true, true, false]),
     ] {
-        let found = [&best_effort, &burstable, &ending].map(|pod| takes_in(&spec, "", "pods", pod));
+        let found =
+            [&best_effort, &burstable, &ending].map(|pod| matches_scopes(&spec, "", "pods", pod));
         assert_eq!(found, expected, "{spec}");
     }
-    assert!(!takes_in(&scopes("BestEffort"), "", "secrets", &json!({})));
+    assert!(!matches_scopes(
+        &scopes("BestEffort"),
+        "",
+        "secrets",
+        &json!({})
+    ));
 }
 
 #[test]
@@ -161,8 +170,8 @@ fn a_scope_chooses_claims_by_the_class_of_their_attributes() {
         (scope("NotIn", json!(["fast"])), [true, false, true]),
         (json!({"scopes": ["BestEffort"]}), [false, false, false]),
     ] {
-        let found =
-            [&plain, &fast, &changing].map(|c| takes_in(&spec, "", "persistentvolumeclaims", c));
+        let found = [&plain, &fast, &changing]
+            .map(|c| matches_scopes(&spec, "", "persistentvolumeclaims", c));
         assert_eq!(found, expected, "{spec}");
     }
 }

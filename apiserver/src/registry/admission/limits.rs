@@ -20,7 +20,7 @@ fn ranges(registry: &Registry, review: &Review<'_>) -> Vec<Value> {
 /// Applies default requests and limits to a new or resized pod.
 pub(super) fn admit(registry: &Registry, review: &Review<'_>, pod: &mut Value) {
     for range in ranges(registry, review) {
-        limit_range::fill_in(&range, pod);
+        limit_range::apply_defaults(&range, pod);
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) fn validate(
         return Ok(());
     }
     for range in ranges(registry, review) {
-        let faults = limit_range::faults(&range, resource, new);
+        let faults = limit_range::violations(&range, resource, new);
         match &faults[..] {
             [] => {}
             [fault] => return Err(review.target.forbidden(fault)),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use corten_api::kinds::ResourceDescriptor;
-use corten_api::rules::quota::{self, Amounts};
+use corten_api::rules::quota::{self, Quantities};
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
@@ -102,10 +102,10 @@ fn charge_of(
     } = *review.target.descriptor;
     let name = quota["metadata"]["name"].as_str().unwrap_or_default();
     let forbidden = |why: String| review.target.forbidden(&why);
-    let hard = quota::amounts(&quota["status"]["hard"]);
-    let usage = |object: &Value| -> Amounts {
-        if !quota::takes_in(&quota["spec"], group, resource, object) {
-            return Amounts::new();
+    let hard = quota::quantities(&quota["status"]["hard"]);
+    let usage = |object: &Value| -> Quantities {
+        if !quota::matches_scopes(&quota["spec"], group, resource, object) {
+            return Quantities::new();
         }
         let all = quota::usage(group, resource, object).into_iter();
         all.filter(|(name, _)| hard.contains_key(name)).collect()
@@ -113,7 +113,7 @@ fn charge_of(
     let (after, before) = (usage(new), old.map(usage).unwrap_or_default());
     if group.is_empty()
         && resource == "pods"
-        && quota::takes_in(&quota["spec"], group, resource, new)
+        && quota::matches_scopes(&quota["spec"], group, resource, new)
     {
         let missing = quota::missing_in_pod(new, hard.keys());
         if !missing.is_empty() {
@@ -122,8 +122,8 @@ fn charge_of(
             )));
         }
     }
-    let used = quota::amounts(&quota["status"]["used"]);
-    let (mut requested, mut sums) = (Amounts::new(), used.clone());
+    let used = quota::quantities(&quota["status"]["used"]);
+    let (mut requested, mut sums) = (Quantities::new(), used.clone());
     let mut unknown = Vec::new();
     for (what, amount) in &after {
         let more = before
@@ -160,18 +160,18 @@ fn charge_of(
 
 /// Upstream's message for the exceeded resources; `None` if the request fits.
 fn exceeded_message(
-    requested: &Amounts,
-    sums: &Amounts,
-    used: &Amounts,
-    hard: &Amounts,
+    requested: &Quantities,
+    sums: &Quantities,
+    used: &Quantities,
+    hard: &Quantities,
 ) -> Option<String> {
     let exceeds = |what: &&String| sums.get(*what) > hard.get(*what);
     let over: Vec<&String> = requested.keys().filter(exceeds).collect();
-    let of = |amounts: &Amounts| {
+    let of = |amounts: &Quantities| {
         let held = over
             .iter()
             .filter_map(|what| Some(((*what).clone(), *amounts.get(*what)?)));
-        quota::words(&held.collect())
+        quota::display(&held.collect())
     };
     (!over.is_empty()).then(|| {
         format!(

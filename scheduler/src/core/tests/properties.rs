@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::context::Context;
-use crate::core::groups::{Kind, held_kinds};
+use crate::core::groups::{Kind, declared_kinds};
 use crate::core::place::fits;
 
 #[derive(Clone, Debug)]
@@ -139,16 +139,16 @@ fn check_groups(cluster: &mut Cluster, kinds: &[Kind]) {
     }
     let mut expected: HashMap<Kind, u32> = HashMap::new();
     for pod in cluster.nodes.iter().flat_map(|node| node.pods.values()) {
-        for kind in held_kinds(pod) {
+        for kind in declared_kinds(pod) {
             *expected.entry(kind).or_default() += 1;
         }
     }
-    let held: HashMap<Kind, u32> = cluster
+    let declared: HashMap<Kind, u32> = cluster
         .groups
-        .held()
+        .declared()
         .map(|(kind, per_node)| (kind.clone(), per_node.iter().sum()))
         .collect();
-    assert_eq!(held, expected);
+    assert_eq!(declared, expected);
 }
 
 fn kinds_of(pod: &PodInfo) -> Vec<Kind> {

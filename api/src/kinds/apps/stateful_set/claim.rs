@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use crate::kinds::core::pod::canonical_amounts;
+use crate::kinds::core::pod::canonicalize_quantities;
 use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::value::{Get, default_to, object_at, set};
 use crate::kinds::{Errors, Path, names};
@@ -26,14 +26,14 @@ pub(super) fn default(template: &mut Value) {
     if let Some(spec) = object_at(template, "spec") {
         default_to(spec, "volumeMode", "Filesystem");
         if let Some(resources) = object_at(spec, "resources") {
-            canonical_amounts(resources, "limits");
-            canonical_amounts(resources, "requests");
+            canonicalize_quantities(resources, "limits");
+            canonicalize_quantities(resources, "requests");
         }
     }
     if let Some(status) = object_at(template, "status") {
         default_to(status, "phase", "Pending");
-        canonical_amounts(status, "capacity");
-        canonical_amounts(status, "allocatedResources");
+        canonicalize_quantities(status, "capacity");
+        canonicalize_quantities(status, "allocatedResources");
     }
 }
 
@@ -45,10 +45,10 @@ pub(super) fn validate(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     let at = resources.key("storage");
     match spec.at("resources").at("requests").opt("storage") {
         None => errors.required(&at, ""),
-        Some(amount) => match Quantity::from_json(amount) {
-            Err(error) => errors.invalid(&at, amount, error.to_string()),
-            Ok(amount) if amount.is_zero() || amount.is_negative() => {
-                errors.invalid(&at, amount.to_string(), "must be greater than zero");
+        Some(quantity) => match Quantity::from_json(quantity) {
+            Err(error) => errors.invalid(&at, quantity, error.to_string()),
+            Ok(quantity) if quantity.is_zero() || quantity.is_negative() => {
+                errors.invalid(&at, quantity.to_string(), "must be greater than zero");
             }
             Ok(_) => {}
         },

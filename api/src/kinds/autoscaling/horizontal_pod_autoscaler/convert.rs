@@ -4,11 +4,11 @@
 //! Invariant: an annotation that cannot be read is as good as none, and one that was read never stays in the newer form.
 //! What upstream loses on the way (the order of metrics, a second CPU target) is lost here too.
 
-mod amounts;
+mod metrics;
 
 use serde_json::{Map, Value, json};
 
-use self::amounts::{METRICS, STATUSES, from_v1, into_v1};
+use self::metrics::{METRICS, STATUSES, from_v1, into_v1};
 use super::{DEFAULT_CPU_PERCENT, DESCRIPTOR as V2, cpu_utilization, v1};
 use crate::decode::{self, FieldValidation};
 use crate::kinds::ResourceDescriptor;

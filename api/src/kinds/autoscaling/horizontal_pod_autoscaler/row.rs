@@ -52,10 +52,10 @@ fn metric(spec: &Value, status: &Value) -> String {
         "External" => outside(spec.at("external"), status.opt("external")),
         "Object" => outside(spec.at("object"), status.opt("object")),
         "Pods" => {
-            let wanted = amount(spec.at("pods").at("target").at("averageValue"));
+            let wanted = quantity_text(spec.at("pods").at("target").at("averageValue"));
             let current = status.opt("pods").map_or_else(
                 || UNKNOWN.to_owned(),
-                |pods| amount(pods.at("current").at("averageValue")),
+                |pods| quantity_text(pods.at("current").at("averageValue")),
             );
             format!("{current}/{wanted}")
         }
@@ -74,23 +74,23 @@ fn outside(source: &Value, status: Option<&Value>) -> String {
     let current = status.map(|status| status.at("current"));
     if let Some(wanted) = target.opt("averageValue") {
         let current = current.and_then(|current| current.opt("averageValue"));
-        let current = current.map_or_else(|| UNKNOWN.to_owned(), amount);
-        return format!("{current}/{} (avg)", amount(wanted));
+        let current = current.map_or_else(|| UNKNOWN.to_owned(), quantity_text);
+        return format!("{current}/{} (avg)", quantity_text(wanted));
     }
-    let current = current.map(|current| amount(current.at("value")));
+    let current = current.map(|current| quantity_text(current.at("value")));
     let current = current.unwrap_or_else(|| UNKNOWN.to_owned());
-    format!("{current}/{}", amount(target.at("value")))
+    format!("{current}/{}", quantity_text(target.at("value")))
 }
 
 fn resource(source: &Value, status: Option<&Value>) -> String {
     let (name, target) = (source.text("name"), source.at("target"));
     let current = status.map(|status| status.at("current"));
     if let Some(wanted) = target.opt("averageValue") {
-        let current = current.map(|current| amount(current.at("averageValue")));
+        let current = current.map(|current| quantity_text(current.at("averageValue")));
         let current = current.unwrap_or_else(|| UNKNOWN.to_owned());
-        return format!("{name}: {current}/{}", amount(wanted));
+        return format!("{name}: {current}/{}", quantity_text(wanted));
     }
-    let percent = |amounts: &Value| Some(format!("{}%", amounts.int("averageUtilization")?));
+    let percent = |quantities: &Value| Some(format!("{}%", quantities.int("averageUtilization")?));
     let current = current.and_then(percent);
     let current = current.unwrap_or_else(|| UNKNOWN.to_owned());
     let wanted = percent(target).unwrap_or_else(|| "<auto>".to_owned());
@@ -98,7 +98,7 @@ fn resource(source: &Value, status: Option<&Value>) -> String {
 }
 
 /// A quantity as it stands there: the decoder has made it canonical.
-fn amount(quantity: &Value) -> String {
+fn quantity_text(quantity: &Value) -> String {
     match quantity {
         Value::String(text) => text.clone(),
         Value::Number(number) => number.to_string(),

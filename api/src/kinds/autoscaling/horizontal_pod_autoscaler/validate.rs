@@ -229,7 +229,7 @@ fn validate_source(
     let target = source.at("target");
     let at = path.child("target");
     validate_target(target, &at, errors);
-    require_amount(kind, target, &at, errors);
+    require_quantity(kind, target, &at, errors);
 }
 
 fn container(source: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -256,12 +256,13 @@ fn validate_target(target: &Value, path: &Path<'_>, errors: &mut Errors) {
         errors.invalid(&at, kind, detail);
     }
     for key in ["value", "averageValue"] {
-        let Some(amount) = target.opt(key) else {
+        let Some(quantity) = target.opt(key) else {
             continue;
         };
-        let positive = Quantity::from_json(amount).is_ok_and(|amount| amount > Quantity::ZERO);
+        let positive =
+            Quantity::from_json(quantity).is_ok_and(|quantity| quantity > Quantity::ZERO);
         if !positive {
-            errors.invalid(&path.child(key), amount, "must be positive");
+            errors.invalid(&path.child(key), quantity, "must be positive");
         }
     }
     if let Some(percent) = target.int("averageUtilization").filter(|p| *p < 1) {
@@ -271,7 +272,7 @@ fn validate_target(target: &Value, path: &Path<'_>, errors: &mut Errors) {
 }
 
 /// Each kind of source knows which amounts it can be held against.
-fn require_amount(kind: &str, target: &Value, path: &Path<'_>, errors: &mut Errors) {
+fn require_quantity(kind: &str, target: &Value, path: &Path<'_>, errors: &mut Errors) {
     let (value, average) = (target.has("value"), target.has("averageValue"));
     let utilization = target.has("averageUtilization");
     let average_path = path.child("averageValue");
@@ -343,9 +344,9 @@ fn validate_policy(policy: &Value, path: &Path<'_>, errors: &mut Errors) {
         errors.not_supported(&path.child("type"), kind, &["Percent", "Pods"]);
     }
     for key in ["value", "periodSeconds"] {
-        let amount = policy.int(key).unwrap_or(0);
-        if amount <= 0 {
-            errors.invalid(&path.child(key), amount, "must be greater than zero");
+        let quantity = policy.int(key).unwrap_or(0);
+        if quantity <= 0 {
+            errors.invalid(&path.child(key), quantity, "must be greater than zero");
         }
     }
     if let Some(period) = policy

@@ -47,7 +47,7 @@ const USAGES: &[&str] = &[
 
 /// The path of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Through {
+pub(super) enum WritePath {
     /// The object itself.
     Main,
     /// The signer's.
@@ -57,7 +57,7 @@ pub(super) enum Through {
 }
 
 /// Checks a new object, or an update of `old`. What is wrong in `old` already is borne.
-pub(super) fn validate(new: &Value, old: Option<&Value>, through: Through, errors: &mut Errors) {
+pub(super) fn validate(new: &Value, old: Option<&Value>, through: WritePath, errors: &mut Errors) {
     validate_spec(new.at("spec"), old.map(|old| old.at("spec")), errors);
     let (status, old_status) = (new.at("status"), old.map(|old| old.at("status")));
     validate_conditions(status, old_status, errors);
@@ -75,7 +75,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>, through: Through, error
     };
     validate_condition_changes(status, old, through, errors);
     if certificate != old.text("certificate") {
-        if through != Through::Status {
+        if through != WritePath::Status {
             errors.forbidden(&path, "updates may not set certificate content");
         } else if !old.is_empty_at("certificate") {
             errors.forbidden(&path, "updates may not modify existing certificate content");
@@ -214,7 +214,7 @@ fn types(status: &Value) -> Vec<&str> {
     conditions.map(|condition| condition.text("type")).collect()
 }
 
-fn validate_condition_changes(new: &Value, old: &Value, through: Through, errors: &mut Errors) {
+fn validate_condition_changes(new: &Value, old: &Value, through: WritePath, errors: &mut Errors) {
     let path = Path::new("status.conditions");
     let of_type = |status: &Value, kind: &str| -> Vec<Value> {
         let conditions = status.list("conditions").iter();
@@ -227,7 +227,7 @@ fn validate_condition_changes(new: &Value, old: &Value, through: Through, errors
             errors.forbidden(&path, detail);
         }
     }
-    if through == Through::Approval {
+    if through == WritePath::Approval {
         return;
     }
     for kind in DECISIONS {

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use crate::kinds::core::volume_source::{
-    no_back_steps, validate_host_path, validate_iscsi, validate_plugin,
+    validate_host_path, validate_iscsi, validate_no_backsteps, validate_plugin,
 };
 use crate::kinds::storage::validate_driver_name;
 use crate::kinds::value::Get;
@@ -70,7 +70,7 @@ fn one_source(key: &str, source: &Value, name: &str, path: &Path<'_>, errors: &m
     match key {
         "hostPath" => validate_host_path(source, path, errors),
         "local" if source.is_empty_at("path") => errors.required(&path.child("path"), ""),
-        "local" => no_back_steps(source.text("path"), &path.child("path"), errors),
+        "local" => validate_no_backsteps(source.text("path"), &path.child("path"), errors),
         "nfs" if !source.text("path").starts_with('/') => {
             let detail = "must be an absolute path";
             errors.invalid(&path.child("path"), source.text("path"), detail);

@@ -120,14 +120,14 @@ fn capacity(capacity: &Value, path: &Path<'_>, errors: &mut Errors) {
             ["storage"],
         ));
     }
-    for (name, amount) in capacity.as_object().into_iter().flatten() {
+    for (name, quantity) in capacity.as_object().into_iter().flatten() {
         let at = path.key(name);
-        let amount = Quantity::from_json(amount).unwrap_or(Quantity::ZERO);
-        if amount.is_negative() {
-            errors.invalid(&at, amount.value(), "must be a valid resource quantity");
+        let quantity = Quantity::from_json(quantity).unwrap_or(Quantity::ZERO);
+        if quantity.is_negative() {
+            errors.invalid(&at, quantity.value(), "must be a valid resource quantity");
         }
-        if amount <= Quantity::ZERO {
-            errors.invalid(&at, amount.to_string(), "must be greater than zero");
+        if quantity <= Quantity::ZERO {
+            errors.invalid(&at, quantity.to_string(), "must be greater than zero");
         }
     }
 }

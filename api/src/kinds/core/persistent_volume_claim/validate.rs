@@ -46,10 +46,10 @@ pub(crate) fn validate_spec(spec: &Value, old: &Value, path: &Path<'_>, errors: 
     let at = resources.key("storage");
     match spec.at("resources").at("requests").opt("storage") {
         None => errors.required(&at, ""),
-        Some(amount) => {
-            let amount = Quantity::from_json(amount).unwrap_or(Quantity::ZERO);
-            if amount <= Quantity::ZERO {
-                errors.invalid(&at, amount.to_string(), "must be greater than zero");
+        Some(quantity) => {
+            let quantity = Quantity::from_json(quantity).unwrap_or(Quantity::ZERO);
+            if quantity <= Quantity::ZERO {
+                errors.invalid(&at, quantity.to_string(), "must be greater than zero");
             }
         }
     }
@@ -178,11 +178,11 @@ fn mask_class(masked: &mut Value, new: &Value, old: &Value, errors: &mut Errors)
 
 /// A claim may ask for less again, but not for what it has already or less.
 fn shrinking(spec: &Value, old: &Value, errors: &mut Errors) {
-    let amount =
+    let quantity =
         |holder: &Value| Quantity::from_json(holder.at("storage")).unwrap_or(Quantity::ZERO);
-    let size = amount(spec.at("resources").at("requests"));
-    let before = amount(old.at("spec").at("resources").at("requests"));
-    let capacity = amount(old.at("status").at("capacity"));
+    let size = quantity(spec.at("resources").at("requests"));
+    let before = quantity(old.at("spec").at("resources").at("requests"));
+    let capacity = quantity(old.at("status").at("capacity"));
     if size < before && size <= capacity {
         let path = Path::new("spec.resources.requests.storage");
         errors.forbidden(&path, "field can not be less than status.capacity");
@@ -213,8 +213,8 @@ fn attributes_class(spec: &Value, old: &Value, errors: &mut Errors) {
 pub(super) fn validate_status(status: &Value, errors: &mut Errors) {
     let path = Path::new("status");
     let at = path.child("capacity");
-    for (name, amount) in status.entries("capacity") {
-        not_below_zero(amount, &at.key(name), errors);
+    for (name, quantity) in status.entries("capacity") {
+        not_below_zero(quantity, &at.key(name), errors);
     }
     let at = path.child("allocatedResourceStatuses");
     for (name, state) in status.entries("allocatedResourceStatuses") {
@@ -224,18 +224,18 @@ pub(super) fn validate_status(status: &Value, errors: &mut Errors) {
         }
     }
     let at = path.child("allocatedResources");
-    for (name, amount) in status.entries("allocatedResources") {
+    for (name, quantity) in status.entries("allocatedResources") {
         if resource_key(name, &at, errors) {
-            not_below_zero(amount, &at.key(name), errors);
+            not_below_zero(quantity, &at.key(name), errors);
         }
     }
 }
 
-fn not_below_zero(amount: &Value, path: &Path<'_>, errors: &mut Errors) {
-    if let Ok(amount) = Quantity::from_json(amount)
-        && amount.is_negative()
+fn not_below_zero(quantity: &Value, path: &Path<'_>, errors: &mut Errors) {
+    if let Ok(quantity) = Quantity::from_json(quantity)
+        && quantity.is_negative()
     {
-        errors.invalid(path, amount.value(), "must be a valid resource quantity");
+        errors.invalid(path, quantity.value(), "must be a valid resource quantity");
     }
 }
 

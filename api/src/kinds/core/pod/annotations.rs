@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::kinds::core::volume_source::no_back_steps;
+use crate::kinds::core::volume_source::validate_no_backsteps;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path};
 
@@ -46,7 +46,7 @@ fn seccomp(profile: &str, path: &Path<'_>, errors: &mut Errors) {
         Some(place) if place.starts_with('/') => {
             errors.invalid(path, place, "must be a relative path");
         }
-        Some(place) => no_back_steps(place, path, errors),
+        Some(place) => validate_no_backsteps(place, path, errors),
         None if matches!(profile, "runtime/default" | "docker/default" | "unconfined") => {}
         None => errors.invalid(path, profile, "must be a valid seccomp profile"),
     }
@@ -70,7 +70,7 @@ fn app_armor(pod: &Value, container: &str, profile: &str, path: &Path<'_>, error
 pub(super) fn validate_change(new: &Value, old: &Value, errors: &mut Errors) {
     let of = |pod: &Value| pod.at("metadata").at("annotations").clone();
     let (new_ones, old_ones) = (of(new), of(old));
-    let mut tell = |key: &str, what: &str| {
+    let mut forbid = |key: &str, what: &str| {
         let whose = match key {
             MIRROR => "mirror pod annotation",
             key if key.starts_with(APP_ARMOR) => "AppArmor annotations",
@@ -80,12 +80,12 @@ pub(super) fn validate_change(new: &Value, old: &Value, errors: &mut Errors) {
     };
     for (key, value) in old_ones.as_object().into_iter().flatten() {
         if new_ones.at(key) != value {
-            tell(key, "remove or update");
+            forbid(key, "remove or update");
         }
     }
     for (key, _) in new_ones.as_object().into_iter().flatten() {
         if !old_ones.has(key) {
-            tell(key, "add");
+            forbid(key, "add");
         }
     }
     validate(new, errors);

@@ -46,7 +46,7 @@ pub fn default_spec(spec: &mut Value) {
     }
     object_at(spec, "securityContext");
     default_to(spec, "schedulerName", "default-scheduler");
-    canonical_amounts(spec, "overhead");
+    canonicalize_quantities(spec, "overhead");
 }
 
 /// Defaults that only pods get, not templates: requests from limits, host ports, and service links.
@@ -132,8 +132,8 @@ fn default_container(container: &mut Value) {
         }
     }
     if let Some(resources) = object_at(container, "resources") {
-        canonical_amounts(resources, "limits");
-        canonical_amounts(resources, "requests");
+        canonicalize_quantities(resources, "limits");
+        canonicalize_quantities(resources, "requests");
     }
     default_to(container, "terminationMessagePath", "/dev/termination-log");
     default_to(container, "terminationMessagePolicy", "File");
@@ -210,22 +210,22 @@ fn requests_from_limits(resources: &mut Value, which: impl Fn(&str) -> bool) {
     }
     let limits = resources.at("limits").clone();
     if let Some(requests) = object_at(resources, "requests") {
-        for (name, amount) in limits.as_object().into_iter().flatten() {
+        for (name, raw) in limits.as_object().into_iter().flatten() {
             if which(name) && !requests.has(name) {
-                set(requests, name, amount.clone());
+                set(requests, name, raw.clone());
             }
         }
     }
 }
 
 /// Writes amounts in their canonical form, as every read shows them; malformed ones are left for validation.
-pub(crate) fn canonical_amounts(object: &mut Value, key: &str) {
+pub(crate) fn canonicalize_quantities(object: &mut Value, key: &str) {
     let Some(map) = object.get_mut(key).and_then(Value::as_object_mut) else {
         return;
     };
-    for amount in map.values_mut() {
-        if let Ok(quantity) = Quantity::from_json(amount) {
-            *amount = Value::from(quantity.to_string());
+    for raw in map.values_mut() {
+        if let Ok(quantity) = Quantity::from_json(raw) {
+            *raw = Value::from(quantity.to_string());
         }
     }
 }

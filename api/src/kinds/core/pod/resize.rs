@@ -183,9 +183,9 @@ fn masked(new: &Value, old: &Value) -> Value {
     for key in ["requests", "limits"] {
         let before = old.at("resources").at(key);
         let resources = object_at(&mut masked, "resources");
-        if let Some(amounts) = resources.and_then(|resources| object_at(resources, key)) {
+        if let Some(quantities) = resources.and_then(|resources| object_at(resources, key)) {
             for name in RESIZABLE {
-                keep(amounts, before, name);
+                keep(quantities, before, name);
             }
         }
     }

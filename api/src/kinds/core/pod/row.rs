@@ -66,8 +66,8 @@ pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
     }
     if !initializing || condition(status, "Initialized") {
         restarts = init.sidecar_restarts;
-        let (word, running) = containers(status, &mut restarts, &mut ready);
-        reason = word.unwrap_or(reason);
+        let (summary, running) = containers(status, &mut restarts, &mut ready);
+        reason = summary.unwrap_or(reason);
         // Some have ended well, but others are at work.
         if reason == "Completed" && running {
             reason = if is_ready(pod) { "Running" } else { "NotReady" }.to_owned();
@@ -183,22 +183,22 @@ fn containers(
     restarts: &mut Restarts,
     ready: &mut usize,
 ) -> (Option<String>, bool) {
-    let mut word = None;
+    let mut summary = None;
     let mut running = false;
     for container in status.list("containerStatuses").iter().rev() {
         restarts.add(container);
         let state = container.at("state");
         let waiting = state.at("waiting").text("reason");
         if !waiting.is_empty() {
-            word = Some(waiting.to_owned());
+            summary = Some(waiting.to_owned());
         } else if let Some(terminated) = state.opt("terminated") {
-            word = Some(ended(terminated));
+            summary = Some(ended(terminated));
         } else if container.flag("ready") && state.has("running") {
             running = true;
             *ready += 1;
         }
     }
-    (word, running)
+    (summary, running)
 }
 
 fn ended(terminated: &Value) -> String {
@@ -346,10 +346,10 @@ mod tests {
             json!({"metadata": {"name": "p", "deletionTimestamp": "2024-01-01T00:00:00Z"},
                    "status": {"phase": phase, "reason": reason}})
         };
-        let word = |pod: Value| row(&pod, Timestamp::UNIX_EPOCH)[2].clone();
-        assert_eq!(word(pod("Running", "")), "Terminating");
-        assert_eq!(word(pod("Running", "NodeLost")), "Unknown");
-        assert_eq!(word(pod("Succeeded", "")), "Succeeded");
+        let summary = |pod: Value| row(&pod, Timestamp::UNIX_EPOCH)[2].clone();
+        assert_eq!(summary(pod("Running", "")), "Terminating");
+        assert_eq!(summary(pod("Running", "NodeLost")), "Unknown");
+        assert_eq!(summary(pod("Succeeded", "")), "Succeeded");
     }
 
     #[test]

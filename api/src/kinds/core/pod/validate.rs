@@ -81,7 +81,7 @@ pub fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         );
     }
     resources::overhead(spec, path, errors);
-    resources::whole(spec, path, errors);
+    resources::pod_level(spec, path, errors);
     let claims = path.child("resourceClaims");
     resources::pod_claims(spec.list("resourceClaims"), &claims, errors);
     system::system(spec, path, errors);

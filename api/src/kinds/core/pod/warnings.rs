@@ -31,10 +31,10 @@ const ANNOTATIONS: [(&str, &str); 3] = [
 
 /// Warnings that belong to fields.
 #[derive(Default)]
-struct Found(Vec<String>);
+struct Warnings(Vec<String>);
 
-impl Found {
-    fn say(&mut self, path: &Path<'_>, what: &str) {
+impl Warnings {
+    fn warn(&mut self, path: &Path<'_>, what: &str) {
         self.0.push(format!("{}: {what}", path.to_field_path()));
     }
 
@@ -44,19 +44,20 @@ impl Found {
             let name = item.text(key);
             if items[..i].iter().any(|other| other.text(key) == name) {
                 let what = format!("duplicate {key} {}", quote(name));
-                self.say(&path.index(i).child(key), &what);
+                self.warn(&path.index(i).child(key), &what);
             }
         }
     }
 
     /// Of an amount of bytes with a fraction.
-    fn fraction(&mut self, amounts: &Value, path: &Path<'_>) {
+    fn fraction(&mut self, quantities: &Value, path: &Path<'_>) {
         for name in ["memory", "ephemeral-storage"] {
-            let amount = amounts.at(name);
-            if !amount.is_null() && !Quantity::from_json(amount).is_ok_and(Quantity::is_integer) {
-                let shown = quote(amount.as_str().unwrap_or(""));
+            let quantity = quantities.at(name);
+            if !quantity.is_null() && !Quantity::from_json(quantity).is_ok_and(Quantity::is_integer)
+            {
+                let shown = quote(quantity.as_str().unwrap_or(""));
                 let what = format!("fractional byte value {shown} is invalid, must be an integer");
-                self.say(&path.key(name), &what);
+                self.warn(&path.key(name), &what);
             }
         }
     }
@@ -65,13 +66,13 @@ impl Found {
 /// Warnings about a pod, which is at the root, or about a template.
 pub fn warnings(pod: &Value, path: &Path<'_>) -> Vec<String> {
     let (spec, at) = (pod.at("spec"), path.child("spec"));
-    let mut found = Found::default();
+    let mut found = Warnings::default();
     node_labels(spec, &at, &mut found);
     let annotations = path.child("metadata");
     let annotations = annotations.child("annotations");
     for (key, what) in ANNOTATIONS {
         if !pod.at("metadata").at("annotations").at(key).is_null() {
-            found.say(&annotations.key(key), what);
+            found.warn(&annotations.key(key), what);
         }
     }
     volumes::warnings(spec, &at, &mut found);
@@ -80,14 +81,14 @@ pub fn warnings(pod: &Value, path: &Path<'_>) -> Vec<String> {
     found.repeated(spec.list("imagePullSecrets"), "name", &secrets);
     for (i, secret) in spec.list("imagePullSecrets").iter().enumerate() {
         if secret.is_empty_at("name") {
-            found.say(&secrets.index(i).child("name"), "invalid empty name \"\"");
+            found.warn(&secrets.index(i).child("name"), "invalid empty name \"\"");
         }
     }
     found.fraction(spec.at("overhead"), &at.child("overhead"));
     containers::warnings(pod, path, &mut found);
     let grace = spec.int("terminationGracePeriodSeconds");
     if grace.is_some_and(|seconds| seconds < 0) {
-        found.say(
+        found.warn(
             &at.child("terminationGracePeriodSeconds"),
             "must be >= 0; negative values are invalid and will be treated as 1",
         );
@@ -111,11 +112,11 @@ pub(super) fn of_name(pod: &Value) -> Option<String> {
 }
 
 /// Labels of nodes that are out of use, wherever they choose nodes.
-fn node_labels(spec: &Value, path: &Path<'_>, found: &mut Found) {
+fn node_labels(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     let selector = path.child("nodeSelector");
     for (key, _) in spec.entries("nodeSelector") {
-        if let Some(word) = node_labels::deprecation(key) {
-            found.say(&selector.key(key), word);
+        if let Some(notice) = node_labels::deprecation(key) {
+            found.warn(&selector.key(key), notice);
         }
     }
     let affinity = spec.at("affinity").at("nodeAffinity");
@@ -125,36 +126,36 @@ fn node_labels(spec: &Value, path: &Path<'_>, found: &mut Found) {
     let place = at.child(required);
     let place = place.child("nodeSelectorTerms");
     for (i, term) in terms.iter().enumerate() {
-        let told = node_labels::expression_warnings(term, &place.index(i));
-        found.0.extend(told);
+        let messages = node_labels::expression_warnings(term, &place.index(i));
+        found.0.extend(messages);
     }
     let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
     let place = at.child(preferred);
     for (i, term) in affinity.list(preferred).iter().enumerate() {
         let place = place.index(i);
-        let told =
+        let messages =
             node_labels::expression_warnings(term.at("preference"), &place.child("preference"));
-        found.0.extend(told);
+        found.0.extend(messages);
     }
     let at = path.child("topologySpreadConstraints");
     for (i, constraint) in spec.list("topologySpreadConstraints").iter().enumerate() {
         let (at, key) = (at.index(i), constraint.text("topologyKey"));
-        if let Some(word) = node_labels::deprecation(key) {
-            found.say(&at.child("topologyKey"), &format!("{key} is {word}"));
+        if let Some(notice) = node_labels::deprecation(key) {
+            found.warn(&at.child("topologyKey"), &format!("{key} is {notice}"));
         }
         no_selector(constraint, &at, found);
     }
 }
 
-fn no_selector(holder: &Value, path: &Path<'_>, found: &mut Found) {
+fn no_selector(holder: &Value, path: &Path<'_>, found: &mut Warnings) {
     if holder.at("labelSelector").is_null() {
         let what = "a null labelSelector results in matching no pod";
-        found.say(&path.child("labelSelector"), what);
+        found.warn(&path.child("labelSelector"), what);
     }
 }
 
 /// Terms that choose no neighbours.
-fn neighbours(spec: &Value, path: &Path<'_>, found: &mut Found) {
+fn neighbours(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     let affinity = path.child("affinity");
     for kind in ["podAffinity", "podAntiAffinity"] {
         let (terms, at) = (spec.at("affinity").at(kind), affinity.child(kind));
@@ -177,7 +178,7 @@ fn neighbours(spec: &Value, path: &Path<'_>, found: &mut Found) {
 }
 
 /// Addresses that not everybody reads alike.
-fn addresses(spec: &Value, path: &Path<'_>, found: &mut Found) {
+fn addresses(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     let at = path.child("dnsConfig.nameservers");
     let servers = spec.at("dnsConfig").list("nameservers");
     for (i, server) in servers.iter().enumerate() {

@@ -168,10 +168,10 @@ fn devices_of_a_claim_have_a_status_while_it_has_them() {
     let none: Vec<String> = vec![];
     let device = json!({"driver": "gpu.example.com", "pool": "n", "device": "gpu-0",
                         "networkData": {"ips": ["10.0.0.1/24"]}});
-    let told = with(allocated(), "/status/devices", json!([device]));
-    let (told, errors) = status_update(&told, &allocated());
+    let reported = with(allocated(), "/status/devices", json!([device]));
+    let (reported, errors) = status_update(&reported, &allocated());
     assert_eq!(errors, none);
-    let foreign = with(told.clone(), "/status/devices/0/device", json!("gpu-9"));
+    let foreign = with(reported.clone(), "/status/devices/0/device", json!("gpu-9"));
     assert_eq!(
         status_update(&foreign, &allocated()).1,
         [
@@ -179,13 +179,13 @@ fn devices_of_a_claim_have_a_status_while_it_has_them() {
         ]
     );
     let crooked = with(
-        told.clone(),
+        reported.clone(),
         "/status/devices/0/networkData/ips",
         json!(["10.0.0.1"]),
     );
     assert_eq!(status_update(&crooked, &allocated()).1.len(), 1);
-    let freed = with(told.clone(), "/status/allocation", Value::Null);
-    let (freed, errors) = status_update(&freed, &told);
+    let freed = with(reported.clone(), "/status/allocation", Value::Null);
+    let (freed, errors) = status_update(&freed, &reported);
     assert_eq!(errors, none);
     assert_eq!(freed["status"], json!({}));
 }

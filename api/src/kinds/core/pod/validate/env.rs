@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::kinds::core::volume_source::no_back_steps;
+use crate::kinds::core::volume_source::validate_no_backsteps;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
@@ -201,7 +201,7 @@ fn file_ref(reference: &Value, path: &Path<'_>, errors: &mut Errors) {
     if file.is_empty() {
         errors.required(&path.child("path"), "");
     } else {
-        no_back_steps(file, &path.child("path"), errors);
+        validate_no_backsteps(file, &path.child("path"), errors);
     }
 }
 

@@ -18,9 +18,9 @@ pub(crate) fn resources(resources: &Value, path: &Path<'_>, errors: &mut Errors)
     let mut huge_pages = false;
     let mut ordinary = false;
     for (key, at) in [("limits", &limits_path), ("requests", &requests_path)] {
-        for (name, amount) in resources.entries(key) {
+        for (name, raw) in resources.entries(key) {
             resource_name(name, &at.key(name), errors);
-            quantity(name, amount, &at.key(name), errors);
+            quantity(name, raw, &at.key(name), errors);
             huge_pages |= name.starts_with(HUGE_PAGES);
             ordinary |= matches!(name, "cpu" | "memory");
         }
@@ -58,9 +58,9 @@ pub(super) fn resize_policy(
 /// Checks the overhead that a runtime class added.
 pub(super) fn overhead(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     let path = path.child("overhead");
-    for (name, amount) in spec.entries("overhead") {
+    for (name, raw) in spec.entries("overhead") {
         resource_name(name, &path.key(name), errors);
-        quantity(name, amount, &path.key(name), errors);
+        quantity(name, raw, &path.key(name), errors);
     }
 }
 
@@ -115,9 +115,9 @@ pub(crate) fn resource_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
 }
 
 /// Checks an amount of a resource: not negative, and whole where the resource is counted.
-pub(crate) fn quantity(name: &str, amount: &Value, path: &Path<'_>, errors: &mut Errors) {
-    match Quantity::from_json(amount) {
-        Err(error) => errors.invalid(path, amount, error.to_string()),
+pub(crate) fn quantity(name: &str, raw: &Value, path: &Path<'_>, errors: &mut Errors) {
+    match Quantity::from_json(raw) {
+        Err(error) => errors.invalid(path, raw, error.to_string()),
         Ok(quantity) if quantity.is_negative() => {
             errors.invalid(path, quantity.to_string(), NOT_NEGATIVE)
         }
@@ -156,7 +156,7 @@ pub(super) fn claims(container: &Value, spec: &Value, path: &Path<'_>, errors: &
         if !spec
             .list("resourceClaims")
             .iter()
-            .any(|held| held.text("name") == name)
+            .any(|existing| existing.text("name") == name)
         {
             errors.not_found(&at.index(i), name);
         }
@@ -198,26 +198,26 @@ pub(super) fn pod_claims(claims: &[Value], path: &Path<'_>, errors: &mut Errors)
 }
 
 /// Checks what is said of the pod as a whole (KEP-2837): as much as its containers ask for, and no less than one may have.
-pub(super) fn whole(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
-    const WHOLE: &[&str] = &["cpu", "hugepages-", "memory"];
-    let Some(whole) = spec.opt("resources") else {
+pub(super) fn pod_level(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+    const SUPPORTED: &[&str] = &["cpu", "hugepages-", "memory"];
+    let Some(pod_level) = spec.opt("resources") else {
         return;
     };
     let at = path.child("resources");
-    if whole.has("claims") {
+    if pod_level.has("claims") {
         let detail = "claims may not be set for Resources at pod-level";
         errors.forbidden(&at.child("claims"), detail);
     }
     for key in ["limits", "requests"] {
         let list = at.child(key);
-        for (name, _) in whole.entries(key) {
+        for (name, _) in pod_level.entries(key) {
             if !matches!(name, "cpu" | "memory") && !name.starts_with(HUGE_PAGES) {
-                errors.not_supported(&list.key(name), name, WHOLE);
+                errors.not_supported(&list.key(name), name, SUPPORTED);
             }
         }
     }
-    resources(whole, &at, errors);
-    let requests = quota::amounts(whole.at("requests"));
+    resources(pod_level, &at, errors);
+    let requests = quota::quantities(pod_level.at("requests"));
     let list = at.child("requests");
     for (name, sum) in of_containers(&json::spec_resources(spec), Field::Requests) {
         if let Some(own) = requests.get(name).filter(|own| **own < sum) {
@@ -226,10 +226,10 @@ pub(super) fn whole(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
             errors.invalid(&list.key(name), own.to_string(), detail);
         }
     }
-    let limits = quota::amounts(whole.at("limits"));
+    let limits = quota::quantities(pod_level.at("limits"));
     let list = at.child("containers");
     for (i, container) in spec.list("containers").iter().enumerate() {
-        for (name, limit) in quota::amounts(container.at("resources").at("limits")) {
+        for (name, limit) in quota::quantities(container.at("resources").at("limits")) {
             if let Some(own) = limits.get(&name).filter(|own| **own < limit) {
                 let detail = format!("must be less than or equal to pod limits of {own}");
                 let item = list.index(i);

@@ -4,7 +4,7 @@ mod source;
 
 use serde_json::Value;
 
-use crate::kinds::core::volume_source::no_back_steps;
+use crate::kinds::core::volume_source::validate_no_backsteps;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 use crate::quote::quote;
@@ -265,7 +265,7 @@ pub(super) fn local_path(text: &str, path: &Path<'_>, errors: &mut Errors) {
     if text.starts_with('/') {
         errors.invalid(path, text, "must be a relative path");
     }
-    no_back_steps(text, path, errors);
+    validate_no_backsteps(text, path, errors);
 }
 
 /// Checks the path of a file in a volume; names that begin with two dots are the node agent's.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::Found;
+use super::Warnings;
 use crate::kinds::Path;
 use crate::kinds::value::Get;
 use crate::quote::quote;
@@ -30,7 +30,7 @@ impl Port<'_> {
     }
 }
 
-pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Found) {
+pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Warnings) {
     let (spec, at) = (pod.at("spec"), path.child("spec"));
     let metadata = path.child("metadata");
     let annotations = metadata.child("annotations");
@@ -38,7 +38,7 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Found) {
     let has_field = |holder: &Value, name: &str| !holder.at("securityContext").at(name).is_null();
     let seccomp = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
     if is_noted(SECCOMP_OF_POD) && !has_field(spec, "seccompProfile") {
-        found.say(&annotations.key(SECCOMP_OF_POD), seccomp);
+        found.warn(&annotations.key(SECCOMP_OF_POD), seccomp);
     }
     // Of a pod itself the field has been filled by now.
     let is_pod = path.is_root();
@@ -50,12 +50,12 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Found) {
             let name = container.text("name");
             let key = format!("{SECCOMP_OF}{name}");
             if is_noted(&key) && !has_field(container, "seccompProfile") {
-                found.say(&annotations.key(&key), seccomp);
+                found.warn(&annotations.key(&key), seccomp);
             }
             let key = format!("{APPARMOR_OF}{name}");
             if is_noted(&key) && (is_pod || !has_field(container, "appArmorProfile")) {
                 let what = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
-                found.say(&annotations.key(&key), what);
+                found.warn(&annotations.key(&key), what);
             }
             let resources = at.child("resources");
             for kind in ["limits", "requests"] {
@@ -88,7 +88,7 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Found) {
 }
 
 /// A variable may stand twice where the second takes the first one up.
-fn variables(container: &Value, path: &Path<'_>, found: &mut Found) {
+fn variables(container: &Value, path: &Path<'_>, found: &mut Warnings) {
     let (variables, at) = (container.list("env"), path.child("env"));
     for (i, variable) in variables.iter().enumerate() {
         let (name, value) = (variable.text("name"), variable.text("value"));
@@ -105,12 +105,12 @@ fn variables(container: &Value, path: &Path<'_>, found: &mut Found) {
                 "hides previous definition of {}, which may be dropped when using apply",
                 quote(name)
             );
-            found.say(&at.index(i), &what);
+            found.warn(&at.index(i), &what);
         }
     }
 }
 
-fn beside_others(port: &Port<'_>, before: &[Port<'_>], found: &mut Found) {
+fn beside_others(port: &Port<'_>, before: &[Port<'_>], found: &mut Warnings) {
     let (address, number) = port.host();
     if !address.is_empty() && number == 0 {
         found

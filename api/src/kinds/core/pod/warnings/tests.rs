@@ -45,10 +45,10 @@ fn slips_are_told() {
     ];
     assert_eq!(warnings(&pod, &Path::ROOT), expected);
     // Templates have the same, where they are.
-    let told = warnings(&pod, &Path::new("spec.template"));
+    let messages = warnings(&pod, &Path::new("spec.template"));
     assert!(
-        told[0].starts_with("spec.template.spec.nodeSelector"),
+        messages[0].starts_with("spec.template.spec.nodeSelector"),
         "{}",
-        told[0]
+        messages[0]
     );
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::Found;
+use super::Warnings;
 use crate::kinds::Path;
 use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::value::Get;
@@ -27,7 +27,7 @@ const GONE: [(&str, &str); 9] = [
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-pub(super) fn warnings(spec: &Value, path: &Path<'_>, found: &mut Found) {
+pub(super) fn warnings(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     let at = path.child("volumes");
     for (i, volume) in spec.list("volumes").iter().enumerate() {
         let at = at.index(i);
@@ -39,14 +39,14 @@ pub(super) fn warnings(spec: &Value, path: &Path<'_>, found: &mut Found) {
                 } else {
                     source
                 };
-                found.say(&at.child(name), what);
+                found.warn(&at.child(name), what);
             }
         }
         let claim = volume.at("ephemeral").at("volumeClaimTemplate").at("spec");
         let at = at.child("ephemeral.volumeClaimTemplate.spec");
         found
             .0
-            .extend(persistent_volume_claim::amount_warnings(claim, &at));
+            .extend(persistent_volume_claim::quantity_warnings(claim, &at));
     }
     for volume in spec.list("volumes") {
         overlaps(volume, found);
@@ -88,7 +88,7 @@ fn files(source: &Value, name: &str) -> Vec<File> {
         .collect()
 }
 
-fn overlaps(volume: &Value, found: &mut Found) {
+fn overlaps(volume: &Value, found: &mut Warnings) {
     let name = quote(volume.text("name"));
     let named =
         |kind: &str, source: &Value, key: &str| format!("{kind} {}", quote(source.text(key)));

@@ -10,7 +10,7 @@ use super::{Field, Shape, Type};
 const PARTS: [&str; 3] = ["metadata", "spec", "status"];
 const OPTIONAL: (&str, &str) = ("CustomResourceSubresources", "status");
 /// One line for each of Go's structs, with the fields by their names in JSON.
-const HELD: &str = "\
+const BY_VALUE: &str = "\
 APIGroup preferredVersion\n\
 AllocationResult devices\n\
 Binding target\n\
@@ -62,7 +62,7 @@ VolumeAttachmentSpec source\n\
 WeightedPodAffinityTerm podAffinityTerm\n\
 ";
 
-static BY_STRUCT: LazyLock<ByStruct> = LazyLock::new(|| by_struct(HELD));
+static BY_STRUCT: LazyLock<ByStruct> = LazyLock::new(|| by_struct(BY_VALUE));
 
 /// Fields by the name of Go's struct.
 pub(crate) type ByStruct = HashMap<&'static str, HashSet<&'static str>>;

@@ -10,7 +10,7 @@ use super::*;
 
 /// What one manager may wish of a Deployment: scalars, a map, a list by key with a map-like list inside, a set, a list as a whole.
 #[derive(Debug, Clone)]
-struct Wishes {
+struct AppliedConfig {
     replicas: Option<u8>,
     labels: BTreeMap<String, String>,
     /// By name: the image, and environment variables.
@@ -19,7 +19,7 @@ struct Wishes {
     tolerations: Option<Vec<String>>,
 }
 
-impl Wishes {
+impl AppliedConfig {
     fn object(&self) -> Value {
         let mut object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default"}});
         if let Some(replicas) = self.replicas {
@@ -68,7 +68,7 @@ impl Wishes {
     }
 }
 
-fn wishes() -> impl Strategy<Value = Wishes> {
+fn configs() -> impl Strategy<Value = AppliedConfig> {
     let few = || proptest::collection::btree_map("[a-c]", "[x-z]", 0..3);
     let containers = proptest::collection::btree_map(
         "[a-c]",
@@ -87,7 +87,7 @@ fn wishes() -> impl Strategy<Value = Wishes> {
         )),
     )
         .prop_map(
-            |(replicas, labels, containers, finalizers, tolerations)| Wishes {
+            |(replicas, labels, containers, finalizers, tolerations)| AppliedConfig {
                 replicas,
                 labels,
                 containers,
@@ -98,22 +98,22 @@ fn wishes() -> impl Strategy<Value = Wishes> {
 }
 
 /// Whether all that is wished is so: maps and lists by name may hold more.
-fn holds(object: &Value, wishes: &Value) -> bool {
-    match (object, wishes) {
-        (Value::Object(object), Value::Object(wishes)) => wishes
+fn holds(object: &Value, configs: &Value) -> bool {
+    match (object, configs) {
+        (Value::Object(object), Value::Object(configs)) => configs
             .iter()
-            .all(|(key, wish)| object.get(key).is_some_and(|found| holds(found, wish))),
-        (Value::Array(object), Value::Array(wishes)) => wishes.iter().all(|wish| {
-            let same = |found: &&Value| match wish.get("name") {
+            .all(|(key, config)| object.get(key).is_some_and(|found| holds(found, config))),
+        (Value::Array(object), Value::Array(configs)) => configs.iter().all(|config| {
+            let same = |found: &&Value| match config.get("name") {
                 Some(name) => found.get("name") == Some(name),
-                None => *found == wish,
+                None => *found == config,
             };
             object
                 .iter()
                 .find(same)
-                .is_some_and(|found| holds(found, wish))
+                .is_some_and(|found| holds(found, config))
         }),
-        (object, wishes) => object == wishes,
+        (object, configs) => object == configs,
     }
 }
 
@@ -154,36 +154,36 @@ fn of_any_kind(pick: usize, leaves: &[Vec<bool>; 2]) -> (&'static Type, Value, [
     let whole = crate::protobuf::tests::sample(ty, 4, &mut 0);
     let identity =
         json!({"apiVersion": gvk.api_version(), "kind": gvk.kind, "metadata": {"name": "a"}});
-    let wish = |leaves: &Vec<bool>| {
+    let config = |leaves: &Vec<bool>| {
         let mut next = leaves.iter().cycle();
         let mut stays = || *next.next().expect("it never ends");
-        let mut wish = part(&whole, &mut stays).unwrap_or_else(|| json!({}));
+        let mut config = part(&whole, &mut stays).unwrap_or_else(|| json!({}));
         for (field, value) in [
             ("apiVersion", &identity["apiVersion"]),
             ("kind", &identity["kind"]),
         ] {
-            wish[field] = value.clone();
+            config[field] = value.clone();
         }
         let mut metadata = json!({"name": "a"});
-        if let Some(labels) = wish["metadata"].get("labels") {
+        if let Some(labels) = config["metadata"].get("labels") {
             metadata["labels"] = labels.clone();
         }
-        wish["metadata"] = metadata;
-        wish
+        config["metadata"] = metadata;
+        config
     };
-    let wishes = [wish(&leaves[0]), wish(&leaves[1])];
-    (ty, identity, wishes)
+    let configs = [config(&leaves[0]), config(&leaves[1])];
+    (ty, identity, configs)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn the_laws_hold_for_every_kind(pick in any::<usize>(), leaves in proptest::array::uniform2(proptest::collection::vec(any::<bool>(), 1..40))) {
+    fn apply_properties_hold_for_every_kind(pick in any::<usize>(), leaves in proptest::array::uniform2(proptest::collection::vec(any::<bool>(), 1..40))) {
         let (ty, identity, [first, second]) = of_any_kind(pick, &leaves);
         let live = tests::applied_as(ty, &identity, &first, "one", false).expect("there is nobody else");
         prop_assert!(holds(&live, &first), "{}: {live}", ty.name);
-        let again = tests::applied_as(ty, &live, &first, "one", false).expect("it owns all that it wishes");
+        let again = tests::applied_as(ty, &live, &first, "one", false).expect("it owns all that it applies");
         prop_assert_eq!(&again, &live);
         let forced = tests::applied_as(ty, &live, &second, "two", true).expect("force takes all");
         prop_assert!(holds(&forced, &second), "{}: {forced}", ty.name);
@@ -196,16 +196,16 @@ proptest! {
     }
 
     #[test]
-    fn what_is_applied_holds_and_applying_it_again_changes_nothing(live in wishes(), wish in wishes()) {
+    fn what_is_applied_holds_and_applying_it_again_changes_nothing(live in configs(), config in configs()) {
         let live = written(&live.object(), "writer");
-        let once = applied(&live, &wish.object(), "one", true).expect("force takes all");
-        prop_assert!(holds(&once, &wish.object()), "{once}");
-        let twice = applied(&once, &wish.object(), "one", false).expect("it owns all that it wishes");
+        let once = applied(&live, &config.object(), "one", true).expect("force takes all");
+        prop_assert!(holds(&once, &config.object()), "{once}");
+        let twice = applied(&once, &config.object(), "one", false).expect("it owns all that it applies");
         prop_assert_eq!(&twice, &once);
     }
 
     #[test]
-    fn without_force_what_others_wished_stays(first in wishes(), second in wishes()) {
+    fn without_force_what_others_applied_stays(first in configs(), second in configs()) {
         let live = applied(&nothing(), &first.object(), "one", false).expect("there is nobody else");
         if let Ok(both) = applied(&live, &second.object(), "two", false) {
             prop_assert!(holds(&both, &first.object()), "{both}");
@@ -216,7 +216,7 @@ proptest! {
     }
 
     #[test]
-    fn whoever_wishes_nothing_any_more_leaves_no_trace(first in wishes(), second in wishes()) {
+    fn an_empty_apply_removes_the_fields_of_its_manager(first in configs(), second in configs()) {
         let live = applied(&nothing(), &first.object(), "one", false).expect("there is nobody else");
         if let Ok(both) = applied(&live, &second.object(), "two", false) {
             let left = applied(&both, &nothing(), "two", false).expect("to let go is no conflict");
@@ -227,7 +227,7 @@ proptest! {
     }
 
     #[test]
-    fn every_field_has_an_owner(first in wishes(), second in wishes(), third in wishes()) {
+    fn every_field_has_an_owner(first in configs(), second in configs(), third in configs()) {
         let mut live = applied(&nothing(), &first.object(), "one", false).expect("there is nobody else");
         live = applied(&live, &second.object(), "two", true).expect("force takes all");
         live = applied(&live, &third.object(), "one", true).expect("force takes all");
@@ -237,8 +237,8 @@ proptest! {
     }
 
     #[test]
-    fn sets_are_sets(a in wishes(), b in wishes()) {
-        let set = |wishes: &Wishes| without_untracked(walk::fields_of(walk::View::of_type(tests::deployment()), &wishes.object()));
+    fn sets_are_sets(a in configs(), b in configs()) {
+        let set = |configs: &AppliedConfig| without_untracked(walk::fields_of(walk::View::of_type(tests::deployment()), &configs.object()));
         let (a, b) = (set(&a), set(&b));
         let union = a.union(&b);
         prop_assert_eq!(&union, &b.union(&a));

@@ -212,8 +212,8 @@ pub(super) fn from_v1(table: Table, older: &Value) -> Value {
     metric
 }
 
-fn is_zero(amount: &Value) -> bool {
-    matches!(amount.as_str(), None | Some("0"))
+fn is_zero(quantity: &Value) -> bool {
+    matches!(quantity.as_str(), None | Some("0"))
 }
 
 /// Only what is wanted has a type; what is does not.
