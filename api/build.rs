@@ -1,6 +1,6 @@
-//! Takes the descriptions of types and fields from the sources of k8s-openapi in the cargo registry, for `kubectl explain`.
-//! They are upstream's words and are never committed. Invariant: without the sources the build works the same, only
-//! without descriptions.
+//! Extracts type and field descriptions for `kubectl explain` from the k8s-openapi sources in the cargo registry. The
+//! text is upstream's and is never committed. Invariant: the build succeeds without the sources, only without
+//! descriptions.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ fn main() {
     fs::write(out, text).expect("OUT_DIR is writable");
 }
 
-/// The folder of the crate in the registry, at the version of the lock file.
+/// The source directory of the k8s-openapi version in the lock file.
 fn sources() -> Option<PathBuf> {
     let manifest = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR")?);
     let lock = manifest

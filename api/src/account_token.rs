@@ -1,9 +1,9 @@
-//! Tokens of service accounts that are kept in Secrets of type `kubernetes.io/service-account-token`: what they claim, and the
-//! labels that say whether they are still used.
+//! Legacy service account tokens, stored in Secrets of type `kubernetes.io/service-account-token`: their claims and
+//! usage tracking labels.
 //!
-//! The controllers sign them, the API server takes them. Unlike the tokens of TokenRequests they have no end, no audience and an
-//! issuer of their own; they are good as long as their Secret and their account are there. Names and values are upstream's, as
-//! such Secrets come with restored clusters. It signs and verifies nothing.
+//! The controllers sign them and the API server verifies them. Unlike TokenRequest tokens they have no expiry, no
+//! audience and a fixed issuer, and are valid while their Secret and service account exist. Names and values match
+//! upstream, because restored clusters contain such Secrets.
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -18,14 +18,14 @@ pub const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// Label of the Secret: the day (UTC) on which the token was last used.
 pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-/// Label of the Secret: the day (UTC) since which the token is refused, as nobody had used it for long.
+/// Label of the Secret: the day (UTC) on which the token was invalidated for being unused.
 pub const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
-/// The ConfigMap in `kube-system` that says since when [`LAST_USED`] is kept.
+/// The ConfigMap in `kube-system` that records when tracking of [`LAST_USED`] began.
 pub const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
 /// The key of that day in [`TRACKING`].
 pub const TRACKED_SINCE: &str = "since";
 
-/// What stands before `NAMESPACE:NAME` in the user name of a service account.
+/// The prefix before `NAMESPACE:NAME` in the user name of a service account.
 pub const USER_PREFIX: &str = "system:serviceaccount:";
 
 /// The issuer that these tokens name.
@@ -35,7 +35,7 @@ const ACCOUNT_NAME_CLAIM: &str = "kubernetes.io/serviceaccount/service-account.n
 const ACCOUNT_UID_CLAIM: &str = "kubernetes.io/serviceaccount/service-account.uid";
 const SECRET_CLAIM: &str = "kubernetes.io/serviceaccount/secret.name";
 
-/// Whose token it is, and where it is kept.
+/// The JWT claims that identify a token's service account and Secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claims<'a> {
     /// The namespace of account and Secret.
@@ -79,7 +79,7 @@ impl<'a> Claims<'a> {
     }
 }
 
-/// The day of a moment as the labels and the ConfigMap have it, as in `2026-02-28`.
+/// The date of a timestamp, as used in the labels and the ConfigMap: `2026-02-28`.
 pub fn day(at: Timestamp) -> Date {
     at.to_zoned(TimeZone::UTC).date()
 }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_are_read_only_whole_and_about_their_subject() {
+    fn claims_must_be_complete_and_match_the_subject() {
         let claims = Claims {
             namespace: "ci",
             account: "robot",

@@ -1,8 +1,7 @@
-//! Schedules as CronJobs have them: five fields of cron, `@daily` and its like, or `@every 1h30m`.
+//! CronJob schedules: five cron fields, descriptors such as `@daily`, or `@every 1h30m`.
 //!
-//! It knows no clock: who asks gives the time. Texts and their faults are those of the library that upstream uses, and so
-//! is the sense of the fields: where both a day of the month and a day of the week are given, either of them will do.
-//! Time zones come from the database in the program, whatever the host has.
+//! The caller supplies the time. Syntax, error messages and semantics match upstream's cron library: if both day of
+//! month and day of week are set, either may match. Time zones come from the bundled database, not from the host.
 
 mod duration;
 mod field;
@@ -15,15 +14,15 @@ use jiff::{SignedDuration, Timestamp, Zoned};
 
 use field::Field;
 
-/// A schedule that fits no day is given up after so many years.
+/// How many years ahead to search for a matching time.
 const YEARS_MAX: i16 = 5;
 
-/// What is wrong with a schedule.
+/// A schedule parse error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ScheduleError(pub(crate) String);
 
-/// When something is to happen again and again.
+/// A parsed schedule.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Schedule {
     times: Times,
@@ -72,7 +71,7 @@ impl Schedule {
     }
 }
 
-/// The time zone of that very name; case counts, as it does for files.
+/// Looks up a time zone by its case-sensitive name.
 pub fn time_zone(name: &str) -> Option<TimeZone> {
     static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
     let zone = ZONES.get(name).ok()?;
@@ -90,7 +89,7 @@ fn split_zone(text: &str) -> Result<(Option<TimeZone>, &str), ScheduleError> {
     let Some((name, rest)) = named.split_once(' ') else {
         return Err(ScheduleError("a time zone without a schedule".to_owned()));
     };
-    // The host's own zone is UTC to us.
+    // The local time zone is treated as UTC.
     let zone = match name {
         "" | "Local" => TimeZone::UTC,
         name => time_zone(name).ok_or_else(|| {
@@ -117,7 +116,7 @@ impl Times {
                 let period = duration::parse(period).map_err(|fault| {
                     ScheduleError(format!("failed to parse duration {name}: {fault}"))
                 })?;
-                // Nothing happens more often than each second.
+                // The minimum interval is one second.
                 return Ok(Self::Every(SignedDuration::from_secs(
                     period.as_secs().max(1),
                 )));
@@ -146,8 +145,8 @@ impl Times {
 }
 
 impl Fields {
-    /// Goes through whole minutes, over months, days and hours that do not fit at one step each. Hours and minutes are
-    /// steps of real time: what the clocks leave out in spring is left out, what they repeat in autumn is repeated.
+    /// Finds the next matching minute, skipping a non-matching month, day or hour in one step. Hours and minutes
+    /// advance in absolute time, so times that daylight saving skips never match and repeated times match twice.
     fn next_after(&self, time: &Zoned) -> Option<Timestamp> {
         let year_max = time.year() + YEARS_MAX;
         let mut at = forward(time, 60 - i64::from(time.second()))?;

@@ -1,9 +1,9 @@
-//! From bytes to checked objects: the one place where what clients send is read.
+//! Decodes request bodies into schema-checked objects. All client input passes through here.
 //!
-//! JSON and YAML are read in one pass against the schema: wrong types are refused in upstream's words, unknown fields are
-//! dropped, nulls and empty optional lists and maps vanish as they do in Go, and quantities, times and bytes get their canonical
-//! text. What a kind demands beyond its schema is checked by the kind. Invariant: every field of an object that leaves here
-//! is known to the schema and has the schema's type.
+//! JSON and YAML are checked against the schema in one pass: wrong types are rejected with upstream's messages, unknown
+//! fields are dropped, nulls and empty optional lists and maps are omitted as in Go, and quantities, times and bytes
+//! are canonicalized. Further validation is up to each kind. Invariant: every field of a decoded object is in the
+//! schema and has the schema's type.
 
 use serde::de::DeserializeSeed;
 use serde_json::Value;
@@ -24,9 +24,9 @@ pub use patched::{check_patched, decode_applied, parse_with_duplicates};
 use walk::Fault;
 use yaml::from_yaml;
 
-/// Bodies larger than this are refused with 413 by the caller, before they are read.
+/// Bodies larger than this are rejected with 413 by the caller, before they are read.
 pub const BODY_BYTES_MAX: usize = 3 << 20;
-/// Objects nested deeper than this are refused: deeper than any real one, and safe for every stack.
+/// Objects nested deeper than this are rejected: deeper than any real one, and safe for every stack.
 pub const DEPTH_MAX: usize = 120;
 
 /// What to do about unknown and duplicate fields.
@@ -37,16 +37,16 @@ pub enum FieldValidation {
     /// Drop them and warn.
     #[default]
     Warn,
-    /// Refuse the object.
+    /// Reject the object.
     Strict,
 }
 
-/// How the bytes are to be read.
+/// The encoding of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
     /// JSON.
     Json,
-    /// YAML, of which JSON is a part.
+    /// YAML, a superset of JSON.
     Yaml,
 }
 
@@ -61,7 +61,7 @@ impl Encoding {
     }
 }
 
-/// A checked object, and what the client should be told about it.
+/// A decoded object and the warnings for the client.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decoded {
     /// The object, with `apiVersion` and `kind`.
@@ -70,7 +70,7 @@ pub struct Decoded {
     pub warnings: Vec<String>,
 }
 
-/// Reads an object of this kind. `apiVersion` and `kind` may be left out, but not be others.
+/// Decodes an object of this kind. `apiVersion` and `kind` may be omitted, but must match if present.
 pub fn decode(
     bytes: &[u8],
     encoding: Encoding,
@@ -96,7 +96,7 @@ pub fn decode(
     }
 }
 
-/// Holds an object that was made otherwise, by a patch for example, to the same rules.
+/// Applies the checks of [`decode`] to an already parsed object, such as the result of a patch.
 pub fn check(
     object: Value,
     gvk: &GroupVersionKind,
@@ -119,7 +119,7 @@ pub fn parse(bytes: &[u8], encoding: Encoding) -> Result<Value, Status> {
     }
 }
 
-/// Syntax errors in the words of Go's decoder, where it has a word for them.
+/// Formats a syntax error like Go's decoder, where it has an equivalent.
 fn syntax_error(error: &serde_json::Error) -> String {
     if error.is_eof() {
         return "unexpected end of JSON input".to_owned();
@@ -214,7 +214,7 @@ fn summarize(body: &[u8]) -> String {
     }
 }
 
-/// What the object says it is must be what the path says.
+/// The object's `apiVersion` and `kind` must match the request path.
 fn check_kind(object: &Value, wanted: &GroupVersionKind) -> Result<(), Status> {
     let text = |key: &str| object.get(key).and_then(Value::as_str).unwrap_or("");
     let (api_version, kind) = (text("apiVersion"), text("kind"));

@@ -1,5 +1,5 @@
-//! Paths into objects and the errors validation reports about them, with the texts upstream's clients know.
-//! It is not validation itself. Invariant: an error prints as `path: kind: value: detail`, each part only when present.
+//! Field paths and validation errors, formatted as upstream's clients expect. Invariant: an error prints as `path:
+//! kind: value: detail`, omitting absent parts.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::quote::{quote, quote_list};
 
-/// Where in an object something is: `spec.containers[0].ports[name]`.
+/// The path of a field in an object: `spec.containers[0].ports[name]`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct FieldPath(String);
 
@@ -66,7 +66,7 @@ impl From<&str> for FieldPath {
     }
 }
 
-/// What is wrong with a field.
+/// The type of a validation error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
     /// Something the field refers to does not exist.
@@ -85,14 +85,14 @@ pub enum ErrorKind {
     TooLong,
     /// There are too many items.
     TooMany,
-    /// Something broke while checking.
+    /// An internal error occurred during validation.
     Internal,
     /// The value has a wrong type.
     TypeInvalid,
 }
 
 impl ErrorKind {
-    /// The text that people read.
+    /// The human-readable description.
     pub fn text(self) -> &'static str {
         match self {
             ErrorKind::NotFound => "Not found",
@@ -124,16 +124,16 @@ impl ErrorKind {
     }
 }
 
-/// One thing that is wrong with one field.
+/// A validation error for one field.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FieldError {
-    /// What is wrong.
+    /// The type of error.
     pub kind: ErrorKind,
-    /// Where.
+    /// The field's path.
     pub path: FieldPath,
     /// The offending value, where showing it helps.
     pub value: Option<Value>,
-    /// Why, in words.
+    /// A human-readable explanation.
     pub detail: String,
 }
 
@@ -250,7 +250,7 @@ impl fmt::Display for FieldError {
 
 impl std::error::Error for FieldError {}
 
-/// All errors in one text: one stands alone, several stand in brackets, equal ones are told once.
+/// Joins errors into one message, without duplicates. Several errors are enclosed in brackets.
 pub fn aggregate(errors: &[FieldError]) -> String {
     let mut messages: Vec<String> = Vec::with_capacity(errors.len());
     for error in errors {

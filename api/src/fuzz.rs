@@ -1,7 +1,7 @@
-//! Garbled input for everything in this crate that reads what clients send: documents of every kind, patches, selectors,
-//! quantities, managed fields, in JSON, YAML and protobuf. Nothing may panic or make much out of little.
+//! Fuzz tests of everything in this crate that parses client input: objects, patches, selectors, quantities and managed
+//! fields, in JSON, YAML and protobuf. Nothing may panic or amplify a small input.
 //!
-//! The documents are samples of every kind's schema whose text or tree was changed at random; proptest shrinks what fails.
+//! Inputs are random mutations of a sample of each kind's schema; proptest shrinks failures.
 
 mod harness;
 
@@ -16,7 +16,7 @@ use crate::schema::{self, Type};
 use crate::{patch, quantity, selector};
 use harness::{Edit, edits, run};
 
-/// Names and texts that engines treat apart.
+/// The fuzzing dictionary: strings that the parsers treat specially.
 const WORDS: &[&str] = &[
     "",
     "$patch",
@@ -70,7 +70,7 @@ fn document(pick: usize) -> (&'static Type, GroupVersionKind, Value) {
     (ty, gvk, object)
 }
 
-/// Changes the tree: values of other types, words as names, things moved to where they do not belong.
+/// Mutates a tree: wrong types, dictionary entries as keys, misplaced subtrees.
 fn bent(mut tree: Value, edits: &[Edit]) -> Value {
     for &(place, what, with) in edits {
         let mut left = place % (size(&tree) + 1);
@@ -128,7 +128,7 @@ fn descend(tree: &mut Value, left: &mut usize, other: &Value, word: &str) {
     }
 }
 
-/// What is made of a patch is bounded by what went in.
+/// Asserts that the output size is limited by the input size.
 fn bounded(made: &Value, inputs: &[&Value]) {
     let sum: usize = inputs.iter().map(|input| input.to_string().len()).sum();
     let length = made.to_string().len();
@@ -149,7 +149,7 @@ fn documents() {
             let json = harness::changed(WORDS, object.to_string().into_bytes(), &edits);
             for encoding in [Encoding::Json, Encoding::Yaml] {
                 if let Ok(read) = decode::decode(&json, encoding, &gvk, validation) {
-                    // What was read can be read again, and changes no more.
+                    // Decoding is idempotent.
                     let again = decode::check(read.object.clone(), &gvk, validation)
                         .expect("it passed before");
                     prop_assert_eq!(&again.object, &read.object);
@@ -170,7 +170,7 @@ fn documents() {
 }
 
 #[test]
-fn bent_documents() {
+fn mutated_documents() {
     run((any::<usize>(), edits()), |(pick, edits)| {
         let (ty, gvk, object) = document(pick);
         let tree = bent(object, &edits);

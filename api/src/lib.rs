@@ -1,6 +1,6 @@
-//! What Kubernetes objects are: names, metadata, quantities, selectors, schemas, codecs, patches, errors and kinds.
-//! It is not a client or a server: nothing here does IO, reads a clock or spawns a task.
-//! Invariant: objects are `serde_json::Value`s that passed `decode`, so every other module may rely on their shape.
+//! The Kubernetes API model: names, metadata, quantities, selectors, schemas, codecs, patches, errors and kinds, and in
+//! [`rules`] the semantics that all components share. Nothing here does IO, reads a clock or spawns a task. Invariant:
+//! JSON objects have passed `decode`, so other modules may rely on their shape.
 #![warn(missing_docs)]
 
 pub mod account_token;

@@ -1,13 +1,14 @@
-//! Who owns which fields of an object: `metadata.managedFields`, and what follows from it.
+//! Field ownership (`metadata.managedFields`) and server-side apply.
 //!
-//! Every write notes which fields its manager set; server-side apply merges a manager's wishes into the object, takes out what it
-//! no longer wishes, and refuses to overwrite what others own. Pure functions over trees and the schema; who writes and when
-//! is told from outside. Invariant: a field is taken out only when the applying manager owned it and nobody else does.
+//! Every write records the fields that its manager set. An apply merges the applied configuration into the live object,
+//! prunes fields that the manager no longer applies, and reports conflicts with other managers. All functions are pure;
+//! the caller supplies the writer and the time. Invariant: a field is pruned only if the applying manager was its only
+//! owner.
 //!
 //! ```text
 //!  update:  old ─┐                        apply:  live ──┬─ merge ─▶ prune ─▶ new object
 //!  new ──────────┴─ compare ─▶ changed            config ┘   ▲         ▲
-//!  changed fields go to the writer,                   wishes, as a set of fields
+//!  changed fields go to the writer,                   config, as a set of fields
 //!  and are taken from all others                      changed fields that others own: conflict, or force
 //! ```
 
@@ -32,7 +33,7 @@ pub use entries::{Managers, Operation, Writer};
 pub use set::{Element, Set};
 use versions::VersionedChanges;
 
-/// Fields that the server owns, and that no manager is named for.
+/// Server-owned fields, which never appear in managedFields.
 const UNTRACKED: [&[&str]; 11] = [
     &["apiVersion"],
     &["kind"],
@@ -54,14 +55,14 @@ fn without_untracked(mut set: Set) -> Set {
     set
 }
 
-/// What an object names more than once in lists that merge item by item, in upstream's words. An apply may not: nobody could say which
-/// of them its manager means later.
+/// Upstream's messages for duplicate keys in associative lists. An applied configuration must have none, because
+/// ownership would be ambiguous.
 pub fn repeated(ty: &'static Type, object: &Value) -> Vec<String> {
     walk::repeated(walk::View::of_type(ty), object)
 }
 
-/// Takes note of a write that is no apply. `managers` is what is known of the object before it; the answer is what is known
-/// after it, and is the same when nothing changed that anybody tracks.
+/// Computes managedFields after an update (any write other than an apply). `managers` is the state before it, and is
+/// returned unchanged if no tracked field changed.
 pub fn update(
     ty: &'static Type,
     old: &Value,
@@ -72,7 +73,7 @@ pub fn update(
 ) -> Managers {
     let is_new = old["metadata"]["uid"].is_null();
     if managers.is_empty() && !is_new {
-        // Whom nobody owned anything of when it was made is only tracked again from its first apply on.
+        // An existing object without managedFields is not tracked until its first apply.
         return managers;
     }
     let seen = VersionedChanges::new(ty, (old, new), &managers, writer);

@@ -1,6 +1,6 @@
 //! Identity and metadata of objects: typed ids, group/version/kind, and access to `metadata` in a JSON object.
 //! It does not validate: that is `names` and the kinds. Invariant: reading never fails; what is missing or has a wrong
-//! type reads as absent, because `decode` has refused wrong types before.
+//! type reads as absent, because `decode` has rejected wrong types before.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -24,7 +24,7 @@ pub(crate) use time::{
 pub const NAMESPACE_DEFAULT: &str = "default";
 /// The finalizer that keeps an owner until its dependents are gone.
 pub const FINALIZER_FOREGROUND: &str = "foregroundDeletion";
-/// The finalizer that keeps an owner until its dependents have forgotten it.
+/// The finalizer that keeps an owner until its dependents have been orphaned.
 pub const FINALIZER_ORPHAN: &str = "orphan";
 
 /// The object's `metadata`.
@@ -156,7 +156,7 @@ pub fn deletion_timestamp(object: &Value) -> &str {
     text(object, "deletionTimestamp")
 }
 
-/// Whether the object is on its way out.
+/// Whether the object has a deletion timestamp.
 pub fn is_deleting(object: &Value) -> bool {
     !deletion_timestamp(object).is_empty()
 }
@@ -221,12 +221,12 @@ pub fn finalizers(object: &Value) -> Vec<&str> {
         .unwrap_or_default()
 }
 
-/// Whether `finalizer` holds the object.
+/// Whether the object has this finalizer.
 pub fn has_finalizer(object: &Value, finalizer: &str) -> bool {
     finalizers(object).contains(&finalizer)
 }
 
-/// Adds a finalizer when it is not there. Answers whether something changed.
+/// Adds a finalizer when it is not there. Returns whether something changed.
 pub fn add_finalizer(object: &mut Value, finalizer: &str) -> bool {
     if has_finalizer(object, finalizer) {
         return false;
@@ -241,7 +241,7 @@ pub fn add_finalizer(object: &mut Value, finalizer: &str) -> bool {
     true
 }
 
-/// Removes a finalizer; an empty list is removed too. Answers whether something changed.
+/// Removes a finalizer; an empty list is removed too. Returns whether something changed.
 pub fn remove_finalizer(object: &mut Value, finalizer: &str) -> bool {
     if !has_finalizer(object, finalizer) {
         return false;
@@ -257,7 +257,7 @@ pub fn remove_finalizer(object: &mut Value, finalizer: &str) -> bool {
     true
 }
 
-/// Keeps each of `metadata.ownerReferences` once; returns the uids of those that were there again.
+/// Removes duplicate `metadata.ownerReferences` and returns their uids.
 pub fn drop_repeated_owners(object: &mut Value) -> Vec<String> {
     let owners = object.pointer_mut("/metadata/ownerReferences");
     let Some(owners) = owners.and_then(Value::as_array_mut) else {

@@ -1,8 +1,7 @@
-//! The rules names follow: DNS labels and subdomains, label keys and values, ports, environment variables.
-//! It says nothing of what the names are for. Invariant: a rule answers one message for each broken part, in
-//! upstream's words, and no message at all when the name is good.
+//! Syntax checks for names: DNS labels and subdomains, label keys and values, ports, environment variables. Invariant:
+//! a check returns upstream's message for each violation, and none for a valid name.
 
-/// What a rule found wrong; empty means the name is good.
+/// Validation messages; empty if the name is valid.
 pub type Faults = Vec<String>;
 
 /// Longest DNS label.
@@ -116,8 +115,7 @@ pub fn dns1123_subdomain(name: &str) -> Faults {
     faults
 }
 
-/// Labels of DNS joined by dots, each of which may begin with an underscore and have more inside: domains in which names are looked
-/// for.
+/// A DNS search domain: a subdomain whose labels may start with and contain underscores.
 pub fn search_domain(name: &str) -> Faults {
     let mut faults = Faults::new();
     if name.len() > DNS_SUBDOMAIN_MAX {
@@ -348,7 +346,7 @@ pub fn config_key(key: &str) -> Faults {
     faults
 }
 
-/// Names that would climb out of a folder.
+/// Rejects names that could escape a directory.
 fn dotted(name: &str) -> Option<String> {
     match name {
         "." | ".." => Some(format!("must not be '{name}'")),

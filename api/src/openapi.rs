@@ -25,18 +25,18 @@ mod tests;
 
 /// What clients ask for when they want the v2 document in protobuf.
 pub const V2_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-/// The Content-Type of that answer: with a dot where the other has a sign that Go's parser of media types refuses.
+/// The response's Content-Type. It has a dot in place of `@`, which Go's media type parser rejects.
 pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// What clients ask for when they want a v3 document in protobuf.
 pub const V3_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf";
-/// The Content-Type of that answer.
+/// The Content-Type of that response.
 pub const V3_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
 /// The version of the API that is described.
 const API_VERSION: &str = "v1.35.0";
 
-/// The two dialects differ in where things stand more than in what they say.
+/// The OpenAPI version. The two differ mostly in layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dialect {
     V2,
@@ -106,7 +106,7 @@ fn bearer_token() -> Value {
     json!({"description": "Bearer token authentication", "type": "apiKey", "name": "authorization", "in": "header"})
 }
 
-/// A document on its way: paths, and the definitions they lead to.
+/// A document being built: its paths and the definitions that they reference.
 struct Document {
     dialect: Dialect,
     paths: Map<String, Value>,

@@ -1,8 +1,7 @@
-//! The three languages of patches: JSON patch (RFC 6902), merge patch (RFC 7396) and strategic merge patch.
+//! JSON patch (RFC 6902), merge patch (RFC 7396) and strategic merge patch. Server-side apply is in `managed`.
 //!
-//! They are functions from a tree and a patch to a tree; the result is not checked here, the caller hands it to
-//! `decode::check`. Server-side apply is not a patch in this sense and has no place here. Invariant: the work and the result
-//! are bounded by the sizes of tree and patch, whatever the patch says.
+//! Results are not checked here; the caller passes them to `decode`. Invariant: time and output size are limited by the
+//! sizes of the object and the patch.
 
 use serde_json::{Map, Value};
 
@@ -27,7 +26,7 @@ pub enum PatchError {
     /// The patch does not fit the object.
     #[error("{0}")]
     DoesNotApply(String),
-    /// The patch asks for too much.
+    /// The patch exceeds a size or operation limit.
     #[error("{0}")]
     TooLarge(String),
     /// The kind has no schema, so lists cannot be merged by it.
@@ -55,13 +54,13 @@ impl From<PatchError> for Status {
     }
 }
 
-/// Reads the bytes of a patch, with a text for each duplicate field. Some clients send YAML, which JSON is a part of.
+/// Parses a patch, with one message per duplicate field. YAML is accepted because some clients send it.
 pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
     decode::parse_with_duplicates(bytes)
         .map_err(|status| Status::bad_request(format!("error decoding patch: {}", status.message)))
 }
 
-/// The faults of a JSON patch: the duplicate fields that [`parse`] found, and those that no operation has.
+/// The strict decoding errors of a JSON patch: duplicate fields found by [`parse`], and unknown fields.
 pub fn json_patch_faults(patch: &Value, duplicates: Vec<String>) -> Vec<String> {
     let unknown = json::unknown_fields(patch);
     let faults = duplicates.into_iter().chain(unknown);

@@ -1,8 +1,8 @@
-//! Kubernetes' protobuf: objects in an envelope that says their kind, watch events in frames.
+//! The Kubernetes protobuf encoding, converted to and from JSON by the schema's field numbers. Values are not validated
+//! here.
 //!
-//! Trees in the form of JSON are what everything else works on; here they, and JSON itself, become bytes by the schema's tags, and bytes
-//! become trees. Not here: what a field may hold. Facts: the envelope is `runtime.Unknown` behind four bytes, a frame is a
-//! `metav1.WatchEvent` behind its length in four bytes.
+//! An object is a four-byte magic number and a `runtime.Unknown` envelope. A watch frame is a four-byte length and a
+//! `metav1.WatchEvent`.
 
 mod object;
 mod pointers;

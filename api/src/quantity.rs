@@ -1,6 +1,6 @@
-//! Amounts of resources: `500m`, `1.5Gi`, `2e3`. It does not know which resource an amount is of.
-//! Invariant: a quantity is an exact number of billionths; what is finer is rounded away from zero when read, so that
-//! asking for something never becomes asking for nothing. One amount has one canonical text per format.
+//! Parsing, formatting and arithmetic of resource quantities: `500m`, `1.5Gi`, `2e3`. Invariant: a quantity is an exact
+//! number of billionths. Finer values are rounded away from zero, so a non-zero request never becomes zero. Each value
+//! has one canonical string per format.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -14,7 +14,7 @@ mod tests;
 
 /// Billionths in one.
 const NANO: i128 = 1_000_000_000;
-/// Amounts end here, at 10^29 on either side of zero: far beyond any resource.
+/// Quantities saturate at plus or minus 10^29, far beyond any resource.
 const NANO_MAX: i128 = 100_000_000_000_000_000_000_000_000_000_000_000_000;
 
 /// Which suffixes the text uses.
@@ -28,14 +28,14 @@ pub enum Format {
     DecimalExponent,
 }
 
-/// An amount and the format it is written in. Equality and order look at the amount only.
+/// A value and its format. Comparisons ignore the format.
 #[derive(Debug, Clone, Copy)]
 pub struct Quantity {
     nanos: i128,
     format: Format,
 }
 
-/// Why a text is no quantity.
+/// A quantity parse error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     /// It does not look like a number with a suffix.
@@ -46,13 +46,13 @@ pub enum QuantityError {
     /// There is no such suffix.
     #[error("unable to parse quantity's suffix")]
     Suffix,
-    /// The JSON value is neither a text nor a number.
+    /// The JSON value is neither a string nor a number.
     #[error("quantities must be a string or a number")]
     Type,
 }
 
 impl Quantity {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Quantity = Quantity {
         nanos: 0,
         format: Format::DecimalSi,
@@ -74,7 +74,7 @@ impl Quantity {
         }
     }
 
-    /// Reads the JSON form: a text, or a bare number.
+    /// Reads the JSON form: a string, or a bare number.
     pub fn from_json(value: &Value) -> Result<Self, QuantityError> {
         match value {
             Value::String(text) => text.trim().parse(),
@@ -88,12 +88,12 @@ impl Quantity {
         self.format
     }
 
-    /// Whether it is nothing.
+    /// Whether it is zero.
     pub fn is_zero(self) -> bool {
         self.nanos == 0
     }
 
-    /// Whether it is less than nothing.
+    /// Whether it is negative.
     pub fn is_negative(self) -> bool {
         self.nanos < 0
     }
@@ -103,17 +103,17 @@ impl Quantity {
         self.nanos % NANO == 0
     }
 
-    /// The amount in whole units, rounded away from zero and held within i64.
+    /// The value in whole units, rounded away from zero and clamped to `i64`.
     pub fn value(self) -> i64 {
         clamp(divide_away(self.nanos, NANO))
     }
 
-    /// The amount in thousandths, rounded away from zero and held within i64.
+    /// The value in thousandths, rounded away from zero and clamped to `i64`.
     pub fn milli_value(self) -> i64 {
         clamp(divide_away(self.nanos, 1_000_000))
     }
 
-    /// The amount without what is finer than thousandths, rounded away from zero.
+    /// Rounds away from zero to a multiple of one thousandth.
     #[must_use]
     pub fn up_to_milli(self) -> Quantity {
         const MILLI: i128 = NANO / 1000;
@@ -123,7 +123,7 @@ impl Quantity {
         }
     }
 
-    /// The amount as a float, for ratios.
+    /// The quantity as a float, for ratios.
     #[expect(clippy::cast_precision_loss, reason = "a ratio does not need more")]
     pub fn as_f64(self) -> f64 {
         self.nanos as f64 / NANO as f64
@@ -155,7 +155,7 @@ impl Quantity {
         })
     }
 
-    /// The amount taken `count` times.
+    /// The quantity taken `count` times.
     #[must_use]
     pub fn times(self, count: u32) -> Quantity {
         Quantity {
@@ -218,7 +218,7 @@ impl fmt::Display for Quantity {
         if self.is_zero() {
             return f.write_str("0");
         }
-        // Small and broken amounts have no binary suffix.
+        // Small and fractional values get no binary suffix.
         let binary =
             self.format == Format::BinarySi && self.is_integer() && self.nanos.abs() >= 1024 * NANO;
         if binary {

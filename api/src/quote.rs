@@ -44,7 +44,7 @@ fn push_escape(out: &mut String, escape: std::fmt::Arguments<'_>) {
 }
 
 /// Whether Go prints it as it is: letters, marks, numbers, punctuation, symbols and the ASCII space. Rust's `escape_debug` makes
-/// the same choice, but escapes marks at the beginning of a text; so another letter goes before.
+/// the same choice, but escapes marks at the beginning of a string; so another letter goes before.
 fn printable(c: char) -> bool {
     if c.is_ascii() {
         return matches!(c, ' '..='~');

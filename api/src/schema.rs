@@ -23,7 +23,7 @@ pub const META_V1: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 pub struct Type {
     /// The definition's name, such as `io.k8s.api.apps.v1.DeploymentSpec`.
     pub name: &'static str,
-    /// The kind, when objects of this type stand alone.
+    /// The kind, for top-level types.
     pub gvk: Option<GroupVersionKind>,
     /// Whether the whole value is owned and replaced as one.
     pub atomic: bool,
@@ -61,7 +61,7 @@ pub struct Field {
 /// How a list merges in server-side apply.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum ListKind {
-    /// Nothing is said, which means atomic.
+    /// Unspecified, which means atomic.
     #[default]
     Unset,
     /// Replaced as one.
@@ -98,13 +98,13 @@ pub enum Shape {
     Int64,
     /// A floating point number.
     Double,
-    /// A text.
+    /// A string.
     String,
     /// Bytes, base64 in JSON.
     Bytes,
     /// See `quantity`.
     Quantity,
-    /// See `intstr`.
+    /// An integer or a string, such as a port name or a percentage.
     IntOrString,
     /// A time in seconds.
     Time,
@@ -120,7 +120,7 @@ pub enum Shape {
     SchemaOrArray,
     /// A schema or a boolean.
     SchemaOrBool,
-    /// A schema or a list of texts.
+    /// A schema or a list of strings.
     SchemaOrStrings,
     /// An object with named fields.
     Object(TypeId),

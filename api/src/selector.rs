@@ -1,5 +1,6 @@
-//! Selectors: which objects are meant, by labels or by fields. Which fields a kind offers is known to `kinds`.
-//! Invariant: a selector's text parses back to an equal selector, and an empty selector means everything.
+//! Parsed label and field selectors. `kinds` defines the selectable fields, and `rules::selector` handles typed
+//! objects. Invariant: a selector's string form parses back to an equal selector, and an empty selector matches
+//! everything.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
-//! The answer `metav1.Status`: every way the API says no (and, on deletions, yes), with upstream's codes and texts.
-//! It is not an error of ours: components convert their own errors to it at one edge. Invariant: the code follows from
-//! the reason, and what a program needs to react (name, causes, retry time) is in the details.
+//! `metav1.Status`: the API's error response (and the success response of deletes), with upstream's codes and messages.
+//! Components convert their own errors to it at the API boundary. Invariant: the reason determines the code, and
+//! machine-readable data (name, causes, retry delay) is in the details.
 
 use std::fmt;
 
@@ -17,9 +17,9 @@ pub use reason::Reason;
 /// One of several causes of a failure.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cause {
-    /// A word for programs, such as `FieldValueRequired`.
+    /// The machine-readable cause type, such as `FieldValueRequired`.
     pub kind: String,
-    /// A sentence for people.
+    /// A human-readable message.
     pub message: String,
     /// The field it is about, or empty.
     pub field: String,
@@ -42,13 +42,13 @@ pub struct Details {
     pub retry_after_seconds: u32,
 }
 
-/// The API's answer where no object can be returned.
+/// The API's response where no object can be returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     code: u16,
     /// `None` on success.
     pub reason: Option<Reason>,
-    /// A sentence for people.
+    /// A human-readable message.
     pub message: String,
     /// What it is about.
     pub details: Option<Box<Details>>,
@@ -77,7 +77,7 @@ impl Status {
         }
     }
 
-    /// A failure with a code of its own, for answers of others (webhooks, other servers) that are passed on.
+    /// A failure with an explicit code, for responses relayed from webhooks or other servers.
     pub fn with_code(code: u16, reason: Reason, message: impl Into<String>) -> Self {
         Status {
             code,
@@ -85,7 +85,7 @@ impl Status {
         }
     }
 
-    /// A success about `details`, which deletions answer with.
+    /// The success response of a delete.
     pub fn success(details: Option<Details>) -> Self {
         Status {
             code: 200,

@@ -21,11 +21,11 @@ pub struct Config {
     /// Certificate and key of the admin port; plain HTTP without them.
     pub admin_cert: Option<PathBuf>,
     pub admin_key: Option<PathBuf>,
-    /// Place only while holding the lease; off for a scheduler that has no rivals.
+    /// Schedule only while holding the leader lease. May be off if there is a single replica.
     pub leader_elect: bool,
-    /// After candidates on this share of nodes, in percent, the search ends; 0 adapts to the cluster's size.
+    /// Filtering stops once this percentage of nodes is found feasible; 0 adapts to the cluster size.
     pub percentage_of_nodes_to_score: u8,
-    /// Bindings under way at once.
+    /// The maximum number of bindings in flight.
     pub binds_at_once: usize,
 }
 
@@ -64,7 +64,7 @@ pub struct Flags {
     /// Place only while holding the lease `kube-system/kube-scheduler`.
     #[arg(long)]
     pub leader_elect: Option<bool>,
-    /// End the search for candidates at this share of nodes, in percent; 0 adapts.
+    /// Stop filtering once this percentage of nodes is found feasible; 0 adapts to the cluster size.
     #[arg(long)]
     pub percentage_of_nodes_to_score: Option<u8>,
 }
@@ -85,7 +85,7 @@ impl Config {
         self
     }
 
-    /// Says all that is wrong at once.
+    /// Validates the configuration and reports all errors together.
     pub fn check(&self) -> Result<(), ConfigError> {
         let mut faults = Vec::new();
         if self.scheduler_name.is_empty() {
@@ -107,7 +107,7 @@ impl Config {
         }
     }
 
-    /// Files of the admin port's TLS, if it speaks TLS. Clients are known by the cluster's authority.
+    /// The admin port's TLS files, if configured. Client certificates are verified against the cluster CA.
     pub(crate) fn admin_tls(&self) -> Option<TlsFiles> {
         let (cert, key) = (self.admin_cert.clone()?, self.admin_key.clone()?);
         let ca = self.client.ca.clone().unwrap_or_default();

@@ -1,6 +1,6 @@
-//! The decision: which node for which pod, and whom to evict for it. Pure: no IO, clock or randomness of its own; the
-//! shell (`crate::shell`) feeds it what the watches bring and carries out what it decides. Invariant: what a node has
-//! promised (pods placed and assumed) never exceeds what it can allocate.
+//! Scheduling decisions: which node a pod gets, and which pods to preempt for it. There is no IO, clock or ambient
+//! randomness here; `crate::shell` supplies watch events and executes the decisions. Invariant: a pod is placed only
+//! where the requests of bound and assumed pods stay within allocatable.
 //!
 //! ```text
 //! Pod ─▶ PodInfo ─┐                     ┌─ statics: labels, taints (cached per kind of pod)

@@ -1,7 +1,6 @@
-//! corten-scheduler: decides which node each pod runs on and tells the API server. The decision is `core` (pure), turns
-//! are `queue` (pure), and `shell` feeds both from watches and carries out what they say. It starts nothing on any
-//! node, and knows only what the API server tells. Invariant: a pod is bound only to a node where it fits beside
-//! everything bound or assumed there.
+//! corten-scheduler assigns pods to nodes. `core` makes the decisions and `queue` orders pending pods; both are pure.
+//! `shell` feeds them from watches and writes the results to the API server. Invariant: a pod is bound only to a node
+//! where it fits alongside all bound and assumed pods.
 
 pub mod config;
 pub mod core;
@@ -21,7 +20,7 @@ pub use config::Config;
 /// Why the scheduler cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The configuration contradicts itself.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] corten_base::config::ConfigError),
     /// The API servers cannot be reached as configured.
@@ -33,9 +32,9 @@ pub enum Error {
     /// The admin port cannot be served.
     #[error("cannot listen on {address}")]
     Listen {
-        /// Where.
+        /// The listen address.
         address: std::net::SocketAddr,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
 }

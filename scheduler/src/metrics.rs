@@ -1,4 +1,4 @@
-//! What the scheduler counts, under upstream's names where the meaning is upstream's.
+//! Scheduler metrics, with upstream's names where the meaning is the same.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;

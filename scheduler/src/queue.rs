@@ -1,6 +1,6 @@
-//! Pods that wait to be placed: ready by priority and then by turn, backing off after a failure, waiting for an event that
-//! could help, or gated. Pure: time comes as an argument. Invariant: a pod is in exactly one place, and one that is
-//! taken is nowhere until it is said what became of it.
+//! The scheduling queue. A pending pod is ready (ordered by priority, then FIFO), backing off, waiting for a cluster
+//! event, gated, or taken. The caller supplies the time. Invariant: a pod is in exactly one stage, and a taken pod is
+//! not requeued until its outcome is reported.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -12,12 +12,12 @@ use crate::core::pod::PodInfo;
 /// Back-off after failed attempts; upstream's numbers.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// A pod is tried again after this even if nothing happened: a net under missed events.
+/// An unschedulable pod is retried after this long, in case an event was missed.
 const WAIT_MAX: Duration = Duration::from_secs(300);
-/// Sets of waits (bits of `explain::waits`).
+/// The number of combinations of `explain::waits` flags.
 const WAIT_SETS: usize = 8;
 
-/// Order of ready pods: important first, then first come first served.
+/// The order of ready pods: highest priority first, then FIFO.
 type Rank = (Reverse<i32>, u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub struct QueuedPod {
     pub added: Instant,
 }
 
-/// How many pods are where.
+/// The number of pods in each stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Depths {
     pub ready: usize,
@@ -86,7 +86,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Takes in a pending pod, or its new state. A change of what the pod asks for ends its wait.
+    /// Adds or updates a pending pod. A change of its scheduling inputs triggers a retry.
     pub fn add(&mut self, pod: Arc<PodInfo>, asks_changed: bool, now: Instant) {
         let uid = pod.uid.clone();
         let gated = pod.gated;
@@ -112,13 +112,13 @@ impl Queue {
         }
     }
 
-    /// Forgets a pod: it is placed, done or gone.
+    /// Removes a pod that is bound, terminal or deleted.
     pub fn remove(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         self.unlink(uid);
         self.entries.remove(uid).map(|entry| entry.pod)
     }
 
-    /// The next pod whose turn it is.
+    /// Takes the next ready pod.
     pub fn take(&mut self, now: Instant) -> Option<QueuedPod> {
         self.release_due(now);
         let (_, uid) = self.ready.pop_first()?;
@@ -132,7 +132,7 @@ impl Queue {
         })
     }
 
-    /// A taken pod fits nowhere: it waits for one of these events.
+    /// Marks a taken pod unschedulable until one of these events occurs.
     pub fn wait_for(&mut self, uid: &str, bits: u8, now: Instant) {
         let Some(entry) = self.entries.get_mut(uid) else {
             return;
@@ -151,7 +151,7 @@ impl Queue {
         self.activate(uid, now);
     }
 
-    /// The pod now waits for this node to be cleared for it.
+    /// Records the pod's nominated node.
     pub fn set_nominated(&mut self, uid: &str, node: Option<&str>) -> Option<Arc<PodInfo>> {
         let entry = self.entries.get_mut(uid)?;
         let mut pod = PodInfo::clone(&entry.pod);
@@ -202,7 +202,7 @@ impl Queue {
         self.entries.get(uid).map(|entry| &entry.pod)
     }
 
-    /// How many pods are where.
+    /// The number of pods in each stage.
     pub fn depths(&self) -> Depths {
         let gated = self
             .entries
@@ -253,7 +253,7 @@ impl Queue {
         self.ready.insert(rank, uid.to_owned());
     }
 
-    /// Takes a pod out of the place it is in.
+    /// Removes a pod from the index of its current stage.
     fn unlink(&mut self, uid: &str) {
         match self.entries.get(uid).map(|entry| entry.stage) {
             Some(Stage::Ready(rank)) => {

@@ -1,6 +1,6 @@
-//! The loop that owns the cluster's picture and the queue: takes in what the watches bring, places while leading, and
-//! sends bindings and reports on their way. One task owns all state; calls run beside it and answer through a bounded
-//! channel. Invariant: a pod is assumed on its node before its binding is sent, so no room is given away twice.
+//! The event loop: applies watch events to the cache and queue, schedules while it is the leader, and dispatches
+//! bindings and status updates. One task owns all state; API calls run concurrently and return results through a
+//! bounded channel. Invariant: a pod is assumed before its binding is sent, so capacity is never allocated twice.
 
 mod attempt;
 mod bind;
@@ -33,13 +33,13 @@ use crate::queue::Queue;
 use bind::{BindResult, Binder};
 use report::Reporter;
 
-/// Changes taken in before placing goes on, and attempts before changes are looked at again: neither starves the other.
+/// Batch sizes for watch events and scheduling attempts, so that neither starves the other.
 const INTAKE_AT_ONCE: usize = 1_024;
 const ATTEMPTS_AT_ONCE: usize = 32;
 /// How often gauges are refreshed and pods that wait for long are looked for.
 const TICK: Duration = Duration::from_secs(5);
 
-/// Everything that can happen.
+/// The inputs of the event loop.
 enum Event {
     Pod(Change<Pod>),
     Node(Change<Node>),
@@ -47,12 +47,12 @@ enum Event {
     Budget(Change<PodDisruptionBudget>),
     Service(Change<Service>),
     BindResult(BindResult),
-    /// Time passed, or we began to lead.
+    /// A timer fired, or this replica became the leader.
     Look,
     Stop,
 }
 
-/// What the watches bring.
+/// The watch event streams.
 struct Sources {
     pods: Changes<Pod>,
     nodes: Changes<Node>,
@@ -62,7 +62,7 @@ struct Sources {
     bound: mpsc::Receiver<BindResult>,
 }
 
-/// The picture.
+/// The state that watch events update.
 struct State {
     scheduler_name: String,
     cluster: Cluster,
@@ -70,7 +70,7 @@ struct State {
     budgets: BTreeMap<(String, String), Budget>,
     /// Selectors of Services, by namespace and name: their pods are spread by default.
     services: HashMap<String, BTreeMap<String, LabelSelector>>,
-    /// Pods whose binding is on its way or not yet seen, by uid.
+    /// The uids of pods whose binding is in flight or not yet observed.
     assumed: HashSet<String>,
     options: Options,
     rng: StdRng,
@@ -89,7 +89,7 @@ pub struct Shell {
     next_tick: Instant,
 }
 
-/// The copies that must be complete before the first decision.
+/// The caches that must be synced before scheduling starts.
 #[derive(Clone)]
 struct Caches {
     pods: Cache<Pod>,
@@ -213,7 +213,7 @@ impl Shell {
             "caches are synced, scheduling"
         );
         loop {
-            let busy = self.handle_event() | self.place_some();
+            let busy = self.drain_events() | self.place_some();
             self.tick();
             if busy {
                 tokio::task::yield_now().await;
@@ -229,14 +229,14 @@ impl Shell {
         }
     }
 
-    /// Takes in the initial state.
+    /// Consumes the initial watch events.
     async fn fill(state: &mut State, sources: &mut Sources, caches: &Caches) {
         let synced = caches.wait_synced();
         tokio::pin!(synced);
         loop {
             let change = tokio::select! {
                 biased;
-                // Nodes before pods, so that pods find theirs.
+                // Nodes first, so that they exist when their pods arrive.
                 Some(change) = sources.nodes.next() => Event::Node(change),
                 Some(change) = sources.namespaces.next() => Event::Namespace(change),
                 Some(change) = sources.budgets.next() => Event::Budget(change),
@@ -248,8 +248,8 @@ impl Shell {
         }
     }
 
-    /// Takes in what is there, without waiting; whether there was anything.
-    fn handle_event(&mut self) -> bool {
+    /// Handles pending events without waiting. Returns whether there were any.
+    fn drain_events(&mut self) -> bool {
         let mut taken = 0;
         while taken < INTAKE_AT_ONCE {
             let sources = &mut self.sources;
@@ -274,7 +274,7 @@ impl Shell {
         taken > 0
     }
 
-    /// Places pods whose turn it is; whether there were any.
+    /// Schedules a batch of ready pods. Returns whether there were any.
     fn place_some(&mut self) -> bool {
         if !self.leadership.is_leading() {
             return false;
@@ -323,7 +323,7 @@ impl Shell {
         }
     }
 
-    /// What a binding came to.
+    /// Handles the result of a binding.
     fn bound(&mut self, bound: BindResult) {
         self.binder.completed();
         let uid = &bound.pod.uid;

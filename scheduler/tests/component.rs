@@ -126,7 +126,7 @@ impl Cluster {
         cluster
     }
 
-    /// Asks until there is an answer.
+    /// Polls until `ask` returns a value.
     async fn until<T>(&self, what: &str, ask: impl AsyncFn(&Client) -> Option<T>) -> T {
         let result = async {
             loop {
@@ -153,7 +153,7 @@ impl Cluster {
             .patch_status::<Node>("", name, &Patch::Merge(status))
             .await
             .expect("its status");
-        // Whoever taints new nodes until they are ready is not running here; what admission put on is taken off.
+        // No node controller runs here, so remove the not-ready taint that admission added.
         let open = json!({"spec": {"taints": null}});
         self.admin
             .patch::<Node>("", name, &Patch::Merge(open))
@@ -166,7 +166,7 @@ impl Cluster {
         self.pod_with(name, cpu, class).await;
     }
 
-    /// A pod with more in its spec; what is said of its container is put beside its requests.
+    /// Creates a pod with extra spec and container fields.
     async fn pod_with(&self, name: &str, cpu: &str, more: Value) {
         let mut pod = json!({"metadata": {"namespace": "default", "name": name},
             "spec": {"containers": [{"name": "c", "image": "pause", "resources": {"requests": {"cpu": cpu}}}]}});
@@ -226,7 +226,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_are_bound_and_told_about() {
+async fn pods_are_bound_and_reported_as_scheduled() {
     let cluster = Cluster::start().await;
     cluster.node("n1", "2").await;
     cluster.node("n2", "2").await;
@@ -268,7 +268,7 @@ async fn a_pod_without_room_says_why_and_is_bound_when_room_comes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_important_pod_takes_the_place_of_a_lesser_one() {
+async fn a_higher_priority_pod_preempts_a_lower_one() {
     let cluster = Cluster::start().await;
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
     cluster
@@ -307,7 +307,7 @@ async fn an_important_pod_takes_the_place_of_a_lesser_one() {
         })
         .await;
     assert_eq!(nominated, "n1");
-    // No agent ends the victim here.
+    // No node agent runs here to finish deleting the victim.
     let now = DeleteOptions::default().grace(0);
     cluster
         .admin
@@ -357,7 +357,7 @@ async fn the_event_says_node_by_node_why() {
     }
     assert_eq!(cluster.event("FailedScheduling", "big").await, why);
 
-    // Each obstacle that goes lets somebody through.
+    // Removing each obstacle lets a pod be scheduled.
     cluster.pod_with("small", "500m", picky.clone()).await;
     assert_eq!(cluster.bound("small").await, "full");
     cluster.pod_with("patient", "1", picky.clone()).await;
@@ -435,7 +435,7 @@ async fn two_schedulers_that_bind_the_same_pods_lose_none_and_leak_no_room() {
     for n in 0..PODS {
         cluster.bound(&format!("p{n}")).await;
     }
-    // Both tried most of them; the refused bindings must have given their room back.
+    // Both schedulers tried most pods; rejected bindings must have released their capacity.
     for n in 0..PODS {
         cluster
             .admin

@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 
 use crate::quote::quote;
 
-/// Reads a duration; what is wrong is said in Go's words.
+/// Parses a duration. Error messages match Go's.
 pub(super) fn parse(text: &str) -> Result<SignedDuration, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -54,7 +54,7 @@ fn split(text: &str, good: impl Fn(u8) -> bool) -> (&str, &str) {
 fn nanoseconds_of(unit: &str) -> Option<i128> {
     Some(match unit {
         "ns" => 1,
-        // Micro has two letters in Unicode.
+        // Unicode has two code points for the micro sign.
         "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
         "ms" => 1_000_000,
         "s" => 1_000_000_000,
@@ -69,7 +69,7 @@ fn quantity(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
         "" => Some(0),
         digits => digits.parse::<i64>().ok().map(i128::from),
     };
-    // Twelve digits after the point tell a nanosecond of an hour; later ones change nothing.
+    // Twelve fractional digits resolve an hour to a few nanoseconds; the rest are ignored.
     let fraction = fraction.get(..12).unwrap_or(fraction);
     let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);
     Some(number(whole)? * unit + number(fraction)? * unit / scale)
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_go_says() {
+    fn error_messages_match_go() {
         let cases = [
             ("", "time: invalid duration \"\""),
             ("h", "time: invalid duration \"h\""),

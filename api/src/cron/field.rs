@@ -2,11 +2,11 @@
 
 use super::ScheduleError;
 
-/// What the numbers of a field may be.
+/// The valid range of a field.
 pub(super) struct Bounds {
     min: u32,
     max: u32,
-    /// Words for the numbers from `min` on.
+    /// Names for the values, starting at `min`.
     names: &'static [&'static str],
 }
 
@@ -81,7 +81,7 @@ impl Field {
         let step = match parts.as_slice() {
             [_] => 1,
             [_, step] => {
-                // `5/10` is every tenth from the fifth on.
+                // `5/10` means every tenth value, starting at 5.
                 if ends.len() == 1 {
                     last = bounds.max;
                 }
@@ -141,7 +141,7 @@ fn number(text: &str) -> Result<u32, ScheduleError> {
         Ok(number) if number < 0 => Err(ScheduleError(format!(
             "negative number ({number}) not allowed: {text}"
         ))),
-        // No field reaches as far as what does not fit; the bounds will tell.
+        // Saturate: the range check rejects the value later.
         Ok(number) => Ok(u32::try_from(number).unwrap_or(u32::MAX)),
     }
 }

@@ -1,4 +1,4 @@
-//! Tables of what schedules mean and of what is wrong with them.
+//! Table tests of schedule evaluation and parse errors.
 
 use super::*;
 
@@ -65,7 +65,7 @@ fn next_times() {
 }
 
 #[test]
-fn clocks_that_change() {
+fn schedules_follow_daylight_saving_changes() {
     let cases = [
         // Half past two does not exist on that Sunday.
         ("30 2 * * *", "2024-03-09T12:00:00Z", "2024-03-11T06:30:00Z"),
@@ -84,7 +84,7 @@ fn clocks_that_change() {
 }
 
 #[test]
-fn faults_are_named() {
+fn parse_errors_name_the_cause() {
     let cases = [
         ("", "empty spec string"),
         ("* * *", "expected exactly 5 fields, found 3: [* * *]"),

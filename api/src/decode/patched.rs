@@ -1,6 +1,6 @@
-//! Patches and what they make: read and held to the same rules as bodies, but answered in other words.
+//! Decodes patches and patched objects, with the same checks as request bodies but different error responses.
 //!
-//! Invariant: what is wrong is told as a fault of the patch, never as one of the object that it is laid over.
+//! Invariant: errors are attributed to the patch, never to the live object.
 
 use serde::Deserializer;
 use serde::de::DeserializeSeed;
@@ -14,7 +14,7 @@ use crate::meta::{self, GroupKind, GroupVersionKind};
 use crate::status::{Reason, Status};
 use crate::{managed, schema};
 
-/// Reads YAML, which JSON is a part of, that has no schema; with a text for each duplicate field.
+/// Parses YAML or JSON without a schema. Also returns one message per duplicate field.
 pub fn parse_with_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
     let context = walk::Context::of_yaml();
     let result = from_yaml(bytes, |yaml| {
@@ -25,8 +25,8 @@ pub fn parse_with_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), Statu
     Ok((value, faults.iter().map(Fault::to_string).collect()))
 }
 
-/// Holds what a patch made of an object to the same rules; `faults` are those of the patch itself. What is wrong is wrong with the
-/// patch, and is answered with 422 as upstream does.
+/// Checks a patched object against the schema. `faults` are the unknown and duplicate fields of the patch itself.
+/// Errors are 422, as upstream.
 pub fn check_patched(
     object: Value,
     gvk: &GroupVersionKind,
@@ -60,9 +60,8 @@ pub fn check_patched(
     }
 }
 
-/// Reads what a manager applies, in YAML or JSON. Fields that the schema does not have, and list items that are named more than once,
-/// are refused whatever the validation, in the words and with the code of upstream, which finds them when it lays the wish over the
-/// object.
+/// Decodes an applied configuration from YAML or JSON. Unknown fields and duplicate list keys are rejected regardless
+/// of `fieldValidation`, with the message and status code that upstream returns when it merges the configuration.
 pub fn decode_applied(
     bytes: &[u8],
     gvk: &GroupVersionKind,

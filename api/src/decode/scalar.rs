@@ -1,5 +1,5 @@
-//! Scalars that have a text of their own: quantities, times, bytes. Each function answers the canonical text or Go's words for
-//! what is wrong with it. Invariant: a canonical text is answered unchanged.
+//! Canonicalizes quantities, times and bytes. Each function returns the canonical string or Go's error message.
+//! Invariant: canonical input is returned unchanged.
 
 use base64::Engine;
 use base64::alphabet;
@@ -9,7 +9,7 @@ use crate::meta;
 use crate::quantity::Quantity;
 use crate::quote::quote;
 
-/// Go's decoder: padding is demanded, stray bits in the last character are not minded.
+/// Like Go's decoder: padding is required, and excess bits in the last character are ignored.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -24,7 +24,7 @@ pub(super) fn quantity(text: &str) -> Result<String, String> {
         .map_err(|error| error.to_string())
 }
 
-/// An amount of a `ResourceList`: upstream keeps nothing finer than thousandths there, and rounds up.
+/// Rounds a `ResourceList` quantity up to thousandths, as upstream does.
 pub(super) fn resource_quantity(text: &str) -> String {
     let quantity: Result<Quantity, _> = text.parse();
     quantity.map_or_else(|_| text.to_owned(), |it| it.up_to_milli().to_string())
@@ -35,14 +35,14 @@ pub(super) fn time(text: &str) -> Result<String, String> {
     Ok(meta::write_time(time))
 }
 
-/// Exactly six digits of fraction, as upstream demands: what clients may send here they may send there.
+/// Requires exactly six fractional digits, so that whatever is accepted here is also accepted upstream.
 pub(super) fn micro_time(text: &str) -> Result<String, String> {
     let time = meta::read_time(text).filter(|_| meta::has_microseconds(text));
     let time = time.ok_or_else(|| time_error(text, true))?;
     Ok(meta::write_micro_time(time))
 }
 
-/// What Go says of a time that does not fit the layout.
+/// Go's error message for a time that does not match the layout.
 fn time_error(text: &str, micro: bool) -> String {
     const SECONDS: [&str; 11] = [
         "2006", "-", "01", "-", "02", "T", "15", ":", "04", ":", "05",

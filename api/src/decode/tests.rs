@@ -1,4 +1,4 @@
-//! Tests of decoding: upstream's answers for good, odd and bad bodies. Invariant: expectations come from upstream's decoder.
+//! Decoding tests for valid, unusual and invalid bodies. Expected results come from upstream's decoder.
 
 mod go;
 
@@ -27,7 +27,7 @@ fn object(gvk: &GroupVersionKind, text: &str) -> Value {
         .object
 }
 
-/// The words after the prefix that names the kind.
+/// The error message, without the prefix that names the kind.
 fn refused(gvk: &GroupVersionKind, text: &str) -> String {
     let error = json(gvk, text, FieldValidation::Ignore).expect_err(text);
     let prefix = format!(
@@ -41,7 +41,7 @@ fn refused(gvk: &GroupVersionKind, text: &str) -> String {
 }
 
 #[test]
-fn wrong_types_read_as_gos() {
+fn type_errors_match_go() {
     let field = "json: cannot unmarshal";
     for (spec, want) in [
         (

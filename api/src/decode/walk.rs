@@ -1,5 +1,5 @@
-//! The walk over the input with the schema at hand: one serde visitor for every source. Scalars with a text of their own are
-//! in `scalar`. Invariant: the walk goes on after unknown and duplicate fields, and stops at the first wrong type.
+//! The schema-driven serde visitor, shared by all input formats. Scalars are canonicalized in `scalar`. Invariant:
+//! decoding continues after unknown and duplicate fields and stops at the first wrong type.
 
 mod any;
 mod path;
@@ -159,7 +159,7 @@ impl Walk<'_> {
         mut map: A,
     ) -> Result<Value, A::Error> {
         let mut out = Map::new();
-        // Fields that are dropped must still be known when they come again.
+        // Remember dropped fields, so that their duplicates are detected.
         let mut dropped: Vec<&'static str> = Vec::new();
         while let Some(name) = map.next_key_seed(FieldName(ty))? {
             let field = match name {

@@ -1,6 +1,6 @@
-//! YAML as Go's libraries read it, on top of a reader of YAML 1.2.
+//! YAML with the behaviour of Go's libraries, on top of a YAML 1.2 parser.
 //!
-//! Invariant: what a small text can grow to by its anchors is bounded.
+//! Invariant: alias expansion is limited.
 
 use std::borrow::Cow;
 
@@ -8,24 +8,24 @@ use serde_saphyr::{Deserializer, DuplicateKeyPolicy, Error, NonFiniteFloatPolicy
 
 use super::DEPTH_MAX;
 
-/// Words that look like numbers are quoted one by one, and the text is read again after each.
+/// How many number-like scalars may be quoted. Each one costs another parse.
 const QUOTED_MAX: usize = 16;
 
 fn options() -> Options {
     let mut options = Options::default();
-    // The walk itself tells of duplicates; the last one wins, as in JSON.
+    // The visitor reports duplicates; the last one wins, as in JSON.
     options.duplicate_keys = DuplicateKeyPolicy::LastWins;
     options.legacy_octal_numbers = true;
     options.non_finite_float_policy = NonFiniteFloatPolicy::Reject;
     if let Some(budget) = &mut options.budget {
         budget.max_depth = DEPTH_MAX;
-        // One anchor may stand for many nodes: what counts is how many nodes and bytes come of it, and these are bounded.
+        // An anchor may have many aliases. The expanded node count and size are limited instead.
         budget.enforce_alias_anchor_ratio = false;
     }
     options
 }
 
-/// Reads the first document of a text; Go looks at no other.
+/// Reads the first document of a string; Go looks at no other.
 pub(super) fn from_yaml<T>(
     bytes: &[u8],
     read: impl for<'de, 'e> Fn(Deserializer<'de, 'e>) -> Result<T, Error>,
@@ -69,7 +69,8 @@ fn is_of_next_document(error: &Error) -> bool {
     matches!(error.without_snippet(), Error::MultipleDocuments { .. })
 }
 
-/// Where a word stands that is a number too large for any: to Go that is a text. A commit's short hash can be such, `5e12345`.
+/// Locates a scalar that overflows every number type, which Go treats as a string. A short commit hash such as
+/// `5e12345` is one.
 fn word_at(error: &Error, bytes: &[u8]) -> Option<std::ops::Range<usize>> {
     let Error::NonFiniteFloat { value, location } = error.without_snippet() else {
         return None;

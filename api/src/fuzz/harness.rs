@@ -1,14 +1,14 @@
-//! Runs a law on one random input after the other. `apiserver` has this file too, by its path: a crate for it would be a crate of tests.
+//! Checks a property on random inputs. `apiserver` includes this file by path, to avoid a test-only crate.
 //!
-//! The settings are those of the store's fuzzing: each case has a seed, and the message of a failure names it. Invariant: one seed makes
-//! one input, so `CORTEN_FUZZ_SEED=seed CORTEN_FUZZ_CASES=1` is that case again.
+//! The settings are the same as for the store's fuzzing, and a failure prints its seed. Invariant: a seed determines
+//! its input, so `CORTEN_FUZZ_SEED=seed CORTEN_FUZZ_CASES=1` replays a case.
 
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestCaseError, TestRunner};
 
-/// Cases of each law in a bounded run.
+/// The default number of cases per property.
 const CASES: u64 = 600;
 /// Inputs are not made longer than this.
 const BYTES_MAX: usize = 1 << 16;
@@ -17,8 +17,11 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Holds `law` to cases from a fixed seed, or as the environment says.
-pub(crate) fn run<S: Strategy>(inputs: S, law: impl Fn(S::Value) -> Result<(), TestCaseError>) {
+/// Checks a property on cases from a fixed seed, unless the environment overrides it.
+pub(crate) fn run<S: Strategy>(
+    inputs: S,
+    property: impl Fn(S::Value) -> Result<(), TestCaseError>,
+) {
     let first = number("CORTEN_FUZZ_SEED").unwrap_or(1);
     let cases = number("CORTEN_FUZZ_CASES").unwrap_or(CASES);
     let until =
@@ -31,21 +34,21 @@ pub(crate) fn run<S: Strategy>(inputs: S, law: impl Fn(S::Value) -> Result<(), T
             rng_seed: RngSeed::Fixed(seed),
             ..ProptestConfig::default()
         });
-        if let Err(error) = runner.run(&inputs, &law) {
+        if let Err(error) = runner.run(&inputs, &property) {
             panic!("CORTEN_FUZZ_SEED={seed}: {error}");
         }
         seed += 1;
     }
 }
 
-/// A place and what is done to it.
+/// A mutation: position, operation and operand.
 pub(crate) type Edit = (usize, u8, usize);
 
 pub(crate) fn edits() -> impl Strategy<Value = Vec<Edit>> {
     proptest::collection::vec((any::<usize>(), any::<u8>(), any::<usize>()), 1..6)
 }
 
-/// Changes bytes: flips, cuts, repeats, words.
+/// Mutates bytes by flipping, cutting, repeating and inserting dictionary entries.
 pub(crate) fn changed(words: &[&str], mut bytes: Vec<u8>, edits: &[Edit]) -> Vec<u8> {
     for &(place, what, with) in edits {
         let at = place % (bytes.len() + 1);

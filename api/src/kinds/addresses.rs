@@ -1,7 +1,7 @@
-//! IP addresses and ranges of addresses as the API reads them.
+//! Parsing and validation of IP addresses and CIDRs.
 //!
-//! Old fields take forms that not everybody reads alike (leading zeros, bits behind the prefix) and warn of them; new
-//! fields take the canonical form alone.
+//! Legacy fields accept ambiguous forms (leading zeros, host bits after the prefix) with a warning. New fields require
+//! the canonical form.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -13,7 +13,7 @@ use super::names::{NOT_A_CIDR, NOT_AN_IP};
 use super::{Errors, Path};
 use crate::quote::quote;
 
-/// An address as old fields take it: octets may have leading zeros.
+/// Parses the address in a legacy field, where octets may have leading zeros.
 pub fn sloppy_ip(text: &str) -> Option<IpAddr> {
     if text.contains(':') {
         return text.parse().ok();
@@ -29,13 +29,13 @@ pub fn sloppy_ip(text: &str) -> Option<IpAddr> {
         .then(|| Ipv4Addr::from(octets).into())
 }
 
-/// The address that an old field means: one of IPv4 may be written as one of IPv6.
+/// Parses the address in a legacy field, converting IPv4-mapped IPv6 to IPv4.
 pub fn meant_ip(text: &str) -> Option<IpAddr> {
     sloppy_ip(text).map(|ip| ip.to_canonical())
 }
 
-/// The IPv4 address that an old field means. Whoever acts on such a field reads it with this: Rust's own parser refuses forms that the
-/// API takes.
+/// Parses the IPv4 address in a legacy field. Components must use this, because Rust's parser rejects forms that the
+/// API accepts.
 pub fn meant_ipv4(text: &str) -> Option<Ipv4Addr> {
     match meant_ip(text)? {
         IpAddr::V4(ip) => Some(ip),
@@ -43,7 +43,7 @@ pub fn meant_ipv4(text: &str) -> Option<Ipv4Addr> {
     }
 }
 
-/// The range of IPv4 addresses that an old field means.
+/// Parses the IPv4 CIDR in a legacy field.
 pub fn meant_ipv4_range(text: &str) -> Option<Ipv4Net> {
     match sloppy_range(text)? {
         IpNet::V4(range) => Some(range),
@@ -51,7 +51,7 @@ pub fn meant_ipv4_range(text: &str) -> Option<Ipv4Net> {
     }
 }
 
-/// A range as old fields take it: any address in it, and a length.
+/// Parses the CIDR in a legacy field, where host bits may be set.
 pub fn sloppy_range(text: &str) -> Option<IpNet> {
     let (address, length) = text.split_once('/')?;
     IpNet::new(sloppy_ip(address)?, decimal(length)?).ok()
@@ -66,7 +66,7 @@ fn decimal(text: &str) -> Option<u8> {
     }
 }
 
-/// The range, when nobody can read it in two ways.
+/// Parses a CIDR, rejecting ambiguous forms.
 fn strict_range(text: &str) -> Option<IpNet> {
     let (address, length) = text.split_once('/')?;
     let zeros = length.len() > 1 && length.starts_with('0');
@@ -80,7 +80,7 @@ fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(ip) if ip.to_ipv4_mapped().is_some())
 }
 
-/// What keeps a text from being an address in its canonical form.
+/// The reasons why a string is not a canonical IP address.
 pub fn ip_faults(text: &str) -> Vec<String> {
     let Some(address) = sloppy_ip(text) else {
         return vec![NOT_AN_IP.to_owned()];
@@ -94,7 +94,7 @@ pub fn ip_faults(text: &str) -> Vec<String> {
     canonical(text, &address.to_string())
 }
 
-/// Checks that a text is a range of addresses in its canonical form.
+/// Validates a CIDR in canonical form.
 pub fn validate_range(text: &str, path: &Path<'_>, errors: &mut Errors) {
     let faults = match (sloppy_range(text), strict_range(text)) {
         (None, _) => vec![NOT_A_CIDR.to_owned()],
@@ -117,7 +117,7 @@ fn canonical(text: &str, form: &str) -> Vec<String> {
     vec![format!("must be in canonical form ({})", quote(form))]
 }
 
-/// What a client is to hear of an address in an old field that others may read differently.
+/// Warnings for an ambiguous address in a legacy field.
 pub fn ip_warnings(text: &str, path: &Path<'_>) -> Option<String> {
     let address = sloppy_ip(text)?;
     let (at, shown) = (path.to_field_path(), quote(text));
@@ -132,7 +132,7 @@ pub fn ip_warnings(text: &str, path: &Path<'_>) -> Option<String> {
     })
 }
 
-/// The same of a list of addresses.
+/// Warnings for a list of addresses.
 pub fn ip_list_warnings(list: &[Value], path: &Path<'_>) -> Vec<String> {
     let texts = list.iter().map(|ip| ip.as_str().unwrap_or(""));
     let warnings = texts.enumerate();
@@ -140,7 +140,7 @@ pub fn ip_list_warnings(list: &[Value], path: &Path<'_>) -> Vec<String> {
     warnings.collect()
 }
 
-/// What a client is to hear of a range in an old field that others may read differently.
+/// Warnings for an ambiguous CIDR in a legacy field.
 pub fn range_warnings(text: &str, path: &Path<'_>) -> Vec<String> {
     let Some(range) = sloppy_range(text) else {
         return Vec::new();

@@ -1,7 +1,7 @@
-//! The kinds of admissionregistration.k8s.io: who is asked before an object is stored.
+//! The kinds of admissionregistration.k8s.io: admission webhooks and policies.
 //!
-//! None of them is in the registry yet: an API server that stores them and asks nobody would promise a protection that is
-//! not there. Their lines belong there together with the admission that obeys them.
+//! They are not registered yet, because storing them without enforcing them would give a false sense of security.
+//! Register them together with the admission plugins that enforce them.
 
 pub mod mutating_webhook_configuration;
 pub mod validating_admission_policy;
@@ -16,10 +16,10 @@ mod webhook_client;
 
 /// Group of all of them.
 pub const GROUP: &str = "admissionregistration.k8s.io";
-/// What kubectl lists them under.
+/// The kubectl categories.
 const CATEGORIES: &[&str] = &["api-extensions"];
 
-/// What becomes of a request when the answer fails to come.
+/// Values of `failurePolicy`: how to treat a request when the check itself fails.
 const FAILURE_POLICIES: &[&str] = &["Fail", "Ignore"];
-/// Whether rules speak of the resource as it came, or of its other versions too.
+/// Values of `matchPolicy`: whether rules also match other versions of a resource.
 const MATCH_POLICIES: &[&str] = &["Equivalent", "Exact"];

@@ -1,5 +1,6 @@
-//! apiextensions.k8s.io: kinds that a cluster's users define.
+//! The kinds of apiextensions.k8s.io.
 //!
-//! They are not built. What is here tells clients so: kubectl asks for the list of definitions before it creates a review.
+//! Custom resources are not implemented. The group is served because kubectl lists definitions before it creates a
+//! review.
 
 pub mod custom_resource_definition;

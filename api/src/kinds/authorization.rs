@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::value::Get;
 use super::{Errors, Path};
 
-/// Checks what all access reviews share: exactly one question, and for others a subject.
+/// Requires exactly one of resource and non-resource attributes, and a subject unless it is a self review.
 fn validate_attributes(object: &Value, needs_subject: bool, errors: &mut Errors) {
     let spec = object.at("spec");
     let path = Path::new("spec.resourceAttributes");
@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn one_question_and_a_subject() {
+    fn a_review_needs_one_attribute_set_and_a_subject() {
         let none: Vec<String> = vec![];
         assert_eq!(check(json!({"resourceAttributes": {}}), false), none);
         assert_eq!(

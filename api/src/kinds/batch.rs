@@ -1,4 +1,4 @@
-//! The kinds of the batch group: work that ends, and work that begins again by the clock.
+//! The kinds of the batch group: Job and CronJob.
 
 pub mod cron_job;
 pub mod indexes;

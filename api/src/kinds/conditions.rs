@@ -9,7 +9,7 @@ use crate::names::condition_reason;
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
-/// Checks a list of conditions: each whole, none twice.
+/// Validates a list of conditions: each is complete and types are unique.
 pub(crate) fn validate_conditions(conditions: &[Value], path: &Path<'_>, errors: &mut Errors) {
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.index(i);

@@ -40,7 +40,7 @@ pub struct ResourceDescriptor {
     pub strategy: &'static dyn Strategy,
 }
 
-/// Kinds of the core group whose deleted objects are the answer.
+/// Core resources whose DELETE response is the deleted object.
 const RETURNED_CORE: &[&str] = &[
     "namespaces",
     "persistentvolumeclaims",
@@ -69,12 +69,12 @@ impl ResourceDescriptor {
         meta::set_gvk(stored, &self.gvk());
     }
 
-    /// Whether the kind is answered without being stored (reviews and the like).
+    /// Whether the kind is served without being stored, as reviews are.
     pub fn is_virtual(&self) -> bool {
         self.storage_prefix.is_empty()
     }
 
-    /// What whoever uses the kind is to be told, where upstream would like to be rid of it.
+    /// The warning for a kind that upstream has deprecated.
     pub fn deprecation(&self) -> Option<&'static str> {
         match (self.group, self.resource) {
             ("", "endpoints") => {
@@ -85,7 +85,7 @@ impl ResourceDescriptor {
         }
     }
 
-    /// What is not built of a kind that exists only to be read: whoever writes one is told.
+    /// For a read-only placeholder kind, the unimplemented feature that write errors name.
     pub fn missing(&self) -> Option<&'static str> {
         match (self.group, self.resource) {
             ("apiextensions.k8s.io", "customresourcedefinitions") => {
@@ -95,8 +95,7 @@ impl ResourceDescriptor {
         }
     }
 
-    /// Whether a client that deletes an object for good is told what it was, as upstream does for these kinds; for the
-    /// others it is told that it is gone.
+    /// Whether a completed DELETE returns the object instead of a Status, as upstream does for this kind.
     pub fn returns_deleted_object(&self) -> bool {
         match self.group {
             "" => RETURNED_CORE.contains(&self.resource),
@@ -223,7 +222,7 @@ pub struct Column {
     pub r#type: &'static str,
     /// OpenAPI format; `name` marks the column with the object's name.
     pub format: &'static str,
-    /// One line for people.
+    /// A one-line description.
     pub description: &'static str,
     /// 0 is always shown, 1 with `-o wide`.
     pub priority: i32,
@@ -247,7 +246,7 @@ impl Column {
         ..Self::text("Created At", "When the object was created.")
     };
 
-    /// A text column that is always shown.
+    /// A string column that is always shown.
     pub const fn text(name: &'static str, description: &'static str) -> Self {
         Self {
             name,

@@ -19,7 +19,7 @@ pub(crate) fn parse(timestamp: &Value) -> Option<Timestamp> {
     timestamp.as_str()?.parse().ok()
 }
 
-/// A duration of whole seconds in the shortest form that still tells enough: `119s`, `5m3s`, `3h12m`, `2d`.
+/// Formats seconds compactly: `119s`, `5m3s`, `3h12m`, `2d`.
 pub fn human(seconds: i64) -> String {
     // A second of clock skew is not worth alarming anybody.
     if seconds < -1 {

@@ -1,13 +1,13 @@
-//! Collecting what is wrong with an object, and paths that cost nothing until something is.
+//! Collects validation errors.
 //!
-//! A valid object is the common case, so a [`Path`] is a chain of borrowed segments on the stack; only an error
-//! turns it into a `FieldPath`.
+//! Most objects are valid, so a [`Path`] is a chain of borrowed segments on the stack, and only an error allocates a
+//! `FieldPath`.
 
 use serde_json::Value;
 
 use crate::field::{ErrorKind, FieldError, FieldPath};
 
-/// Where in an object something is, as a chain to its parent.
+/// A field path, as a segment linked to its parent.
 #[derive(Clone, Copy)]
 pub struct Path<'a> {
     parent: Option<&'a Path<'a>>,
@@ -42,7 +42,7 @@ impl<'a> Path<'a> {
         matches!(self.segment, Segment::Root)
     }
 
-    /// A field of what is here.
+    /// The path of a child field.
     pub fn child<'b>(&'b self, name: &'b str) -> Path<'b> {
         Path {
             parent: Some(self),
@@ -50,7 +50,7 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// An item of the list that is here.
+    /// The path of a list item.
     pub fn index(&self, index: usize) -> Path<'_> {
         Path {
             parent: Some(self),
@@ -58,7 +58,7 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// An entry of the map that is here.
+    /// The path of a map entry.
     pub fn key<'b>(&'b self, key: &'b str) -> Path<'b> {
         Path {
             parent: Some(self),
@@ -125,7 +125,7 @@ impl Errors {
         ));
     }
 
-    /// Something is malformed, but showing it would not tell where.
+    /// A value is invalid; the error omits it because it would not help.
     pub fn invalid_unshown(&mut self, path: &Path<'_>, detail: &str) {
         self.0.push(FieldError {
             kind: ErrorKind::Invalid,
@@ -158,7 +158,7 @@ impl Errors {
         ));
     }
 
-    /// A value stands there twice.
+    /// A value is duplicated.
     pub fn duplicate(&mut self, path: &Path<'_>, value: impl IntoValue) {
         self.0.push(FieldError::duplicate(
             &path.to_field_path(),
@@ -195,7 +195,7 @@ impl Errors {
         ));
     }
 
-    /// Refuses a text that is not one of those listed; an empty one is missing.
+    /// Rejects a string that is not one of those listed; an empty one is missing.
     pub fn one_of(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
         if value.is_empty() {
             self.required(path, "");
@@ -204,7 +204,7 @@ impl Errors {
         }
     }
 
-    /// Refuses negative numbers.
+    /// Rejects negative numbers.
     pub fn non_negative(&mut self, path: &Path<'_>, value: Option<i64>) {
         if let Some(value) = value.filter(|value| *value < 0) {
             self.invalid(path, value, NOT_NEGATIVE);
@@ -212,7 +212,7 @@ impl Errors {
     }
 }
 
-/// Upstream's words for a number that must not be negative.
+/// Upstream's message for a number that must not be negative.
 pub(crate) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
 /// What can be shown as the offending value of an error.
@@ -259,7 +259,7 @@ pub(crate) mod testing {
 
     use super::super::Strategy;
 
-    /// What creating the object (with defaults) reports, one text an error.
+    /// Defaults and validates a new object; returns one string per error.
     pub(crate) fn create(strategy: &dyn Strategy, mut object: Value) -> Vec<String> {
         strategy.default(&mut object);
         strategy.prepare_for_create(&mut object);

@@ -1,4 +1,4 @@
-//! The kinds of flowcontrol.apiserver.k8s.io, and what they share: whose requests go first when there are too many.
+//! The kinds of flowcontrol.apiserver.k8s.io (API Priority and Fairness), and their shared validation.
 
 pub mod flow_schema;
 pub mod mandatory;
@@ -11,10 +11,10 @@ use super::{Errors, Path};
 
 /// Group of both kinds.
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-/// Bits of a flow's hash that may be used up when queues are dealt to it; a few more would favour some queues.
+/// The maximum hash bits that shuffle sharding may use; more would bias the choice of queues.
 pub const ENTROPY_BITS_MAX: u32 = 60;
 
-/// How many bits of hash it takes to deal `hand` of `deck` queues.
+/// The hash bits that shuffle sharding needs to choose `hand` of `deck` queues.
 pub fn entropy_bits(deck: u32, hand: u32) -> u32 {
     // The cast saturates, and only nonsense comes near its bounds.
     (f64::from(deck).log2() * f64::from(hand)).ceil() as u32

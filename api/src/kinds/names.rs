@@ -1,4 +1,4 @@
-//! The rules of `crate::names` as kinds use them: with `generateName` prefixes, and a few texts.
+//! The rules of `crate::names` as kinds use them: with `generateName` prefixes, and a few strings.
 
 use std::borrow::Cow;
 
@@ -6,9 +6,9 @@ use crate::names as rules;
 
 /// Transport protocols of ports, in the order in which errors list them.
 pub const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
-/// What is wrong with what is not an address.
+/// The message for an invalid IP address.
 pub const NOT_AN_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-/// What is wrong with what is not a range of addresses.
+/// The message for an invalid CIDR.
 pub const NOT_A_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
 /// A generated name gets a suffix, so a prefix may end in a dash; the rules are for whole names.
@@ -40,7 +40,7 @@ pub fn label_1035(name: &str, prefix: bool) -> Vec<String> {
     rules::dns1035_label(&whole(name, prefix))
 }
 
-/// Anything that fits between two slashes.
+/// Any single URL path segment.
 pub fn path_segment(name: &str, prefix: bool) -> Vec<String> {
     if prefix {
         rules::path_segment_prefix(name)

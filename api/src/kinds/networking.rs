@@ -25,7 +25,7 @@ fn validate_typed_reference(reference: &Value, path: &Path<'_>, errors: &mut Err
     }
 }
 
-/// Checks a text that must be there and fit between two slashes.
+/// Validates a required URL path segment.
 fn validate_segment(text: &str, path: &Path<'_>, errors: &mut Errors) {
     if text.is_empty() {
         errors.required(path, "");

@@ -7,7 +7,7 @@ use super::strategy::{NameRule, Rules, immutable};
 use super::value::Get;
 use super::{Errors, Path};
 
-/// All annotations of an object together, in bytes.
+/// The maximum total size of an object's annotations, in bytes.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// Finalizers that need no domain.

@@ -187,7 +187,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &Path<'_>, errors: 
             if !group.is_empty() {
                 errors.not_supported(&path.child("apiGroup"), group, &[""]);
             }
-            // A binding in a namespace means accounts of its own namespace when none is named.
+            // In a RoleBinding, a service account's namespace defaults to the binding's.
             if !namespaced && subject.is_empty_at("namespace") {
                 errors.required(&path.child("namespace"), "");
             }

@@ -1,6 +1,6 @@
 //! The list of kinds and the lookups over it. Discovery, routing and decoding all start here.
 //!
-//! Invariant: groups stand in the order in which upstream lists them, resources by name within a version.
+//! Invariant: groups are in the order in which upstream lists them, resources by name within a version.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

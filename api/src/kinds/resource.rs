@@ -1,7 +1,6 @@
-//! The kinds of resource.k8s.io: devices of nodes, and what pods ask of them.
+//! The kinds of resource.k8s.io (Dynamic Resource Allocation).
 //!
-//! Fields of features that are off by default are dropped from what clients write, as upstream drops them. Expressions
-//! that select devices are kept and not compiled.
+//! Fields of disabled features are dropped, as upstream. CEL device selectors are stored but not compiled.
 
 pub mod device_class;
 pub mod resource_claim;

@@ -14,11 +14,11 @@ use crate::kinds::{Errors, Path, names};
 
 /// Longest name of a driver.
 const DRIVER_NAME_BYTES_MAX: usize = 63;
-/// Parameters of a class: how many, and how much all together.
+/// The maximum number and total size of a class's parameters.
 const PARAMETERS_MAX: usize = 512;
 const PARAMETERS_BYTES_MAX: usize = 256 * 1024;
 
-/// Checks the name of a driver of storage or devices. Upper case is let through.
+/// Checks the name of a driver of storage or devices. Upper case is accepted.
 pub(crate) fn validate_driver_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
     if name.is_empty() {
         errors.required(path, "");
@@ -30,7 +30,7 @@ pub(crate) fn validate_driver_name(name: &str, path: &Path<'_>, errors: &mut Err
     errors.invalid_each(path, name, names::subdomain(&name.to_lowercase(), false));
 }
 
-/// Checks who makes the volumes of a class.
+/// Validates a provisioner name.
 fn validate_provisioner(name: &str, path: &Path<'_>, errors: &mut Errors) {
     if name.is_empty() {
         errors.required(path, "");
@@ -63,7 +63,7 @@ fn validate_parameters(parameters: &Value, may_be_empty: bool, errors: &mut Erro
     }
 }
 
-/// Refuses a change of a field, in the words of classes.
+/// Rejects a change of a field, with the message used for storage classes.
 fn forbid_change(new: &Value, old: &Value, key: &str, errors: &mut Errors) {
     if !crate::kinds::value::same(new.at(key), old.at(key)) {
         let detail = format!("updates to {key} are forbidden.");

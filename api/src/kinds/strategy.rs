@@ -1,8 +1,8 @@
-//! What is special about a kind when its objects are written, deleted, selected and printed.
+//! The per-kind behaviour for writing, deleting, selecting and printing objects.
 //!
-//! The entry points (`prepare_*`, `validate_*`) hold what all kinds share and call the hooks (`default`, `init`,
-//! `validate`, ...), which kinds override. Names, uids and timestamps are given by the registry of the API
-//! server, not here. Invariant: no hook changes `metadata.resourceVersion`.
+//! The entry points (`prepare_*`, `validate_*`) contain the shared logic and call hooks (`default`, `init`, `validate`,
+//! ...) that kinds override. The API server's registry assigns names, uids and timestamps. Invariant: no hook changes
+//! `metadata.resourceVersion`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use super::value::{Get, keep, object_at, remove, same, set};
 use super::{Errors, Path, addresses, duration, names, object_meta};
 use crate::field::FieldError;
 
-/// Fixed facts of a kind that the generic code needs.
+/// Static properties of a kind that the generic code needs.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
     /// Whether objects live in a namespace.
@@ -24,13 +24,13 @@ pub struct Rules {
     pub name: NameRule,
     /// Whether there is a `status` that only its own subresource may change.
     pub status: bool,
-    /// When `metadata.generation` grows.
+    /// When `metadata.generation` is incremented.
     pub generation: Generation,
     /// Whether a PUT to a missing object creates it.
     pub create_on_update: bool,
-    /// Whether an update without `resourceVersion` is let through.
+    /// Whether an update without `resourceVersion` is accepted.
     pub unconditional_update: bool,
-    /// Objects vanish after this time.
+    /// Objects expire after this many seconds.
     pub ttl_seconds: Option<i64>,
 }
 
@@ -80,12 +80,12 @@ impl NameRule {
     }
 }
 
-/// When `metadata.generation` grows.
+/// When `metadata.generation` is incremented.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Generation {
     /// The kind has none.
     None,
-    /// Never: it is 1 for good.
+    /// Never: it is always 1.
     First,
     /// With every change of `spec`.
     Spec,
@@ -93,12 +93,12 @@ pub enum Generation {
     Content,
 }
 
-/// What the server knows of a request that its object does not say.
+/// The time and authenticated user of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// When it came.
+    /// When the request arrived.
     pub now: Timestamp,
-    /// Who sent it.
+    /// The user's name.
     pub username: &'a str,
     /// Identifies the sender across renames; may be empty.
     pub uid: &'a str,
@@ -158,7 +158,7 @@ impl<'a> Fields<'a> {
 
 /// Behaviour of a kind. See the module's documentation for who calls what.
 pub trait Strategy: Send + Sync {
-    /// The fixed facts.
+    /// The kind's static properties.
     fn rules(&self) -> &Rules;
 
     /// Fills in the defaults of the API; run after every decode, on objects of clients and of the store alike.
@@ -177,7 +177,7 @@ pub trait Strategy: Send + Sync {
     /// Carries over what an update of `status` may not touch, besides everything outside metadata and `status`.
     fn carry_over_status(&self, _new: &mut Value, _old: &Value) {}
 
-    /// Checks that come before all others; what they find is told alone. `old` is `None` for a new object.
+    /// Validation that runs first; if it fails, only its errors are returned. `old` is `None` on create.
     fn validate_first(&self, _new: &Value, _old: Option<&Value>, _errors: &mut Errors) {}
 
     /// Checks what must hold of the object whether new or updated. Metadata is checked already.
@@ -209,12 +209,12 @@ pub trait Strategy: Send + Sync {
         }
     }
 
-    /// Whether what the object owns stays when a client deletes it and says nothing about that.
+    /// Whether dependents are orphaned when a DELETE has no propagation policy.
     fn orphans_by_default(&self) -> bool {
         false
     }
 
-    /// What to tell a client that deletes an object and says nothing about what it owns.
+    /// The warning for a DELETE without a propagation policy.
     fn deletion_warning(&self) -> Option<&'static str> {
         None
     }
@@ -290,7 +290,7 @@ pub trait Strategy: Send + Sync {
             Generation::Spec => !same(new.at("spec"), old.at("spec")),
             Generation::Content => content_changed(new, old),
         };
-        // Marking for deletion counts as a change of what is wanted; the registry does that one itself.
+        // Deletion also increments the generation, but the registry does that.
         if changed && let Some(meta) = object_at(new, "metadata") {
             let generation = old.at("metadata").int("generation").unwrap_or(0);
             set(meta, "generation", generation + 1);
@@ -311,7 +311,7 @@ pub trait Strategy: Send + Sync {
         self.carry_over_status(new, old);
     }
 
-    /// All that is wrong with a new object.
+    /// All validation errors of a new object.
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         self.validate_first(object, None, &mut errors);
@@ -324,7 +324,7 @@ pub trait Strategy: Send + Sync {
         errors.finish()
     }
 
-    /// All that is wrong with an update.
+    /// All validation errors of an update.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         self.validate_first(new, Some(old), &mut errors);
@@ -337,7 +337,7 @@ pub trait Strategy: Send + Sync {
         errors.finish()
     }
 
-    /// All that is wrong with an update of `status`.
+    /// All validation errors of an update of `status`.
     fn validate_status_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         object_meta::validate_update(new, old, &mut errors);
@@ -367,7 +367,7 @@ pub(crate) fn keep_but_metadata(new: &mut Value, old: &Value, changeable: &[&str
     *new = kept;
 }
 
-/// Restores the metadata that only the server writes. A uid that differs is left for validation to refuse; an absent one is
+/// Restores the metadata that only the server writes. A uid that differs is left for validation to reject; an absent one is
 /// filled in.
 pub(crate) fn keep_system_metadata(new: &mut Value, old: &Value) {
     let old = old.at("metadata");
@@ -379,7 +379,7 @@ pub(crate) fn keep_system_metadata(new: &mut Value, old: &Value) {
     }
     keep(meta, old, "creationTimestamp");
     for key in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
-        // Deletion cannot be taken back by leaving it out.
+        // Omitting the deletion fields does not undo a deletion.
         if old.has(key) && !meta.has(key) {
             keep(meta, old, key);
         }

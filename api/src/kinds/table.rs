@@ -32,7 +32,7 @@ pub fn column_definitions(descriptor: &ResourceDescriptor) -> Vec<Value> {
     descriptor.columns.iter().map(definition).collect()
 }
 
-/// A label selector as kubectl prints it; `<none>` for none, empty text for one that selects everything.
+/// A label selector as kubectl prints it; `<none>` for none, empty string for one that selects everything.
 pub(crate) fn label_selector(selector: &Value) -> String {
     if selector.is_null() {
         return "<none>".to_owned();

@@ -1,5 +1,5 @@
 //! What must hold of every kind, whatever it is given: no strategy panics on objects that the structural decoder
-//! would have refused.
+//! would have rejected.
 
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
@@ -160,7 +160,7 @@ const KEYS: &[&str] = &[
     "scheduling",
 ];
 
-/// The kinds of the registry, and those that wait for what obeys them.
+/// All registered kinds, and the admission kinds that are not registered yet.
 fn every_kind() -> impl Iterator<Item = &'static ResourceDescriptor> {
     registry().all().chain([
         &admission::mutating_webhook_configuration::DESCRIPTOR,
@@ -248,7 +248,7 @@ proptest! {
         }
     }
 
-    /// Defaults are stable: what was read once reads the same again.
+    /// Defaulting twice gives the same result as defaulting once.
     #[test]
     fn defaults_are_idempotent(object in object()) {
         for descriptor in every_kind() {

@@ -1,6 +1,6 @@
 //! Reading and filling in `serde_json::Value` objects without ceremony.
 //!
-//! Absent, null and wrongly typed all read as empty: the structural decoder has refused wrong types before, and
+//! Absent, null and wrongly typed all read as empty: the structural decoder has rejected wrong types before, and
 //! code here must not panic on what slips through.
 
 use serde_json::{Map, Value};
@@ -26,12 +26,12 @@ pub(crate) trait Get {
         !self.at(key).is_null()
     }
 
-    /// A text field; empty when absent.
+    /// A string field; empty when absent.
     fn text(&self, key: &str) -> &str {
         self.at(key).as_str().unwrap_or("")
     }
 
-    /// A text field that is present.
+    /// A string field that is present.
     fn opt_text(&self, key: &str) -> Option<&str> {
         self.at(key).as_str()
     }
@@ -83,7 +83,7 @@ impl Get for Map<String, Value> {
     }
 }
 
-/// Sets `key` when it is absent, null, or an empty text.
+/// Sets `key` when it is absent, null, or an empty string.
 pub(crate) fn default_to(object: &mut Value, key: &str, value: impl Into<Value>) {
     let Some(map) = object.as_object_mut() else {
         return;
@@ -97,7 +97,7 @@ pub(crate) fn default_to(object: &mut Value, key: &str, value: impl Into<Value>)
     }
 }
 
-/// Sets `key` when it is absent or null; an empty text was said on purpose.
+/// Sets `key` if it is absent or null, but preserves an empty string.
 pub(crate) fn default_absent(object: &mut Value, key: &str, value: impl Into<Value>) {
     if !object.has(key) {
         set(object, key, value);
@@ -146,7 +146,7 @@ pub(crate) fn items_at<'a>(object: &'a mut Value, key: &str) -> std::slice::Iter
     }
 }
 
-/// Compares ignoring the difference between absent, null, and empty lists, maps and texts, as the typed
+/// Compares ignoring the difference between absent, null, and empty lists, maps and strings, as the typed
 /// comparison of two decoded objects would.
 pub(crate) fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {

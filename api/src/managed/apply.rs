@@ -1,6 +1,6 @@
-//! Server-side apply: a manager's whole wishes, merged into the live object.
+//! Server-side apply: merges an applied configuration into the live object.
 //!
-//! Invariant: without force, nothing that another manager owns changes its value.
+//! Invariant: without force, no field owned by another manager changes its value.
 
 use serde_json::{Map, Value};
 
@@ -13,18 +13,18 @@ use super::{merge, without_untracked};
 use crate::schema::Type;
 use crate::status::{Cause, Status};
 
-/// Whom the fields of an object belong to that was written before anybody took note.
+/// The manager that is given the fields of an object that had no managedFields.
 const BEFORE: &str = "before-first-apply";
-/// What `kubectl apply` without `--server-side` writes as, and the annotation in which it keeps its wishes.
+/// The manager name of client-side `kubectl apply`, and its last-applied annotation.
 const CLIENT_SIDE: &str = "kubectl-client-side-apply";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// What came of an apply.
+/// The result of an apply.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Applied {
     /// The new object, without `metadata.managedFields`.
     pub object: Value,
-    /// Who owns what then.
+    /// The new managedFields.
     pub managers: Managers,
     /// Whether anything differs from before: the object, or who owns it.
     pub changed: bool,
@@ -39,7 +39,7 @@ pub struct Conflict {
     pub path: String,
 }
 
-/// Lays the wishes over the live object. `config` has been checked, and speaks only of what its writer may set.
+/// Merges `config` into the live object. `config` must be decoded and contain only fields that the writer may set.
 pub fn apply(
     ty: &'static Type,
     live: &Value,
@@ -104,7 +104,7 @@ pub fn apply(
     })
 }
 
-/// What somebody owns of an object that nobody is named for. Its status is not of those who write the rest.
+/// The initial ownership of an object without managedFields. Status is not attributed to writers of the main resource.
 fn made_before(ty: &'static Type, live: &Value, writer: &Writer) -> Set {
     let mut made = live.clone();
     if let Some(fields) = made
@@ -117,7 +117,7 @@ fn made_before(ty: &'static Type, live: &Value, writer: &Writer) -> Set {
     without_untracked(changes.added.union(&changes.modified))
 }
 
-/// What every object has stays after an apply that emptied it: an object that is stored has a spec.
+/// Restores by-value structs, such as `spec`, that the apply emptied.
 pub fn keep_parts(ty: &'static Type, live: &Value, object: &mut Value) {
     let Some(fields) = object.as_object_mut() else {
         return;
@@ -133,7 +133,8 @@ pub fn keep_parts(ty: &'static Type, live: &Value, object: &mut Value) {
     }
 }
 
-/// What whoever moves over from client-side apply may change without force: what it applied that way itself.
+/// The fields that kubectl may take without force when migrating from client-side apply: those that it applied that
+/// way.
 fn forgiven(view: View, live: &Value, writer: &Writer, first: bool) -> Set {
     if !first || writer.manager != "kubectl" {
         return Set::default();
@@ -143,21 +144,21 @@ fn forgiven(view: View, live: &Value, writer: &Writer, first: bool) -> Set {
     applied.map_or_else(Set::default, |applied| fields_of(view, &applied))
 }
 
-/// Takes out what the manager applied before and does not wish any more, unless somebody owns it.
+/// Removes the fields that the manager applied before and now omits, unless another manager owns them.
 fn prune(view: View, merged: &Value, last: &Set, owned: &Set) -> Value {
     if last.is_empty() {
         return merged.clone();
     }
     let fields = fields_of(view, merged);
-    // Name, uid and their like are nobody's and stay with whatever goes around them.
+    // Untracked fields such as name and uid must survive when their parent is pruned.
     let untracked = fields.difference(&without_untracked(fields.clone()));
     let (last, owned) = (
         with_parents(view, last),
         with_parents(view, &owned.union(&untracked)),
     );
     let present = with_parents(view, &fields);
-    // With a struct or an item goes all that is in it: so those that hold something of others must stay, and what is
-    // nobody's goes only as far as this manager owned it.
+    // Removing a struct or list item removes its contents. So keep those that contain other managers' fields, and
+    // remove unowned fields only where this manager owned them.
     let gone = |pruned: &Value| present.difference(&with_parents(view, &fields_of(view, pruned)));
     let empty = || Value::Object(serde_json::Map::new());
     let pruned = without(view, merged, &last).unwrap_or_else(empty);

@@ -1,7 +1,7 @@
-//! What differs between two states of an object, field by field.
+//! The field-level difference between two states of an object.
 //!
-//! Invariant: a path is in at most one of the three sets, save that of list items which were several and are one now, or the other
-//! way round: these are removed and added.
+//! Invariant: a path is in at most one of the three sets, except that a list key that gains or loses duplicates is both
+//! removed and added.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(super) struct Changes {
     pub(super) removed: Set,
 }
 
-/// What became of one field itself.
+/// How a field changed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ChangeKind {
     Same,
@@ -45,7 +45,7 @@ impl Changes {
 #[derive(Clone, Copy, PartialEq)]
 struct Side<'a> {
     value: Option<&'a Value>,
-    /// Whether the object has the field, although the tree may leave out what all objects have.
+    /// Whether the field exists. A by-value struct exists even if the JSON omits it.
     there: bool,
 }
 
@@ -66,7 +66,7 @@ impl<'a> Side<'a> {
         Self { value, there }
     }
 
-    /// Whether the field says no more than its absence from the other side, which has the struct around it.
+    /// Whether this value is equivalent to the field's absence from the other side's enclosing struct.
     fn is_like_absent_from(self, other: Self, around: Self, view: View, name: &str) -> bool {
         let unset = |value| view.is_unset(name, value);
         self.there && other.value.is_none() && around.there && self.value.is_none_or(unset)
@@ -141,7 +141,7 @@ fn items(view: View, old: &[Value], new: &[Value]) -> Changes {
             changes.put(element, mark, below);
         }
     };
-    // Items that are told apart by nothing are compared and owned together, without what is in them.
+    // Items with the same key are compared and owned as one atomic unit.
     let mut together = Vec::new();
     for element in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
         let before = old.get(element).map_or(&[][..], Vec::as_slice);
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
     use crate::kinds;
 
-    /// What its maker owns of an object, and what is left of that after a change; null for nothing.
+    /// The fields that the creator owns, and those that remain after a change; null if none.
     fn owned(api_version: &str, kind: &str, objects: &[Value]) -> Vec<Value> {
         let of_kind = kinds::registry().type_meta(api_version, kind);
         let ty = crate::schema::lookup(&of_kind.expect("a kind").gvk()).expect("its type");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn makers_owned_what_every_object_has_and_not_the_structs_they_made() {
+    fn creators_own_pointer_structs_but_not_by_value_structs() {
         let template =
             json!({"metadata": {}, "spec": {"containers": [{"name": "c", "resources": {}}]}});
         let container = json!({"k:{\"name\":\"c\"}": {".": {}, "f:name": {}, "f:resources": {}}});
@@ -235,14 +235,14 @@ mod tests {
     }
 
     #[test]
-    fn who_made_an_object_without_fields_is_not_named_later() {
+    fn a_creator_without_fields_gets_no_entry() {
         let secrets = json!({"secrets": [{"name": "a"}]});
         let found = owned("v1", "ServiceAccount", &[json!({}), secrets]);
         assert_eq!(found, [Value::Null, Value::Null]);
     }
 
     #[test]
-    fn an_emptied_list_was_still_owned() {
+    fn an_emptied_list_is_no_longer_owned() {
         let driver = json!({"spec": {"drivers": [{"name": "d", "nodeID": "n"}]}});
         let item = json!({".": {}, "f:name": {}, "f:nodeID": {}});
         let item = json!({"f:spec": {"f:drivers": {"k:{\"name\":\"d\"}": item}}});

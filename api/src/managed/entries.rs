@@ -1,18 +1,18 @@
-//! The managers of an object, as `metadata.managedFields` lists them.
+//! The entries of `metadata.managedFields`.
 //!
-//! Invariant: each manager is listed once per way of writing, and none is listed that owns nothing.
+//! Invariant: there is one entry per writer, and no entry is empty.
 
 use serde_json::{Map, Value, json};
 
 use super::set::Set;
 use super::versions::VersionedChanges;
 
-/// Managers by update beyond this number are folded into one: an object must not grow with every new program's name.
+/// The maximum number of Update entries. Older ones are merged, so that objects do not grow with each new manager name.
 const UPDATERS_MAX: usize = 10;
-/// Whom the oldest are folded into.
+/// The manager into which the oldest entries are merged.
 const ANCIENT: &str = "ancient-changes";
 
-/// How a manager writes. In this order entries are listed.
+/// The type of write. Entries are sorted in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operation {
     /// By server-side apply.
@@ -30,12 +30,12 @@ impl Operation {
     }
 }
 
-/// Who writes, and how.
+/// The identity of a managedFields entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Writer {
     /// The name that the client gave.
     pub manager: String,
-    /// The way of writing.
+    /// Apply or Update.
     pub operation: Operation,
     /// The version in which the fields are named.
     pub api_version: String,
@@ -44,7 +44,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Whether both write as one: appliers are the same in every version.
+    /// Whether both share an entry. For Apply the API version is ignored.
     fn is(&self, other: &Self) -> bool {
         self.manager == other.manager
             && self.operation == other.operation
@@ -52,7 +52,7 @@ impl Writer {
             && (self.operation == Operation::Apply || self.api_version == other.api_version)
     }
 
-    /// As messages name it.
+    /// The name used in conflict messages.
     pub(super) fn described(&self) -> String {
         let mut text = format!("{:?}", self.manager);
         if !self.subresource.is_empty() {
@@ -80,7 +80,7 @@ pub struct Managers {
 }
 
 impl Managers {
-    /// What an object says; nothing when it says nothing, or nothing that can be read.
+    /// Reads an object's managedFields. Empty if they are absent or malformed.
     pub fn of(object: &Value) -> Self {
         Self::read(&object["metadata"]["managedFields"]).unwrap_or_default()
     }
@@ -93,8 +93,8 @@ impl Managers {
         })
     }
 
-    /// What a client's write may say of managers itself: a list stands for the present one, an empty entry forgets everybody,
-    /// and whoever says nothing leaves them as they are.
+    /// Interprets managedFields sent by a client: a list replaces the live entries, a single empty entry clears them,
+    /// and absence keeps them.
     pub fn given(given: Option<&Value>, live: &Value) -> Self {
         let list = given.and_then(Value::as_array);
         if let Some([Value::Object(only)]) = list.map(Vec::as_slice)
@@ -108,7 +108,7 @@ impl Managers {
         }
     }
 
-    /// Whether nobody is known.
+    /// Whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -125,7 +125,7 @@ impl Managers {
         Some(&self.entry_of(writer)?.set)
     }
 
-    /// All but one.
+    /// All entries except the writer's.
     pub(super) fn others(&self, writer: &Writer) -> impl Iterator<Item = &Entry> {
         self.entries
             .iter()
@@ -140,7 +140,7 @@ impl Managers {
             .fold(Set::default(), |all, entry| all.union(&entry.set))
     }
 
-    /// What was changed or removed is no longer anybody's but one's.
+    /// Removes the changed and removed fields from every entry except `but`.
     pub(super) fn take_from_others(&mut self, but: Option<&Writer>, seen: &VersionedChanges) {
         if seen.own().is_nothing() {
             return;
@@ -220,7 +220,7 @@ impl Managers {
                 .all(|entry| other.set_of(&entry.writer) == Some(&entry.set))
     }
 
-    /// As it stands in objects; null for nobody.
+    /// The JSON form; null if there are no entries.
     pub fn to_json(&self) -> Value {
         let mut entries: Vec<&Entry> = self.entries.iter().collect();
         entries.sort_by(|a, b| {

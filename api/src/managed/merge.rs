@@ -1,8 +1,7 @@
-//! A manager's wishes laid over the live object: structs and maps merge by key, lists as the schema says.
+//! Merges an applied configuration into the live object: structs and maps by key, lists according to the schema.
 //!
-//! Order of lists: what is wished for stands in the wishes' order; the rest keeps its order, and comes before what it stood
-//! before, and before what is new. Invariant:
-//! nothing of the live object is lost that the wishes do not speak of.
+//! Applied list items keep the applied order. Other items keep their order, and precede new items and the items that
+//! they preceded before. Invariant: live fields that the configuration does not mention are preserved.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,9 +11,9 @@ use super::compare::is_bare;
 use super::set::Element;
 use super::walk::{View, is_leaf};
 
-/// The live value with the wishes over it.
+/// Merges `config` into `live`.
 pub(super) fn merge(view: View, live: Value, config: &Value) -> Value {
-    // Of what merges, a null takes nothing away.
+    // A null does not clear a granular value.
     if config.is_null() && !is_leaf(view, &live) && !is_bare(Some(&live)) {
         return live;
     }
@@ -43,11 +42,11 @@ fn maps(
     live
 }
 
-/// Where an item of the wishes stands in the live list.
+/// The position of an applied item in the live list.
 #[derive(Clone, Copy)]
 struct LivePosition {
     at: usize,
-    /// Whether no other item there is told apart by the same.
+    /// Whether its key is unique in the live list.
     alone: bool,
 }
 
@@ -73,14 +72,14 @@ fn lists(view: View, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
             .as_ref()
             .is_none_or(|it| !applied_keys.contains(it))
     };
-    // For each wish the place of the first one from there on that has one.
+    // For each applied item, the live position of the first item from there on that has one.
     let mut next: Vec<Option<usize>> = places.iter().map(|place| place.map(|it| it.at)).collect();
     for at in (1..next.len()).rev() {
         next[at - 1] = next[at - 1].or(next[at]);
     }
     let mut live: Vec<Option<Value>> = live.into_iter().map(Some).collect();
     let mut out = Vec::with_capacity(live.len() + config.len());
-    // Live items up to here have found their place.
+    // Live items before this index have been handled.
     let mut done = 0;
     for ((desired, place), next) in config.iter().zip(&places).zip(next) {
         let stop = next.filter(|next| *next >= done).unwrap_or(live.len());
@@ -88,7 +87,7 @@ fn lists(view: View, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
             out.extend(live[free].take());
         }
         done = stop;
-        // Several that are the same give way to the wish together: nobody could say which of them it means.
+        // The applied item replaces all live items with its key, because merging with one would be ambiguous.
         let present = place.filter(|place| place.alone);
         out.push(match present.and_then(|place| live[place.at].take()) {
             Some(present) => merge(view.item(), present, desired),

@@ -1,4 +1,4 @@
-//! Laws of server-side apply, over random small Deployments and managers.
+//! Property tests of server-side apply, on random objects and managers.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::tests::{applied, written};
 use super::*;
 
-/// What one manager may wish of a Deployment: scalars, a map, a list by key with a map-like list inside, a set, a list as a whole.
+/// A Deployment configuration with scalars, a map, nested associative lists, a set and an atomic list.
 #[derive(Debug, Clone)]
 struct AppliedConfig {
     replicas: Option<u8>,
@@ -54,7 +54,7 @@ impl AppliedConfig {
             pod["tolerations"] = tolerations.iter().map(|key| json!({"key": key})).collect();
         }
         if pod.is_null() {
-            // Indexing made it: nothing is wished of the pod.
+            // Indexing created this key, but the configuration has no pod fields.
             let spec = object["spec"].as_object_mut().expect("it was just made");
             spec.shift_remove("template");
             if spec.is_empty() {
@@ -97,7 +97,7 @@ fn configs() -> impl Strategy<Value = AppliedConfig> {
         )
 }
 
-/// Whether all that is wished is so: maps and lists by name may hold more.
+/// Whether the object contains the configuration. Maps and associative lists may have extra entries.
 fn holds(object: &Value, configs: &Value) -> bool {
     match (object, configs) {
         (Value::Object(object), Value::Object(configs)) => configs
@@ -130,7 +130,7 @@ fn nothing() -> Value {
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default"}})
 }
 
-/// Parts of a tree: each leaf stays or goes. Lists stay or go whole.
+/// A subset of a tree's leaves. Lists count as leaves.
 fn part(tree: &Value, stays: &mut impl FnMut() -> bool) -> Option<Value> {
     let Value::Object(fields) = tree else {
         return stays().then(|| tree.clone());
@@ -142,7 +142,7 @@ fn part(tree: &Value, stays: &mut impl FnMut() -> bool) -> Option<Value> {
     (!kept.is_empty()).then_some(Value::Object(kept))
 }
 
-/// Some kind, and what two managers wish of one and the same object of it.
+/// A kind, and two managers' configurations for the same object.
 fn of_any_kind(pick: usize, leaves: &[Vec<bool>; 2]) -> (&'static Type, Value, [Value; 2]) {
     let kinds = crate::schema::types().iter();
     let kinds: Vec<&'static Type> = kinds

@@ -1,7 +1,6 @@
-//! Sets of fields, as paths into an object.
+//! Sets of field paths, stored as a trie and serialized as upstream's `FieldsV1`.
 //!
-//! A set is a tree: each node is a member, or only on the way to members. Its JSON form is upstream's `FieldsV1`. Invariant: a node
-//! that is no member has members below it.
+//! Invariant: a node that is not a member has members below it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +16,7 @@ pub enum Element {
     Key(String),
     /// An item of a set, as JSON.
     Value(String),
-    /// An item by its place. Never made here, only read.
+    /// A list item by index. Only parsed, never produced.
     Index(u64),
 }
 
@@ -66,7 +65,7 @@ impl fmt::Display for Element {
     }
 }
 
-/// JSON with sorted keys, so that equal values have equal texts.
+/// JSON with sorted keys, so that equal values have equal strings.
 pub(super) fn canonical(value: Value) -> String {
     match value {
         Value::Object(map) => {
@@ -214,7 +213,7 @@ impl Set {
         }
     }
 
-    /// Upstream's form.
+    /// Serializes to `FieldsV1`.
     pub fn to_json(&self) -> Value {
         let nodes = self.nodes.iter().map(|(element, node)| {
             let below = match node.below.to_json() {
@@ -229,7 +228,7 @@ impl Set {
         Value::Object(nodes.collect())
     }
 
-    /// Reads upstream's form; `None` when it is not that.
+    /// Parses `FieldsV1`; `None` if it is malformed.
     pub fn from_json(value: &Value) -> Option<Self> {
         let mut set = Self::default();
         for (key, below) in value.as_object()? {

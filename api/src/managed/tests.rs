@@ -147,7 +147,7 @@ fn whoever_changes_a_field_takes_it() {
         "later",
     );
     assert_eq!(same, managers);
-    // A field that goes is nobody's.
+    // A removed field has no owner.
     let mut less = changed.clone();
     less["spec"]
         .as_object_mut()
@@ -192,7 +192,7 @@ fn apply_merges_by_key_and_keeps_what_others_made() {
 }
 
 #[test]
-fn what_is_no_longer_wished_goes_unless_somebody_owns_it() {
+fn omitted_fields_are_pruned_unless_another_manager_owns_them() {
     let live = written(&web(json!([container("c", "a")])), "base");
     let config = |labels: Value, containers: Value| {
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "labels": labels},
@@ -318,7 +318,7 @@ fn applying_the_same_again_changes_nothing() {
 }
 
 #[test]
-fn an_object_without_managers_belongs_to_before() {
+fn untracked_objects_belong_to_before_first_apply() {
     let live = web(json!([container("c", "a")]));
     let config = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
         "spec": {"replicas": 1}});
@@ -399,7 +399,7 @@ fn too_many_updaters_are_folded() {
 }
 
 #[test]
-fn a_manager_that_lets_go_of_all_leaves_name_and_uid() {
+fn pruning_preserves_name_and_uid() {
     let mut live = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default", "uid": "u1"}});
     let mut config = live.clone();
     config["metadata"]["finalizers"] = json!(["a/x"]);
@@ -430,31 +430,31 @@ fn applied_after_its_uid_was_noted(
 }
 
 #[test]
-fn who_applied_a_volume_fought_for_its_claim_with_the_controller() {
+fn claim_ref_is_owned_field_by_field() {
     let claim = json!({"namespace": "default", "name": "data"});
     let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"},
         "spec": {"claimRef": claim}});
     let again = applied_after_its_uid_was_noted(&volume, "/spec/claimRef").expect("no conflict");
     assert_eq!(again["spec"]["claimRef"]["uid"], "u1");
-    // Every other reference is one thing.
+    // All other references are atomic.
     let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "involvedObject": claim});
     assert!(applied_after_its_uid_was_noted(&event, "/involvedObject").is_err());
 }
 
 #[test]
-fn a_null_was_no_wish() {
+fn an_applied_null_removes_atomic_values_only() {
     let both = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "labels": {"a": "b"}},
         "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}}}});
     let live = applied(&both, &both, "one", true).expect("force takes all");
     let with_spec = |spec: Value| json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": spec});
-    // What is one thing is taken away, if its owner agrees.
+    // A null removes an atomic value, subject to conflicts.
     let none = with_spec(json!({"selector": null}));
     let conflicts = applied(&live, &none, "two", false).expect_err("it belongs to one");
     assert_eq!(conflicts[0].path, ".spec.selector");
     let forced = applied(&live, &none, "two", true).expect("force takes all");
     assert_eq!(forced["spec"]["selector"], Value::Null);
     assert_eq!(owned(&forced, "two"), [".spec.selector"]);
-    // Of what merges, nothing is.
+    // A null does not remove a granular value.
     let mut none = with_spec(json!({}));
     none["metadata"]["labels"] = Value::Null;
     let kept = applied(&live, &none, "two", false).expect("no conflict");

@@ -1,8 +1,8 @@
-//! Managers that write different versions of a kind: each set names fields in its own version, so what is done to an object is looked at in
-//! the version of whom it may concern.
+//! Ownership across API versions. Each field set uses its manager's version, so a change is computed once per version
+//! in use.
 //!
-//! Sets are never rewritten; objects are converted, by way of their stored form. Invariant: where there is no other version, nothing
-//! is converted and nothing costs more.
+//! Objects are converted through the storage version; field sets are never rewritten. Invariant: nothing is converted
+//! when all managers use one version.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::without_untracked;
 use crate::schema::{self, Type};
 use crate::{kinds, meta};
 
-/// What a write did to the fields that managers are named for.
+/// The tracked fields that a write changed or removed.
 #[derive(Debug, Default)]
 pub(super) struct FieldChanges {
     /// Added, or with another value.
@@ -37,7 +37,7 @@ impl FieldChanges {
     }
 }
 
-/// The same in every version that a manager of the object writes.
+/// The changes of a write in each API version that the object's managers use.
 pub(super) struct VersionedChanges {
     own: FieldChanges,
     others: BTreeMap<String, FieldChanges>,
@@ -58,7 +58,7 @@ impl VersionedChanges {
             if !others.contains_key(version)
                 && let Some((ty, new)) = converted(new, version)
             {
-                // What is only made now was nothing in any version.
+                // A new object has no previous state in any version.
                 let old = converted(old, version).map_or_else(|| old.clone(), |(_, old)| old);
                 others.insert(version.clone(), FieldChanges::of(compare(ty, &old, &new)));
             }
@@ -70,19 +70,19 @@ impl VersionedChanges {
         &self.own
     }
 
-    /// As a manager of this version sees it. Of versions that are no more, the names are taken for ours.
+    /// The changes in this version. A version that is no longer served falls back to the writer's.
     pub(super) fn by(&self, api_version: &str) -> &FieldChanges {
         self.others.get(api_version).unwrap_or(&self.own)
     }
 }
 
-/// What an entry owns of an object, by the names of the object's version: what would change if the entry's fields were not there.
+/// An entry's fields translated to the object's version, found by removing them and comparing.
 pub(super) fn owned_of(ty: &'static Type, object: &Value, version: &str, entry: &Entry) -> Set {
     let without_theirs = || {
         let (theirs, converted_object) = converted(object, &entry.writer.api_version)?;
         let view = View::of_type(theirs);
         let mut rest = without(view, &converted_object, &entry.set)?;
-        // Nobody owns these, and they say what the rest is.
+        // Keep the fields that identify the object, which conversion needs.
         for name in ["apiVersion", "kind", "metadata"] {
             if rest.get(name).is_none() {
                 rest[name] = converted_object[name].clone();
@@ -145,7 +145,7 @@ mod tests {
         json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}])
     }
 
-    /// What is wished of an autoscaler is laid over the live one, which is in any version.
+    /// Applies a configuration to a live autoscaler of any version.
     fn applied(
         live: &(Value, Managers),
         config: &Value,
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_of_two_versions_did_not_see_their_conflicts() {
+    fn conflicts_are_detected_across_versions() {
         let older =
             |percent: i64| autoscaler(V1, json!({"targetCPUUtilizationPercentage": percent}));
         let newer = |percent: i64| autoscaler(V2, json!({"metrics": cpu(percent)}));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn who_moves_to_another_version_lets_go_of_what_it_wished_before() {
+    fn pruning_works_after_a_manager_changes_version() {
         let config = json!({"minReplicas": 2, "targetCPUUtilizationPercentage": 50});
         let live = made(&autoscaler(V1, config));
         let moved = applied(
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(object["spec"]["minReplicas"], Value::Null);
         assert_eq!(object["spec"]["metrics"], cpu(50));
         assert_eq!(owned(&managers, "one"), [".spec.metrics"]);
-        // What another one owns in the older version stays when the newer lets go of it.
+        // A field co-owned in v1 is kept when the v2 manager omits it.
         let both = applied(
             &live,
             &autoscaler(V2, json!({"metrics": cpu(50)})),

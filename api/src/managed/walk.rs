@@ -1,6 +1,6 @@
-//! Objects seen as fields: how each value merges, what set of fields an object has, and an object without some fields.
+//! Schema-driven traversals: how a value merges, the field set of an object, and removal of a field set.
 //!
-//! Invariant: all walks agree on what a leaf is, and how items of lists are told apart.
+//! Invariant: all traversals agree on leaves and on list item keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::schema::{Field, ListKind, Shape, Type};
 /// How a value merges.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum View {
-    /// As one.
+    /// Atomically.
     Leaf,
     /// Field by field.
     Struct(&'static Type),
@@ -26,7 +26,7 @@ pub(super) enum View {
 }
 
 impl View {
-    /// Of an object of this type.
+    /// The view of an object of this type.
     pub(super) fn of_type(ty: &'static Type) -> Self {
         if ty.atomic || ty.fields().is_empty() {
             Self::Leaf
@@ -59,7 +59,7 @@ impl View {
         }
     }
 
-    /// Of a field or key below it.
+    /// The view of a field or map value.
     pub(super) fn child(self, name: &str) -> Self {
         match self {
             Self::Struct(ty) => ty.field(name).map_or(Self::Leaf, Self::of_field),
@@ -68,7 +68,7 @@ impl View {
         }
     }
 
-    /// Whether every object has this field, be it empty.
+    /// Whether the field is a by-value struct, which always exists.
     pub(super) fn always_has(self, name: &str) -> bool {
         match self {
             Self::Struct(ty) => ty.field(name).is_some_and(|field| match field.shape {
@@ -79,7 +79,7 @@ impl View {
         }
     }
 
-    /// Whether this value of a field is what objects have that were told nothing of it.
+    /// Whether the value is equivalent to leaving the field unset.
     pub(super) fn is_unset(self, name: &str, value: &Value) -> bool {
         let Self::Struct(ty) = self else { return false };
         let Some(field) = ty.field(name) else {
@@ -94,7 +94,7 @@ impl View {
         }
     }
 
-    /// Of an item below it.
+    /// The view of a list item.
     pub(super) fn item(self) -> Self {
         match self {
             Self::Keyed(_, ty) => Self::of_type(ty),
@@ -102,7 +102,7 @@ impl View {
         }
     }
 
-    /// How an item of the list is told apart; `None` when it lacks what identifies it.
+    /// The key of a list item; `None` if its key fields are missing.
     pub(super) fn element(self, item: &Value) -> Option<Element> {
         match self {
             Self::Keyed(keys, ty) => {
@@ -119,7 +119,7 @@ impl View {
         }
     }
 
-    /// The items of a list by what tells them apart. Only what was applied names each once; other writers may repeat themselves.
+    /// Groups list items by key. Updates, unlike applies, may write duplicates.
     pub(super) fn groups(self, items: &[Value]) -> BTreeMap<Element, Vec<&Value>> {
         let mut groups: BTreeMap<Element, Vec<&Value>> = BTreeMap::new();
         for item in items {
@@ -161,7 +161,7 @@ pub(super) fn fields_of(view: View, value: &Value) -> Set {
             for (name, value) in map {
                 let child = view.child(name);
                 let below = fields_of(child, value);
-                // Keys of maps are fields of their own; structs only live through what is in them.
+                // Map keys are set members themselves; structs are represented only by their fields.
                 let member = is_leaf(child, value) || matches!(view, View::Map(_));
                 set.put(field(name), member || is_empty(value), below);
             }
@@ -219,7 +219,7 @@ fn collect_repeated(view: View, value: &Value, path: &mut String, out: &mut Vec<
     }
 }
 
-/// Whether a value is owned as one, be it only because it is not of the form that its view speaks of.
+/// Whether a value is owned atomically, which includes values that do not match their schema.
 pub(super) fn is_leaf(view: View, value: &Value) -> bool {
     match view {
         View::Leaf => true,

@@ -6,7 +6,7 @@ use std::fmt;
 
 type Text = Cow<'static, str>;
 
-/// A group and one of its versions: what stands in `apiVersion`.
+/// A group and one of its versions: the value of `apiVersion`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GroupVersion {
     /// The group, empty for core.
@@ -56,7 +56,7 @@ pub struct GroupKind {
 }
 
 impl GroupVersion {
-    /// Puts both together.
+    /// Creates it from its parts.
     pub fn new(group: impl Into<Text>, version: impl Into<Text>) -> Self {
         GroupVersion {
             group: group.into(),
@@ -106,7 +106,7 @@ fn api_version(group: &Text, version: &Text) -> Text {
 }
 
 impl GroupVersionKind {
-    /// Puts the three together.
+    /// Creates it from its parts.
     pub fn new(group: impl Into<Text>, version: impl Into<Text>, kind: impl Into<Text>) -> Self {
         GroupVersionKind {
             group: group.into(),
@@ -151,7 +151,7 @@ impl GroupVersionKind {
 }
 
 impl GroupVersionResource {
-    /// Puts the three together.
+    /// Creates it from its parts.
     pub fn new(
         group: impl Into<Text>,
         version: impl Into<Text>,
@@ -200,7 +200,7 @@ impl GroupVersionResource {
 }
 
 impl GroupResource {
-    /// Puts both together.
+    /// Creates it from its parts.
     pub fn new(group: impl Into<Text>, resource: impl Into<Text>) -> Self {
         GroupResource {
             group: group.into(),
@@ -210,7 +210,7 @@ impl GroupResource {
 }
 
 impl GroupKind {
-    /// Puts both together.
+    /// Creates it from its parts.
     pub fn new(group: impl Into<Text>, kind: impl Into<Text>) -> Self {
         GroupKind {
             group: group.into(),

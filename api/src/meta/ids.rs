@@ -69,7 +69,7 @@ macro_rules! text_id {
 }
 
 text_id! {
-    /// The id of one life of an object: a new object of the same name has another.
+    /// An object's unique id. An object recreated with the same name gets a new one.
     Uid
 }
 text_id! {
@@ -102,7 +102,7 @@ pub struct NamespacedName {
 }
 
 impl NamespacedName {
-    /// Puts both together.
+    /// Creates it from a namespace and a name.
     pub fn new(namespace: impl Into<Namespace>, name: impl Into<ResourceName>) -> Self {
         NamespacedName {
             namespace: namespace.into(),
@@ -124,13 +124,13 @@ impl fmt::Display for NamespacedName {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Revision(u64);
 
-/// Text that is no resourceVersion.
+/// An invalid resourceVersion.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("Invalid value: {0:?}: must be a non-negative integer")]
 pub struct RevisionError(String);
 
 impl Revision {
-    /// Before everything: "any state will do" in reads.
+    /// Revision 0, which in reads means any state.
     pub const ZERO: Revision = Revision(0);
 
     /// A revision of the store.

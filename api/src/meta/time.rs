@@ -1,7 +1,7 @@
-//! The two forms of time in the API: RFC 3339 with seconds, and with microseconds. It never asks what time it is.
+//! The API's two time formats: RFC 3339 with seconds or with microseconds.
 //!
-//! Texts are read as dates and times in UTC, since a `Timestamp` ends a day before the year 9999 does, whose last second is the
-//! usual "never". Invariant: written times are in UTC and end in Z.
+//! Strings are parsed into UTC civil times, because `Timestamp` cannot represent the last day of 9999, whose last
+//! second commonly means "never". Invariant: output is in UTC with the suffix Z.
 
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -23,22 +23,22 @@ pub fn format_micro_time(time: Timestamp) -> String {
     write_micro_time(Offset::UTC.to_datetime(time))
 }
 
-/// The same of a time in UTC.
+/// Like the corresponding `format_` function, for a UTC civil time.
 pub(crate) fn write_time(utc: DateTime) -> String {
     utc.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// The same of a time in UTC.
+/// Like the corresponding `format_` function, for a UTC civil time.
 pub(crate) fn write_micro_time(utc: DateTime) -> String {
     utc.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
 }
 
-/// Reads either form. None also for the last day that can be written.
+/// Parses either format. `None` if it is malformed or beyond the range of `Timestamp`.
 pub fn parse_time(text: &str) -> Option<Timestamp> {
     Offset::UTC.to_timestamp(read_time(text)?).ok()
 }
 
-/// Whether a text has the fraction that `metav1.MicroTime` demands.
+/// Whether a string has the fraction that `metav1.MicroTime` demands.
 pub(crate) fn has_microseconds(text: &str) -> bool {
     let fraction = text.get(19..).and_then(|rest| rest.strip_prefix('.'));
     let digits = |rest: &str| rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -77,7 +77,7 @@ pub(crate) fn read_time(text: &str) -> Option<DateTime> {
     local.checked_sub(offset(text.get(zone..)?)?).ok()
 }
 
-/// Whether a text is `Z` or an offset.
+/// Whether a string is `Z` or an offset.
 pub(crate) fn is_zone(text: &str) -> bool {
     offset(text).is_some()
 }

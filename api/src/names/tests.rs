@@ -1,4 +1,4 @@
-//! Tests of the name rules. Invariant: the texts are those clients match on.
+//! Tests of the name rules. Invariant: the strings are those clients match on.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Definitions: each type as a JSON schema with upstream's extensions, which tell clients how lists and maps merge.
-//! Invariant: a definition refers only to definitions that `referred` names.
+//! Definitions: each type as a JSON schema, with upstream's extensions for list and map merging. Invariant: a
+//! definition references only those that `referred` returns.
 
 use serde_json::{Map, Value, json};
 
@@ -22,7 +22,7 @@ const SCHEMA_OR_BOOL: &str =
     "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrBool";
 const SCHEMA_OR_STRINGS: &str =
     "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrStringArray";
-/// Fields that the sources take for optional and upstream's server does not.
+/// Fields that are optional in the generated schema but required in upstream's document.
 const ALSO_REQUIRED: [(&str, &str); 2] = [
     ("io.k8s.api.core.v1.Event", "metadata"),
     ("io.k8s.api.events.v1.Event", "eventTime"),
@@ -123,7 +123,7 @@ fn define_type(dialect: Dialect, ty: &Type, descriptions: &Descriptions) -> Map<
     out
 }
 
-/// What the sources say of no kind in particular, in our words.
+/// Our own descriptions of the fields common to all kinds.
 fn own_description(field: &str) -> Option<String> {
     let text = match field {
         "apiVersion" => "The group and version of this representation of the object.",
@@ -195,7 +195,8 @@ fn define_field(dialect: Dialect, ty: &Type, field: &Field, description: Option<
     Value::Object(out)
 }
 
-/// Whether Go has a zero where nothing was sent. Some twenty more words and numbers have one, which no source tells apart.
+/// Whether an omitted field has a Go zero value. About twenty more string and number fields do, but the schema sources
+/// do not identify them.
 fn has_zero(ty: &Type, field: &Field) -> bool {
     match field.shape {
         Shape::Object(_) => ty.always_has(field),
@@ -203,7 +204,7 @@ fn has_zero(ty: &Type, field: &Field) -> bool {
     }
 }
 
-/// What Go has where nothing was sent; structs and values of several types that marshal themselves have no such value.
+/// Go's zero value. Types with custom marshalling have none.
 fn zero(shape: &Shape) -> Option<Value> {
     match shape {
         Shape::String => Some(json!("")),

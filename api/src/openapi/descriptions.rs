@@ -1,5 +1,5 @@
 //! Descriptions of types and fields, as the build found them. The file's form is described in `build.rs`.
-//! Invariant: a build without descriptions answers `None` to everything.
+//! Invariant: a build without descriptions returns `None` for everything.
 
 use std::collections::HashMap;
 

@@ -1,6 +1,6 @@
-//! The words that a field may hold, which `kubectl explain` lists.
+//! The enum values that `kubectl explain` lists. Validation is up to the kinds.
 //!
-//! They are not checked here: kinds validate. Invariant: words are in alphabetical order, as upstream tells them.
+//! Invariant: values are sorted alphabetically, as upstream.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -18,7 +18,7 @@ static ENUM_VALUES: LazyLock<HashMap<&str, Vec<&str>>> = LazyLock::new(|| {
     fields.collect()
 });
 
-/// The words for a field of a definition; `None` when any text will do.
+/// The enum values of a field; `None` if it is not an enum.
 pub(super) fn of_field(definition: &str, field: &str) -> Option<&'static [&'static str]> {
     let definition = definition.strip_prefix(PACKAGE)?;
     let values = ENUM_VALUES.get(format!("{definition}.{field}").as_str())?;
@@ -31,7 +31,7 @@ mod tests {
     use crate::schema;
 
     #[test]
-    fn each_field_of_the_table_is_there_and_each_word_in_its_place() {
+    fn enum_fields_exist_and_values_are_sorted() {
         assert!(ENUM_VALUES.len() > 70);
         for (place, values) in &*ENUM_VALUES {
             let (definition, field) = place.rsplit_once('.').expect("a definition and a field");

@@ -1,5 +1,5 @@
-//! Paths that belong to no version of a group: which groups and versions there are, what runs here, and who signs the tokens of
-//! service accounts. Invariant: each has a document of its own in v3, named after its path.
+//! Paths outside any group version: discovery, the server version, and service account issuer discovery. Invariant:
+//! each has its own v3 document, named after the path.
 
 use serde_json::json;
 
@@ -14,13 +14,13 @@ pub(super) struct General {
     pub(super) path: String,
     id: String,
     tag: String,
-    /// The definition of the answer; `None` for JSON that Kubernetes does not define.
+    /// The definition of the response; `None` for JSON that Kubernetes does not define.
     response: Option<&'static str>,
     types: &'static [&'static str],
     description: &'static str,
 }
 
-/// Of group `name`, what versions there are of it.
+/// The discovery path of the group `name`.
 fn of_group(name: &str) -> General {
     General {
         path: format!("apis/{name}"),

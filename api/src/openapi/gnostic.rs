@@ -31,7 +31,7 @@ impl Writer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// An empty text is the default and is not written.
+    /// An empty string is the default and is not written.
     fn text(&mut self, tag: u32, value: Option<&Value>) {
         if let Some(text) = value
             .and_then(Value::as_str)
@@ -74,7 +74,7 @@ impl Writer {
         self.raw(tag, &inner.bytes);
     }
 
-    /// A value of any type travels as YAML, which JSON is a part of.
+    /// Arbitrary values are encoded as YAML, a superset of JSON.
     fn any(&mut self, tag: u32, value: &Value) {
         self.message(tag, |any| any.raw(2, format!("{value}\n").as_bytes()));
     }

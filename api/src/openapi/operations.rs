@@ -1,5 +1,5 @@
-//! Operations before they are written down: which there are, what they are called, what they take and answer.
-//! Invariant: identifiers are upstream's, as generated clients name their functions after them.
+//! The operations of each resource, independent of the OpenAPI version: id, request and response. Invariant: operation
+//! ids match upstream, because generated clients name functions after them.
 
 use crate::kinds::ResourceDescriptor;
 use crate::meta::GroupVersionKind;
@@ -34,9 +34,9 @@ pub(super) struct Operation {
     pub(super) gvk: GroupVersionKind,
     /// The definition of the body, when there is one.
     pub(super) body: Option<&'static str>,
-    /// The definition of the answer; `None` for text and streams.
+    /// The definition of the response; `None` for text and streams.
     pub(super) response: Option<&'static str>,
-    /// In which the answer comes.
+    /// The response media types.
     pub(super) types: &'static [&'static str],
     pub(super) id: String,
     pub(super) description: String,
@@ -86,7 +86,7 @@ pub(super) fn version(group: &str, version: &str) -> String {
     format!("{}{}", self::group(group), camel(version))
 }
 
-/// By which tools sort the operations of a group.
+/// The tag by which tools group operations.
 pub(super) fn tag(group: &str) -> String {
     let mut tag = self::group(group);
     if let Some(first) = tag.get_mut(..1) {
@@ -104,7 +104,7 @@ pub(super) fn definition(
     schema::lookup(&GroupVersionKind::from_static(group, version, kind)).map(|ty| ty.name)
 }
 
-/// Of a whole collection; the suffix says of which namespaces.
+/// An operation on a collection. The suffix distinguishes the all-namespaces variant.
 pub(super) fn collection_operation(
     descriptor: &'static ResourceDescriptor,
     verb: &str,
@@ -116,7 +116,7 @@ pub(super) fn collection_operation(
     let kind = descriptor.kind;
     let names = Names::of(descriptor, "");
     let (version, object) = (names.version, names.object);
-    // Those over all namespaces are of no single one.
+    // All-namespaces operations have no `Namespaced` in their id.
     let all = format!("{kind}{suffix}");
     let object = if suffix.is_empty() { object } else { all };
     let (method, action, body, response, id, what) = match verb {
@@ -165,7 +165,7 @@ pub(super) fn collection_operation(
     }
 }
 
-/// Watches as clients asked for them before lists had the parameter `watch`, each with its path below the version's.
+/// The deprecated `/watch/` operations, each with its path relative to the group version.
 pub(super) fn old_watches(
     descriptor: &'static ResourceDescriptor,
     root: &str,
@@ -220,7 +220,7 @@ pub(super) fn item_operation(
             "delete",
             "delete",
             Some(DELETE_OPTIONS),
-            // A namespace, which mostly stays until it is empty, is described otherwise than it is answered.
+            // Deleting a namespace usually returns the terminating object, but is documented otherwise.
             if descriptor.returns_deleted_object() && descriptor.resource != "namespaces" {
                 definition
             } else {

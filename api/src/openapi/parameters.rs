@@ -116,7 +116,7 @@ pub(super) fn of_action(dialect: Dialect, action: &str) -> Vec<Value> {
     specs.into_iter().map(|spec| query(dialect, spec)).collect()
 }
 
-/// The parameters every operation of a path shares. Connections carry no answer that could be indented.
+/// The parameters every operation of a path shares. Connections carry no response that could be indented.
 pub(super) fn of_path(dialect: Dialect, path: &str, connects: bool) -> Vec<Value> {
     let mut out = Vec::new();
     for (name, description) in [

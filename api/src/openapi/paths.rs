@@ -9,7 +9,7 @@ use super::{Dialect, Document, parameters, streams};
 use crate::kinds::{ResourceDescriptor, Subresource};
 use crate::meta::{GroupVersion, GroupVersionKind};
 
-/// Of documents that tell what there is.
+/// The media types of discovery documents.
 pub(super) const DISCOVERY_TYPES: [&str; 2] = ["application/json", "application/yaml"];
 const PATCH_TYPES: [&str; 4] = [
     "application/json-patch+json",
@@ -209,7 +209,7 @@ impl Document {
         schema: Option<Value>,
         types: &[&str],
     ) {
-        // What is no object is text.
+        // A response without a schema is a string.
         let schema = schema.unwrap_or_else(|| json!({"type": "string"}));
         let mut out = Map::new();
         for (code, description) in responses {

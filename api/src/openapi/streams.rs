@@ -1,6 +1,6 @@
-//! Operations that carry more than objects: logs, and connections into pods, nodes and services.
+//! Streaming operations: logs, and connections to pods, nodes and services.
 //!
-//! Invariant: who generates a client from the document can pass every option that the server takes.
+//! Invariant: a generated client can pass every option that the server accepts.
 
 use serde_json::Value;
 

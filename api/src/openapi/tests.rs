@@ -85,7 +85,7 @@ fn v2_says_the_same() {
 }
 
 #[test]
-fn generated_clients_got_functions_of_other_names_than_upstreams() {
+fn operation_ids_match_upstream() {
     let document = v2();
     for (method, path, id, tag) in [
         (
@@ -153,7 +153,7 @@ fn generated_clients_got_functions_of_other_names_than_upstreams() {
 }
 
 #[test]
-fn words_defaults_and_what_need_not_be_sent_were_not_told() {
+fn definitions_list_enums_defaults_and_required_fields() {
     let document = v3("", "v1");
     let schemas = &document["components"]["schemas"];
     let container = &schemas["io.k8s.api.core.v1.Container"]["properties"];

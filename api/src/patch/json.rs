@@ -9,7 +9,7 @@ use crate::quote::quote;
 
 /// Upstream's limit.
 const OPERATIONS_MAX: usize = 10_000;
-/// What all copies of a patch together may add: the size of a request body.
+/// The total bytes that `copy` operations may add: the request body limit.
 const COPY_BYTES_MAX: usize = 3 << 20;
 
 pub(super) fn apply(target: &Value, patch: &Value) -> Result<Value, PatchError> {
@@ -41,7 +41,7 @@ pub(super) fn apply(target: &Value, patch: &Value) -> Result<Value, PatchError> 
     Ok(document)
 }
 
-/// Fields that an operation does not know, in the words of upstream's strict decoder.
+/// Fields that an operation does not know, with the messages of upstream's strict decoder.
 pub(super) fn unknown_fields(patch: &Value) -> impl Iterator<Item = String> {
     const KNOWN: [&str; 4] = ["op", "path", "from", "value"];
     let operations = patch.as_array().into_iter().flatten().enumerate();
@@ -50,7 +50,7 @@ pub(super) fn unknown_fields(patch: &Value) -> impl Iterator<Item = String> {
         names.map(move |name| (index, name))
     });
     let unknown = fields.filter(|(_, name)| !KNOWN.contains(&name.as_str()));
-    // Enough to tell what is wrong.
+    // Limit how many are reported.
     unknown
         .take(10)
         .map(|(index, name)| format!("unknown field {}", quote(&format!("[{index}].{name}"))))
@@ -149,7 +149,7 @@ fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
         .try_fold(document, |value, step| descend(value, step))
 }
 
-/// What holds the last step, and that step.
+/// The parent value of a pointer's last token, and that token.
 fn holder<'a>(
     document: &'a mut Value,
     path: &str,

@@ -1,5 +1,5 @@
-//! Laws of JSON patch (RFC 6902) and merge patch (RFC 7396), over random trees. Invariant: the differences are made here, without the code
-//! that they test.
+//! Property tests of JSON patch (RFC 6902) and merge patch (RFC 7396). Diffs are computed here, independently of the
+//! code under test.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -127,7 +127,7 @@ proptest! {
     }
 
     #[test]
-    fn one_operation_that_fails_is_the_failure_of_all(target in objects(), value in trees()) {
+    fn a_json_patch_is_atomic(target in objects(), value in trees()) {
         for last in [
             json!({"op": "test", "path": "/a", "value": [value, "another"]}),
             json!({"op": "remove", "path": "/none"}),

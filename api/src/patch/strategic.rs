@@ -15,7 +15,7 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
 const DELETE_FROM_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 
-/// What is known of a map's fields.
+/// The schema of a map's fields.
 #[derive(Clone, Copy)]
 enum MapSchema {
     Fields(&'static Type),
@@ -23,7 +23,7 @@ enum MapSchema {
     Nothing,
 }
 
-/// What is known of one field.
+/// The merge rule of one field.
 #[derive(Clone, Copy)]
 struct Rule {
     known: MapSchema,
@@ -134,7 +134,7 @@ fn merge_field(
     Ok(())
 }
 
-/// A value that comes new: its nulls and directives have nothing to act on. A map with `$patch` is not there at all.
+/// Strips nulls and directives from a newly added value. A map with `$patch` is dropped entirely.
 fn without_directives(value: Value) -> Option<Value> {
     match value {
         Value::Object(map) if map.contains_key(PATCH) => None,

@@ -1,4 +1,4 @@
-//! Tests of patches: a table of cases for each language, and laws. Invariant: expectations are those of upstream's library.
+//! Table and property tests for each patch type. Expected results come from upstream's library.
 
 use proptest::prelude::*;
 use serde_json::json;

@@ -1,7 +1,7 @@
-//! Objects as bytes of protobuf, by the schema's tags, while they are read: from JSON without a tree between, or from a tree.
+//! Encodes objects as protobuf, from a `Value` or streaming from JSON text.
 //!
-//! Invariant: what the schema does not know is left out, and what does not fit its field is left out too: objects passed `decode`
-//! before they are stored, and an answer must not fail for one field.
+//! Invariant: unknown and mistyped fields are skipped. Stored objects have passed `decode`, and one field must not fail
+//! a response.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ pub fn message(object: &Value, ty: &'static Type) -> Vec<u8> {
 
 /// The same for an object in JSON. Any JSON in it that stays JSON is copied as it is, so it should be compact.
 pub fn message_of_json(json: &[u8], ty: &'static Type) -> Result<Vec<u8>, serde_json::Error> {
-    // Names of fields become numbers, so that this is enough for nearly all.
+    // Protobuf is almost always smaller than the JSON.
     let mut out = Vec::with_capacity(json.len());
     let mut reader = serde_json::Deserializer::from_slice(json);
     reader.deserialize_any(Fields { ty, out: &mut out })?;
@@ -116,7 +116,7 @@ impl Embedded {
     fn write(self, out: &mut Vec<u8>) {
         for (tag, mut bytes, inner) in self.0 {
             inner.write(&mut bytes);
-            // A field that is null says nothing.
+            // Null fields are omitted.
             if !bytes.is_empty() {
                 bytes_field(out, tag, &bytes);
             }

@@ -1,7 +1,7 @@
-//! Fields that Go keeps behind a pointer although they hold a plain value: for these, zero on the wire is not "nothing".
+//! Scalar fields that are pointers in Go, for which a zero on the wire differs from absent.
 //!
-//! The other plain fields are always on the wire, zero or not, so that zero means absent there. One line for each of Go's
-//! structs, with the fields by their names in JSON.
+//! Other scalars are always encoded, so there zero means absent. The table has one line per Go struct, with JSON field
+//! names.
 
 use std::sync::LazyLock;
 

@@ -1,8 +1,8 @@
-//! Bytes of protobuf as trees, by the schema's tags. It checks nothing else: the tree goes through `decode` like any other.
+//! Decodes protobuf into JSON values, which then pass through `decode` like any other input.
 //!
-//! Go writes plain numbers, booleans and texts even when they are zero, and leaves pointers out when they are nil. A zero is
-//! therefore dropped, unless the field is one of those that Go keeps behind a pointer, where zero means something.
-//! Invariant: malformed bytes are refused, never a panic, and nesting is bounded as in JSON.
+//! Go encodes non-pointer scalars even when they are zero, and omits nil pointers. So a zero is dropped unless the
+//! field is a pointer in Go. Invariant: malformed input is an error, never a panic, and nesting has the same limit as
+//! in JSON.
 
 use base64::Engine;
 use serde_json::{Map, Value, json};
@@ -24,10 +24,10 @@ enum Wire<'a> {
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// What cannot be read.
+/// A protobuf decoding error.
 struct Malformed(&'static str);
 
-/// A body as a tree. `expected` tells the type when the envelope does not.
+/// Decodes a body. `expected` supplies the type if the envelope has none.
 pub fn parse(body: &[u8], expected: &GroupVersionKind) -> std::result::Result<Value, Status> {
     read(body, expected).map_err(|Malformed(why)| {
         Status::bad_request(format!("the body is not valid protobuf: {why}"))
@@ -248,7 +248,7 @@ fn value(shape: &Shape, wire: &Wire<'_>, depth: usize) -> Result<Value> {
     })
 }
 
-/// The alternatives in schemas of custom resources: a schema, or many of them, a boolean, or texts.
+/// The alternatives in schemas of custom resources: a schema, or many of them, a boolean, or strings.
 fn schema_or(shape: &Shape, mut bytes: &[u8], depth: usize) -> Result<Value> {
     let props = schema::by_name(super::SCHEMA_PROPS).ok_or(Malformed("schemas are not known"))?;
     let read = |bytes: &[u8]| {

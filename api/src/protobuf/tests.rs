@@ -1,4 +1,4 @@
-//! There and back for every kind, and against bytes worked out by hand.
+//! Round-trip tests for every kind, and comparisons with hand-encoded bytes.
 
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ fn refuses_nonsense() {
     }
 }
 
-/// A value for every field of a type, so deep.
+/// A sample with every field of a type set, down to `depth`.
 pub(crate) fn sample(ty: &'static Type, depth: usize, n: &mut i64) -> Value {
     let fields = ty.fields().iter().filter(|field| field.tag != 0);
     let value = |field: &'static schema::Field, n: &mut i64| {
@@ -143,7 +143,7 @@ fn frames_and_lists_have_upstreams_form() {
     assert_eq!(out, expected);
 }
 
-/// What is stored was checked when it came; a value that does not fit all the same must not spoil an answer.
+/// A mistyped stored value must not fail the response.
 #[test]
 fn what_does_not_fit_is_left_out() {
     let pod = schema::lookup(&GroupVersionKind::from_static("", "v1", "Pod")).unwrap();

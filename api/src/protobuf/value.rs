@@ -1,6 +1,6 @@
-//! The values of fields as bytes of protobuf, each below its tag, while they are read.
+//! Encodes field values as protobuf while they are deserialized.
 //!
-//! Invariant: a value that does not fit its shape is read to its end and left out.
+//! Invariant: a value that does not match its shape is consumed and skipped.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ use crate::schema::{self, Shape};
 pub(super) struct Item<'a> {
     pub(super) tag: u32,
     pub(super) shape: &'static Shape,
-    /// There, a null is an empty message, so that the others keep their places.
+    /// In a list, a null is encoded as an empty message to preserve indexes.
     pub(super) in_list: bool,
     pub(super) out: &'a mut Vec<u8>,
 }
@@ -218,7 +218,7 @@ fn time(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// The alternatives in schemas of custom resources: a schema, or many of them, a boolean, or texts.
+/// The alternatives in schemas of custom resources: a schema, or many of them, a boolean, or strings.
 fn schema_or(shape: &Shape, value: &Value, out: &mut Vec<u8>) {
     let Some(props) = schema::by_name(super::SCHEMA_PROPS) else {
         return;

@@ -1,4 +1,4 @@
-//! Protobuf's own forms: keys, numbers, and what has a length in front.
+//! Protobuf wire primitives: keys, varints and length-delimited fields.
 
 const VARINT: u32 = 0;
 pub(super) const FIXED_64: u32 = 1;

@@ -1,4 +1,4 @@
-//! What goes around the bytes of objects: envelopes, lists, and frames of a watch.
+//! Framing around encoded objects: envelopes, lists and watch events.
 
 use serde_json::Value;
 
@@ -58,7 +58,7 @@ fn tail(out: &mut Vec<u8>) {
     bytes_field(out, 4, b"");
 }
 
-/// A watch event behind its length; `object` is in its envelope.
+/// A length-prefixed watch event. `object` includes its envelope.
 pub fn event_frame(event: &str, object: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(object.len() + 32);
     out.extend_from_slice(&[0; 4]);

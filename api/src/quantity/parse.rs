@@ -1,9 +1,8 @@
-//! Reading quantities. Not writing them. Invariant: any text is read in time proportional to its length, whatever
-//! exponent it claims.
+//! The quantity parser. Invariant: it runs in time linear in the input, whatever the exponent.
 
 use super::{Format, NANO, NANO_MAX, Quantity, QuantityError};
 
-/// Digits beyond these cannot change the amount by a billionth of it; the last kept one is rounded up.
+/// Digits beyond these cannot change the quantity by a billionth of it; the last kept one is rounded up.
 const DIGITS_MAX: usize = 36;
 
 pub(super) fn parse(text: &str) -> Result<Quantity, QuantityError> {
@@ -117,7 +116,7 @@ impl Decimal {
         }
     }
 
-    /// Multiplies out, rounding up and ending at the largest amount.
+    /// Converts to billionths, rounding up and saturating.
     fn into_nanos(mut self, two: u32) -> i128 {
         if self.digits == 0 && !self.inexact {
             return 0;

@@ -1,4 +1,4 @@
-//! Tests of quantities: a table of texts and laws. Invariant: expectations are those of upstream's own library.
+//! Table and property tests of quantities. Expected results come from upstream's library.
 
 use super::*;
 use proptest::prelude::*;
@@ -139,7 +139,7 @@ fn sums_keep_the_first_format() {
 }
 
 #[test]
-fn amounts_end_at_the_largest() {
+fn quantities_saturate() {
     for text in ["1e40", "-1e40", "1e-40", &"9".repeat(60)] {
         let quantity: Quantity = text.parse().expect("valid");
         assert!(quantity.to_string().len() < 60);
@@ -168,7 +168,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_answered(text in "\\PC{0,24}") {
+    fn parsing_never_panics(text in "\\PC{0,24}") {
         prop_assert!(text.parse::<Quantity>().is_ok() || text.parse::<Quantity>().is_err());
     }
 }

@@ -1,6 +1,6 @@
-//! What LimitRanges do to pods and claims: defaults for containers that say nothing, and bounds.
+//! Applies LimitRanges to pods and claims: default requests and limits, minimums, maximums and ratios.
 //!
-//! Pure. Facts (words, which amounts are compared) are upstream's LimitRanger.
+//! Messages and comparisons match upstream's LimitRanger admission plugin.
 
 use serde_json::{Value, json};
 
@@ -10,10 +10,10 @@ use crate::rules::json::spec_resources;
 use crate::rules::quota::{Quantities, quantities};
 use crate::rules::resources::{Field, desired};
 
-/// Tells people what was filled in.
+/// The annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-/// Fills a pod's containers in, from the defaults of a LimitRange.
+/// Sets a LimitRange's default requests and limits on the containers that omit them.
 pub fn apply_defaults(range: &Value, pod: &mut Value) {
     let (mut requests, mut limits) = (Quantities::new(), Quantities::new());
     for item in range.at("spec").list("limits") {
@@ -53,7 +53,7 @@ pub fn apply_defaults(range: &Value, pod: &mut Value) {
     }
 }
 
-/// The names that were missing.
+/// Adds the missing defaults and returns their resource names.
 fn fill(container: &mut Value, which: &str, defaults: &Quantities) -> Vec<String> {
     if defaults.is_empty() {
         return Vec::new();
@@ -72,7 +72,7 @@ fn fill(container: &mut Value, which: &str, defaults: &Quantities) -> Vec<String
     set
 }
 
-/// What of a pod or a claim is out of the bounds of a LimitRange.
+/// One message for each constraint of the LimitRange that a pod or claim violates.
 pub fn violations(range: &Value, resource: &str, object: &Value) -> Vec<String> {
     let mut violations = Vec::new();
     let spec = object.at("spec");
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_containers_get_the_defaults() {
+    fn omitted_resources_get_the_defaults() {
         let range = range(
             json!([{"type": "Container", "default": {"cpu": "1", "memory": "1Gi"}, "defaultRequest": {"cpu": "100m"}}]),
         );
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_told() {
+    fn violations_name_the_constraint() {
         let mut object = pod(json!({"cpu": "10m"}), json!({"cpu": "4"}));
         object["spec"]["initContainers"] = json!([]);
         let of = |item: Value| violations(&range(json!([item])), "pods", &object);

@@ -1,7 +1,6 @@
-//! What objects take of a ResourceQuota: names of resources, how much an object uses, and whether a quota's scopes take it in.
+//! ResourceQuota accounting: resource names, the usage of an object, and scope matching.
 //!
-//! Pure; the API server charges by it before it stores an object, the controller counts by it. Facts (names, which pods
-//! count, scopes) are upstream's `quota/v1` evaluators.
+//! Both quota admission and the quota controller use it. Behaviour matches upstream's `quota/v1` evaluators.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,7 @@ mod tests;
 
 pub use pod::missing as missing_in_pod;
 
-/// Amounts by resource name.
+/// Quantities by resource name.
 pub type Quantities = BTreeMap<String, Quantity>;
 
 /// Core kinds that are also counted under their plain names.
@@ -45,10 +44,10 @@ pub fn count_name(group: &str, resource: &str) -> String {
     }
 }
 
-/// Names under which one more object of a kind counts one, whatever is in it.
+/// The object count quota names to which every object of a resource adds one.
 pub fn counted(group: &str, resource: &str) -> Vec<String> {
     let mut names = vec![count_name(group, resource)];
-    // Of pods, those that have ended do not count under the plain name.
+    // `pods` excludes terminal pods, so it depends on the object.
     if group.is_empty() && PLAIN.contains(&resource) && resource != "pods" {
         names.push(resource.to_owned());
     }
@@ -91,8 +90,7 @@ fn service(object: &Value) -> Quantities {
     ])
 }
 
-/// Whether the scopes of a quota's spec take an object in. Scopes speak of pods, and one of claims: a quota with any takes
-/// nothing else.
+/// Whether an object matches all scopes of a quota spec. A scoped quota matches only pods and claims.
 pub fn matches_scopes(spec: &Value, group: &str, resource: &str, object: &Value) -> bool {
     let expressions = spec.at("scopeSelector").list("matchExpressions");
     let scopes = spec.list("scopes");
@@ -115,7 +113,7 @@ pub fn matches_scopes(spec: &Value, group: &str, resource: &str, object: &Value)
         })
 }
 
-/// Amounts out of a map of an object, such as `status.used`; what cannot be read is left out.
+/// Parses a JSON resource list such as `status.used`, skipping malformed entries.
 pub fn quantities(map: &Value) -> Quantities {
     let entries = map.as_object().into_iter().flatten();
     entries
@@ -123,14 +121,14 @@ pub fn quantities(map: &Value) -> Quantities {
         .collect()
 }
 
-/// Amounts as they stand in an object.
+/// Serializes a resource list.
 pub fn to_json(quantities: &Quantities) -> Value {
     let entry =
         |(name, quantity): (&String, &Quantity)| (name.clone(), quantity.to_string().into());
     Value::Object(quantities.iter().map(entry).collect())
 }
 
-/// `cpu=1,pods=2`.
+/// Formats a resource list for messages: `cpu=1,pods=2`.
 pub fn display(quantities: &Quantities) -> String {
     let entries: Vec<String> = quantities
         .iter()

@@ -1,12 +1,12 @@
-//! Structs that Go holds by value and not behind a pointer: an object has them whether or not anybody sent them, so that their
-//! being there says nothing.
+//! Struct fields that are values in Go, not pointers. They exist even if the client omits them, so their presence has
+//! no meaning.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 
 use super::{Field, Shape, Type};
 
-/// Of every object, but for [`OPTIONAL`].
+/// By-value in every type, except those in [`OPTIONAL`].
 const PARTS: [&str; 3] = ["metadata", "spec", "status"];
 const OPTIONAL: (&str, &str) = ("CustomResourceSubresources", "status");
 /// One line for each of Go's structs, with the fields by their names in JSON.

@@ -1,6 +1,6 @@
 //! Field selectors: `metadata.name=x,status.phase!=Running`. Which fields exist is the kind's business: `fields()`
-//! lists what is asked for, so that the caller can refuse others. Invariant: all conditions must hold, and a field
-//! that is absent compares as the empty text.
+//! lists what is asked for, so that the caller can reject others. Invariant: all conditions must hold, and a field
+//! that is absent compares as the empty string.
 
 use std::fmt;
 
@@ -17,14 +17,14 @@ pub struct FieldRequirement {
     pub equal: bool,
 }
 
-/// Which objects are meant, by their fields.
+/// A parsed field selector.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct FieldSelector {
     requirements: Vec<FieldRequirement>,
 }
 
 impl FieldSelector {
-    /// Means every object.
+    /// Matches every object.
     pub fn everything() -> Self {
         Self::default()
     }
@@ -82,7 +82,7 @@ impl FieldSelector {
             .map(|requirement| requirement.field.as_str())
     }
 
-    /// Whether every object is meant.
+    /// Whether every object matches.
     pub fn is_everything(&self) -> bool {
         self.requirements.is_empty()
     }
@@ -98,7 +98,7 @@ impl FieldSelector {
             .map(|requirement| requirement.value.as_str())
     }
 
-    /// Whether an object with these fields is meant.
+    /// Whether an object with these fields matches.
     pub fn matches<'a>(&self, field: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.requirements.iter().all(|requirement| {
             let found = field(&requirement.field).unwrap_or("");

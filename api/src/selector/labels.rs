@@ -1,5 +1,5 @@
-//! Label selectors as a list of requirements, all of which must hold. Reading text is in `parse`, reading JSON in
-//! `structured`. Invariant: requirements are sorted by key, values are sorted and unique.
+//! Label selectors as a list of requirements that must all hold. `parse` reads the string form and `structured` the
+//! JSON form. Invariant: requirements are sorted by key; parsed values are sorted and unique.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -176,7 +176,7 @@ impl Requirement {
     }
 }
 
-/// Which objects are meant, by their labels.
+/// A parsed label selector.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct LabelSelector {
     requirements: Vec<Requirement>,
@@ -184,12 +184,12 @@ pub struct LabelSelector {
 }
 
 impl LabelSelector {
-    /// Means every object.
+    /// Matches every object.
     pub fn everything() -> Self {
         Self::default()
     }
 
-    /// Means no object: what a missing selector of a workload says.
+    /// Matches no object, like a missing workload selector.
     pub fn nothing() -> Self {
         LabelSelector {
             requirements: Vec::new(),
@@ -231,17 +231,17 @@ impl LabelSelector {
         &self.requirements
     }
 
-    /// Whether every object is meant.
+    /// Whether every object matches.
     pub fn is_everything(&self) -> bool {
         !self.nothing && self.requirements.is_empty()
     }
 
-    /// Whether no object is meant, whatever its labels.
+    /// Whether no object matches, whatever its labels.
     pub fn is_nothing(&self) -> bool {
         self.nothing
     }
 
-    /// Whether an object with these labels is meant.
+    /// Whether an object with these labels matches.
     pub fn matches(&self, labels: &(impl Labels + ?Sized)) -> bool {
         !self.nothing
             && self
@@ -250,7 +250,7 @@ impl LabelSelector {
                 .all(|requirement| requirement.matches(labels))
     }
 
-    /// Whether this object is meant.
+    /// Whether this object matches.
     pub fn matches_object(&self, object: &Value) -> bool {
         self.matches(&crate::meta::labels(object))
     }

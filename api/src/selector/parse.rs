@@ -1,10 +1,10 @@
 //! Reading the text form of label selectors. Not of field selectors, whose grammar differs.
-//! Invariant: every refusal names what was found and what was expected, as upstream does.
+//! Invariant: every rejection names what was found and what was expected, as upstream does.
 
 use super::SelectorError;
 use super::labels::{Operator, Requirement};
 
-/// Texts longer than this are refused: a selector comes from a URL, which is no longer either.
+/// Strings longer than this are rejected: a selector comes from a URL, which is no longer either.
 const TEXT_MAX: usize = 64 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl<'a> Token<'a> {
         matches!(self, Token::Sign(found) if found == sign)
     }
 
-    /// `in` and `notin` are words only where an operator is due.
+    /// `in` and `notin` are keywords only where an operator is expected.
     fn is_word(self) -> bool {
         matches!(self, Token::Word(_))
     }

@@ -1,4 +1,4 @@
-//! Tests of selectors: tables of texts, and that text and selector agree. Expectations are upstream's.
+//! Tests of selectors: tables of strings, and that text and selector agree. Expectations are upstream's.
 
 use super::*;
 use proptest::prelude::*;
@@ -189,7 +189,7 @@ fn field_selectors() {
 
 proptest! {
     #[test]
-    fn any_text_is_answered_and_round_trips(text in "[ab!=(),<> in.0-9-]{0,30}") {
+    fn parsing_never_panics_and_round_trips(text in "[ab!=(),<> in.0-9-]{0,30}") {
         if let Ok(selector) = LabelSelector::parse(&text) {
             prop_assert_eq!(LabelSelector::parse(&selector.to_string()), Ok(selector));
         }

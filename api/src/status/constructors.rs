@@ -1,5 +1,5 @@
-//! The answers: one constructor for each way the API says no, with upstream's text.
-//! Invariant: a text that upstream's clients show or compare is made here and nowhere else.
+//! One constructor per API error, with upstream's message. Invariant: messages that clients display or compare are
+//! built only here.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use crate::meta::{GroupKind, GroupResource};
 use crate::quote::quote;
 
 impl Status {
-    /// 400: the request makes no sense.
+    /// 400: the request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::failure(Reason::BadRequest, message)
     }
 
-    /// 401: who are you?
+    /// 401: the request is not authenticated.
     pub fn unauthorized() -> Self {
         Self::failure(Reason::Unauthorized, "Unauthorized")
     }
@@ -118,7 +118,7 @@ impl Status {
         })
     }
 
-    /// 410: it was there once.
+    /// 410: the resource is no longer available.
     pub fn gone(message: impl Into<String>) -> Self {
         Self::failure(Reason::Gone, message)
     }
@@ -141,7 +141,7 @@ impl Status {
         }
     }
 
-    /// 422: fields break the rules.
+    /// 422: validation failed.
     pub fn invalid(kind: &GroupKind, name: &str, errors: &[FieldError]) -> Self {
         let mut message = format!("{kind} {} is invalid", quote(name));
         if !errors.is_empty() {
@@ -187,7 +187,7 @@ impl Status {
             .retry_after(retry_after_seconds)
     }
 
-    /// 429: come back later.
+    /// 429: the request was throttled and should be retried.
     pub fn too_many_requests(message: impl Into<String>, retry_after_seconds: u32) -> Self {
         Self::failure(Reason::TooManyRequests, message).retry_after(retry_after_seconds)
     }
@@ -236,7 +236,7 @@ impl Status {
         .details(Details::default())
     }
 
-    /// 500: our fault.
+    /// 500: an internal error.
     pub fn internal(error: impl fmt::Display) -> Self {
         Self::failure(
             Reason::InternalError,
@@ -245,7 +245,7 @@ impl Status {
         .cause("", "", error.to_string())
     }
 
-    /// 503: something the server needs does not answer.
+    /// 503: a dependency is unavailable.
     pub fn service_unavailable(message: impl Into<String>) -> Self {
         Self::failure(Reason::ServiceUnavailable, message)
     }

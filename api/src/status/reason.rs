@@ -1,5 +1,4 @@
-//! The reasons of a Status: the word programs switch on. Not the causes of single fields.
-//! Invariant: each reason has exactly one HTTP code.
+//! The machine-readable reasons of a Status. Invariant: each reason has exactly one HTTP code.
 
 /// Why a request failed, as programs read it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -55,7 +54,7 @@ const NAMED: [Reason; 19] = [
 ];
 
 impl Reason {
-    /// The word on the wire.
+    /// The serialized name.
     pub fn as_str(&self) -> &str {
         match self {
             Reason::Unknown => "",
@@ -82,7 +81,7 @@ impl Reason {
         }
     }
 
-    /// The reason for a word on the wire.
+    /// Parses a serialized name.
     pub fn from_name(name: &str) -> Self {
         if name.is_empty() {
             return Reason::Unknown;

@@ -1,4 +1,4 @@
-//! Tests of `Status`: codes, texts and the wire form. Invariant: to_json and from_json are inverse.
+//! Tests of `Status`: codes, strings and the wire form. Invariant: to_json and from_json are inverse.
 
 use super::*;
 use crate::field::FieldError;
@@ -62,7 +62,7 @@ fn texts_and_codes_are_upstreams() {
 }
 
 #[test]
-fn texts_and_codes_of_the_servers_own_troubles() {
+fn server_errors_have_the_expected_messages_and_codes() {
     let cases: Vec<(Status, u16, &str, &str)> = vec![
         (
             Status::server_timeout(&pods(), "list", 2),

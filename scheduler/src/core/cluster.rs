@@ -1,5 +1,6 @@
-//! The whole picture: nodes in slots, pods on them, and the counts kept beside. One owner changes it; placing only reads
-//! (and fills caches). Invariant: a pod is on at most one node, and every count agrees with what is on the nodes.
+//! The scheduler cache: nodes by slot index, their pods, and derived counts. It has a single owner; scheduling only
+//! reads it and fills lookup caches. Invariant: a pod is on at most one node, and all counts agree with the nodes'
+//! pods.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use super::pod::PodInfo;
 use super::statics::Statics;
 use super::topology::Topologies;
 
-/// What about a node changed, for those who wait for it.
+/// What changed on a node; decides which unschedulable pods are retried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeChange {
     pub added: bool,
@@ -37,7 +38,7 @@ pub struct Cluster {
     /// Slots of pods by uid.
     placed: HashMap<String, usize>,
     pub(super) reservations: Reservations,
-    /// How many placed pods have which priority: whether there is anyone to evict at all.
+    /// The number of placed pods per priority, to skip preemption when there can be no victims.
     priorities: BTreeMap<i32, usize>,
     pub(super) namespaces: Namespaces,
     pub(super) groups: Groups,
@@ -102,7 +103,7 @@ impl Cluster {
         self.placed.get(uid).map(|slot| &self.nodes[*slot])
     }
 
-    /// Adds a node or takes over its new state.
+    /// Adds or updates a node.
     pub fn set_node(&mut self, name: &str, spec: NodeSpec) -> NodeChange {
         let slot = self.slot_for(name);
         let before = self.nodes[slot].spec.take();
@@ -131,7 +132,7 @@ impl Cluster {
         change
     }
 
-    /// Removes a node. Pods that are said to be on it stay counted until they go.
+    /// Removes a node. Pods bound to it stay counted until they are deleted.
     pub fn remove_node(&mut self, name: &str) {
         let Some(slot) = self.slot(name) else { return };
         let before = self.nodes[slot].spec.take();
@@ -142,7 +143,7 @@ impl Cluster {
         self.free_if_empty(slot);
     }
 
-    /// Counts a pod in on a node (which need not exist yet). A pod that was counted elsewhere, or as it was before, moves.
+    /// Adds a pod to a node, which need not exist yet. Replaces any earlier entry for the pod.
     pub fn add_pod(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.remove_pod(&pod.uid);
         let slot = self.slot_for(node);
@@ -153,7 +154,7 @@ impl Cluster {
         self.clear_nomination(&pod.uid);
     }
 
-    /// Counts a pod out.
+    /// Removes a pod from its node.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let slot = self.placed.remove(uid)?;
         let pod = self.nodes[slot].remove(uid)?;
@@ -168,7 +169,7 @@ impl Cluster {
         Some(pod)
     }
 
-    /// Takes over a namespace's labels.
+    /// Updates a namespace's labels.
     pub fn set_namespace(&mut self, name: &str, labels: Option<LabelMap>) -> bool {
         let before = match labels.clone() {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
@@ -181,7 +182,7 @@ impl Cluster {
         true
     }
 
-    /// Reserves room on a node for a pod whose victims are going.
+    /// Reserves capacity on a node for a pod whose victims are terminating.
     pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.reservations.clear(&pod.uid);
         self.reservations
@@ -191,12 +192,12 @@ impl Cluster {
             .push(Arc::clone(pod));
     }
 
-    /// Ends a reservation; the node it was for.
+    /// Clears a nomination and returns its node.
     pub fn clear_nomination(&mut self, uid: &str) -> Option<String> {
         self.reservations.clear(uid)
     }
 
-    /// Pods that wait for a node.
+    /// The pods nominated to a node.
     pub fn nominated_to(&self, node: &str) -> &[Arc<PodInfo>] {
         self.reservations
             .by_node
@@ -204,7 +205,7 @@ impl Cluster {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Whether any placed pod is less important than this.
+    /// Whether any placed pod has a lower priority.
     pub fn has_lower_priority(&self, priority: i32) -> bool {
         self.priorities
             .first_key_value()
@@ -250,14 +251,14 @@ impl Cluster {
     }
 }
 
-/// Room kept for pods whose victims are going, by node.
+/// Nominated pods by node.
 #[derive(Clone, Debug, Default)]
 pub struct Reservations {
     by_node: HashMap<String, Vec<Arc<PodInfo>>>,
 }
 
 impl Reservations {
-    /// What pods that wait for the node, and come before `pod`, will take there.
+    /// The usage of the pods nominated to this node that take precedence over `pod`.
     pub fn before(&self, node: &NodeInfo, pod: &PodInfo) -> Option<NominatedUsage> {
         if self.by_node.is_empty() {
             return None;

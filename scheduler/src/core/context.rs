@@ -1,6 +1,6 @@
-//! What the rest of the cluster means for one pod: where required affinity, anti-affinity (its own and that of pods already
-//! placed) and hard spread constraints let it go. Built once per attempt from counts per node; asked once per node.
-//! Preemption asks "what if this pod were gone" by `adjust`. Invariant: `adjust` there and back leaves it unchanged.
+//! The pre-filter state of one pod: required affinity, anti-affinity (its own and that of placed pods) and hard spread
+//! constraints. It is built once per attempt from per-node counts and checked once per node. Preemption simulates
+//! removing a pod with `adjust`. Invariant: opposite calls of `adjust` cancel out.
 
 use std::sync::Arc;
 
@@ -54,9 +54,9 @@ struct Affinity {
 struct HardSpread {
     constraint: Spread,
     domains: Domains,
-    /// Domains with a node that counts.
+    /// Domains that have an eligible node.
     present: Vec<bool>,
-    /// Nodes that count.
+    /// Nodes that the constraint considers.
     eligible: Vec<bool>,
     counts_itself: bool,
     minimum: i64,
@@ -88,19 +88,19 @@ impl HardSpread {
     }
 }
 
-/// What the cluster means for one pod.
+/// The inter-pod constraints on one pod.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
     affinity: Option<Affinity>,
-    /// Own anti-affinity: domains with such pods are out.
+    /// The pod's own anti-affinity terms; domains with matching pods are excluded.
     avoid: Vec<(Term, Domains)>,
-    /// Placed pods that want to be far from this one.
+    /// Anti-affinity terms of placed pods that match this pod.
     avoided: Vec<(Term, Domains)>,
     spread: Vec<HardSpread>,
 }
 
 impl Context {
-    /// Looks at the cluster for `pod`.
+    /// Computes the state for `pod`.
     pub fn build(cluster: &mut Cluster, pod: &PodInfo) -> Self {
         Self {
             affinity: affinity(cluster, pod),
@@ -121,7 +121,7 @@ impl Context {
         }
     }
 
-    /// Whether nothing but the node itself decides.
+    /// Whether there are no inter-pod constraints.
     pub fn is_empty(&self) -> bool {
         self.affinity.is_none()
             && self.avoid.is_empty()
@@ -152,7 +152,7 @@ impl Context {
             .then_some(Reason::ExistingAntiAffinity)
     }
 
-    /// As if `other`, on that node, came (1) or were gone (-1). `pod` is whom the context is for.
+    /// Simulates adding (1) or removing (-1) `other` on a node. `pod` is the pod being scheduled.
     pub fn adjust(
         &mut self,
         pod: &PodInfo,
@@ -198,12 +198,12 @@ impl Affinity {
         let mut all_near = true;
         for domains in &self.domains {
             match domains.count(slot) {
-                // A node outside of the topology is never near.
+                // A node without the topology label never satisfies affinity.
                 None => return false,
                 Some(count) => all_near &= count > 0,
             }
         }
-        // The first of a group that wants to be together may go anywhere.
+        // The first pod of a group with affinity to itself may go anywhere.
         all_near || (self.total == 0 && self.matches_itself)
     }
 }
@@ -230,7 +230,7 @@ fn affinity(cluster: &mut Cluster, pod: &PodInfo) -> Option<Affinity> {
     if pod.affinity.is_empty() {
         return None;
     }
-    // A pod is near only if it matches all terms: one group for all, looked at per topology key.
+    // A placed pod counts only if it matches all terms, so one group serves every topology key.
     let selectors: Vec<PodSelector> = pod.affinity.iter().map(|term| term.pods.clone()).collect();
     let kind = Kind::Selected(selectors.clone());
     let mut total = 0;

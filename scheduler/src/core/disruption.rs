@@ -1,5 +1,4 @@
-//! Disruption budgets as preemption sees them. Read from the API's status; never changed here (the API server counts the
-//! victims down when they are evicted or go).
+//! PodDisruptionBudgets for preemption. They are read from their status and never modified here.
 
 use std::collections::HashSet;
 
@@ -9,13 +8,13 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use super::pod::PodInfo;
 
-/// How many more pods of a kind may go.
+/// A PodDisruptionBudget and its remaining allowed disruptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {
     pub namespace: String,
     pub selector: LabelSelector,
     pub allowed: i32,
-    /// Pods that are counted as gone already.
+    /// Pods whose disruption is already counted.
     pub disrupted: HashSet<String>,
 }
 
@@ -44,7 +43,7 @@ impl Budget {
     }
 }
 
-/// For each pod, whether its going (after those before it) would break a budget.
+/// For each pod, whether evicting it after the preceding ones would violate a budget.
 pub(super) fn violations<'a>(
     pods: impl Iterator<Item = &'a PodInfo>,
     budgets: &[&Budget],

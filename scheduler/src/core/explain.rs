@@ -1,4 +1,4 @@
-//! Why a pod fits nowhere, in the words that people and tools know, and then node by node. Texts only.
+//! Explains why a pod is unschedulable: upstream's summary message, followed by details per node.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -11,7 +11,7 @@ pub const MESSAGE_LIMIT: usize = 1_024;
 /// Why a pod cannot go to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Not enough of a resource; what is wanted and what is free, for the details.
+    /// Insufficient resource, with the requested and free quantities.
     Insufficient {
         resource: Cow<'static, str>,
         wanted: i64,
@@ -33,18 +33,18 @@ pub enum Reason {
     SpreadLabel,
 }
 
-/// Kinds of reasons as bits: what a waiting pod waits for.
+/// Bit flags for the events that could make a pod schedulable.
 pub mod waits {
-    /// Room on a node.
+    /// Capacity was freed on a node.
     pub const ROOM: u8 = 1;
-    /// A node's labels or taints.
+    /// A node's labels or taints changed.
     pub const NODE: u8 = 2;
-    /// Pods that come, go or change their labels.
+    /// Pods were added, removed or relabelled.
     pub const PODS: u8 = 4;
 }
 
 impl Reason {
-    /// The summary's words.
+    /// The text in the summary.
     pub fn text(&self) -> String {
         match self {
             Self::Insufficient { resource, .. } => format!("Insufficient {resource}"),
@@ -68,7 +68,7 @@ impl Reason {
         }
     }
 
-    /// Whether both have the same words in the summary.
+    /// Whether both have the same summary text.
     fn reads_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Insufficient { resource: a, .. }, Self::Insufficient { resource: b, .. }) => {
@@ -78,7 +78,7 @@ impl Reason {
         }
     }
 
-    /// The words for one node.
+    /// The text in the per-node details.
     fn detail(&self) -> String {
         match self {
             Self::Insufficient {
@@ -123,7 +123,7 @@ impl Reason {
         }
     }
 
-    /// What could cure it, as bits of [`waits`].
+    /// The events that could resolve it, as [`waits`] flags.
     pub fn waits_for(&self) -> u8 {
         match self {
             Self::Insufficient { .. } | Self::TooManyPods | Self::Ports => waits::ROOM,
@@ -137,7 +137,7 @@ impl Reason {
     }
 }
 
-/// An amount as people write it: thousandths of cpu with `m`, bytes with binary units where they come out even.
+/// Formats base units: millicores with `m`, bytes with a binary suffix if it divides evenly.
 fn quantity(resource: &str, value: i64) -> String {
     match resource {
         "cpu" if value % 1_000 == 0 => (value / 1_000).to_string(),
@@ -156,7 +156,7 @@ fn quantity(resource: &str, value: i64) -> String {
     }
 }
 
-/// Why one node is out: one reason, rarely more.
+/// Why one node was filtered out; usually a single reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReasons {
     pub slot: usize,
@@ -171,15 +171,15 @@ impl NodeReasons {
     }
 }
 
-/// Why a pod fits nowhere, node by node. Thousands of nodes have a handful of different reasons, so texts are made of
-/// the different ones only.
+/// The filter failures of an unschedulable pod. Thousands of nodes share a few reasons, so only distinct ones are
+/// formatted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NoFit {
     pub nodes: Vec<NodeReasons>,
 }
 
 impl NoFit {
-    /// What could cure it, as bits of [`waits`]. Without nodes, a node.
+    /// The events that could resolve it, as [`waits`] flags. In an empty cluster that is a new node.
     pub fn waits_for(&self) -> u8 {
         let all = self.nodes.iter().flat_map(NodeReasons::all);
         all.fold(waits::NODE, |bits, reason| bits | reason.waits_for())
@@ -193,7 +193,7 @@ impl NoFit {
             .map(|node| node.slot)
     }
 
-    /// The whole message: summary, what preemption found, then node by node as far as there is room.
+    /// The full message: summary, preemption result, then per-node details up to the size limit.
     pub fn message(&self, cluster: &Cluster, preemption: Option<&str>) -> String {
         let total = self.nodes.len();
         if total == 0 {

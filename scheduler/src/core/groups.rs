@@ -1,6 +1,5 @@
-//! How many pods of a kind run on each node, kept up as pods come and go: the base of affinity and spreading. A group is
-//! made at its first use (one scan of all pods) and forgotten when many newer ones are in use. Invariant: a group's
-//! counts equal what a scan of all placed pods would give.
+//! Incrementally maintained per-node counts of matching pods, for affinity and topology spread. A group is built by one
+//! scan on first use and evicted when many newer ones are in use. Invariant: its counts equal those of a fresh scan.
 
 use std::collections::HashMap;
 
@@ -9,7 +8,8 @@ use corten_api::rules::selector::LabelMap;
 use super::node::NodeInfo;
 use super::pod::{PodInfo, PodSelector, Siblings, Term};
 
-/// Groups kept; each costs four bytes per node and one match per pod that comes or goes in its namespaces.
+/// The maximum number of cached groups. Each costs four bytes per node, and one match per pod added or removed in its
+/// namespaces.
 const GROUPS_LIMIT: usize = 1_024;
 
 /// Labels of namespaces, for terms that select namespaces.
@@ -20,15 +20,15 @@ pub type Namespaces = HashMap<String, LabelMap>;
 pub enum Kind {
     /// Pods that all of these select. Terminating pods count: they are still there.
     Selected(Vec<PodSelector>),
-    /// Siblings for spreading. Terminating pods do not count: they make room.
+    /// Pods counted for topology spread, which ignores terminating pods.
     Siblings(Siblings),
     /// Pods that have this required anti-affinity term.
     Avoiding(Term),
-    /// Pods that wish (or require: weight is `HARD_WEIGHT`) to be near or far from others by this term.
+    /// Pods that have this weighted affinity or anti-affinity term. Required affinity has weight `HARD_WEIGHT`.
     Preferring(i32, Term),
 }
 
-/// What a required affinity term of a placed pod is worth as a wish.
+/// The scoring weight of a placed pod's required affinity term (upstream's `hardPodAffinityWeight`).
 pub const HARD_WEIGHT: i32 = 1;
 
 impl PodSelector {
@@ -137,7 +137,7 @@ impl Groups {
         }
     }
 
-    /// Labels of a namespace changed: what was counted by them is counted anew.
+    /// Drops the groups that depend on namespace labels, after those labels changed.
     pub fn forget_namespace_selectors(&mut self) {
         self.counted.retain(|kind, _| match kind {
             Kind::Selected(selectors) => selectors
@@ -183,7 +183,7 @@ fn counts(kind: &Kind, pod: &PodInfo, namespaces: &Namespaces) -> bool {
     }
 }
 
-/// The terms of a placed pod that concern pods to come.
+/// The terms of a placed pod that affect the scheduling of other pods.
 pub fn declared_kinds(pod: &PodInfo) -> impl Iterator<Item = Kind> {
     let avoiding = pod
         .anti_affinity

@@ -1,5 +1,5 @@
-//! A node as the scheduler sees it: what it is (labels, taints, room) and what it has promised. Invariant: `requested`
-//! and `ports` are exactly the sums over `pods`.
+//! The scheduler's view of a node: labels, taints, allocatable resources and its pods. Invariant: `requested` and
+//! `ports` are the sums over `pods`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use super::pod::PodInfo;
 use super::resources::Resources;
 
-/// What a Node object says, as far as it decides placements.
+/// The fields of a Node that affect scheduling.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeSpec {
     pub labels: LabelMap,
@@ -82,7 +82,7 @@ impl NodeInfo {
         }
     }
 
-    /// Counts a pod in.
+    /// Adds a pod's requests and ports.
     pub fn add(&mut self, pod: &Arc<PodInfo>) {
         self.requested.add(&pod.requests, 1);
         self.score_requested.0 += pod.score_requests.0;
@@ -92,7 +92,7 @@ impl NodeInfo {
         debug_assert!(before.is_none(), "a pod is counted once");
     }
 
-    /// Counts a pod out.
+    /// Removes a pod's requests and ports.
     pub fn remove(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let pod = self.pods.remove(uid)?;
         self.requested.add(&pod.requests, -1);
@@ -113,7 +113,7 @@ impl NodeInfo {
             .any(|port| self.ports.iter().any(|used| used.conflicts(port)))
     }
 
-    /// Whether the pod's requests fit beside what is promised and `extra`.
+    /// Whether the pod's requests fit in addition to those of placed pods and `extra`.
     pub fn fits(&self, pod: &PodInfo, extra: Option<&NominatedUsage>) -> bool {
         let Some(spec) = &self.spec else { return false };
         let count = self.pods.len() + extra.map_or(0, |extra| extra.count);
@@ -129,7 +129,7 @@ impl NodeInfo {
     }
 }
 
-/// What pods that are nominated to a node will take there.
+/// The resources reserved for the pods nominated to a node.
 #[derive(Clone, Debug, Default)]
 pub struct NominatedUsage {
     pub count: usize,

@@ -70,7 +70,7 @@ pub fn place(
     }
 }
 
-/// The node that the pod has waited for, if it is free by now.
+/// The pod's nominated node, if the pod now fits there.
 fn nominated(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> Option<usize> {
     let slot = cluster.slot(pod.nominated.as_deref()?)?;
     fits(cluster, pod, context, slot).then_some(slot)
@@ -128,7 +128,7 @@ pub(super) fn fits(
         && context.check(slot).is_none()
 }
 
-/// Room and ports, beside what is promised and reserved.
+/// Whether resources and host ports suffice, counting placed and nominated pods.
 fn has_room(node: &NodeInfo, reservations: &Reservations, pod: &PodInfo) -> bool {
     let reserved = reservations.before(node, pod);
     let port_reserved = || {
@@ -142,7 +142,7 @@ fn has_room(node: &NodeInfo, reservations: &Reservations, pod: &PodInfo) -> bool
         && (pod.ports.is_empty() || !(node.port_taken(pod) || port_reserved()))
 }
 
-/// Why each node is out.
+/// Collects the filter failures of every node.
 fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFit {
     let Cluster {
         nodes,
@@ -165,7 +165,7 @@ fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFi
                 });
             }
             let mut reasons = by_room(pod, node, spec, reservations).into_iter();
-            // With room, and no rule broken, only a reserved port is left.
+            // If nothing else failed, the cause is a host port reserved by a nominated pod.
             let first = reasons
                 .next()
                 .or_else(|| context.check(slot))
@@ -180,7 +180,7 @@ fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFi
     NoFit { nodes }
 }
 
-/// What of labels and taints keeps the pod away.
+/// The failure caused by the node's labels or taints, if any.
 fn by_statics(pod: &PodInfo, node: &NodeSpec, verdict: Verdict) -> Option<Reason> {
     if verdict.allows() {
         return None;
@@ -197,7 +197,7 @@ fn by_statics(pod: &PodInfo, node: &NodeSpec, verdict: Verdict) -> Option<Reason
     Some(Reason::NodeAffinity)
 }
 
-/// All that lacks on the node itself.
+/// The failures caused by resources and host ports.
 fn by_room(
     pod: &PodInfo,
     node: &NodeInfo,

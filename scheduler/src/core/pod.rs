@@ -15,11 +15,11 @@ use k8s_openapi::api::core::v1::{
 
 use super::resources::{Resources, pod_requests, pod_score_requests};
 
-/// What a pod asks of a node's labels and taints, independent of what runs there.
+/// The constraints of a pod that depend only on a node's labels and taints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StaticSpec {
     pub required: RequiredNodeAffinity,
-    /// Weighted wishes.
+    /// Preferred node affinity terms, with their weights.
     pub preferred: Vec<(i32, NodeTerm)>,
     pub tolerations: Tolerations,
 }
@@ -38,7 +38,7 @@ impl Hash for Tolerations {
     }
 }
 
-/// Pods that a term speaks of: these namespaces, these labels.
+/// The namespaces and labels that an affinity term selects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodSelector {
     pub namespaces: Vec<String>,
@@ -55,7 +55,7 @@ pub struct Term {
 
 impl Term {
     fn compile(term: &PodAffinityTerm, namespace: &str) -> Self {
-        // What `matchLabelKeys` and the like ask for, the API server has made part of it.
+        // The API server has already merged `matchLabelKeys` and `mismatchLabelKeys` into the selector.
         let selector = selector::compile(term.label_selector.as_ref());
         let mut namespaces = term.namespaces.clone().unwrap_or_default();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
@@ -124,7 +124,7 @@ impl Spread {
 #[derive(Clone, Debug)]
 pub struct PodInfo {
     pub uid: String,
-    /// Which spec was read; told with every condition.
+    /// `metadata.generation`, reported as `observedGeneration` in conditions.
     pub generation: i64,
     pub namespace: String,
     pub name: String,
@@ -142,17 +142,17 @@ pub struct PodInfo {
     pub ports: Vec<HostPort>,
     pub images: Vec<String>,
     pub statics: Arc<StaticSpec>,
-    /// Required: pods to be near, and to be far from.
+    /// Required pod affinity and anti-affinity.
     pub affinity: Vec<Term>,
     pub anti_affinity: Vec<Term>,
-    /// Weighted wishes, negative to be far.
+    /// Preferred terms with their weights; negative for anti-affinity.
     pub preferred: Vec<(i32, Term)>,
     pub spread_hard: Vec<Spread>,
     pub spread_soft: Vec<Spread>,
-    /// Whom the default spreading counts, where a Service selects the pod; else the controller's pods.
+    /// The pods that default spreading counts if a Service selects this pod. Otherwise it counts the controller's pods.
     pub default_siblings: Option<Siblings>,
     pub gated: bool,
-    /// The node it waits for while its victims go.
+    /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
 }
 
@@ -224,7 +224,7 @@ impl PodInfo {
         format!("{}/{}", self.namespace, self.name)
     }
 
-    /// Whether placing it needs more than a look at each node alone.
+    /// Whether it has required inter-pod constraints.
     pub fn has_terms(&self) -> bool {
         !self.affinity.is_empty() || !self.anti_affinity.is_empty() || !self.spread_hard.is_empty()
     }

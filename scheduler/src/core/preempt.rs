@@ -1,6 +1,5 @@
-//! Whom to evict for a pod that fits nowhere: on each node that evictions could help, the fewest and least important pods;
-//! then the node where that hurts least. Invariant: victims have a lower priority than the pod, and with them gone
-//! the pod passes every filter on the node.
+//! Preemption: finds a minimal set of low-priority victims on each candidate node, then picks the cheapest node.
+//! Invariant: victims have a lower priority than the pod, and without them the pod passes every filter on the node.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,20 +20,21 @@ const TRY_SHARE: usize = 10;
 #[derive(Clone, Debug)]
 pub struct Preemption {
     pub node: String,
-    /// Most important first.
+    /// Highest priority first.
     pub victims: Vec<Arc<PodInfo>>,
-    /// Victims whose going breaks a budget: only where no other choice is left.
+    /// How many victims violate a disruption budget, which is a last resort.
     pub violations: usize,
 }
 
 impl Preemption {
-    /// Smaller is better: budgets, then the most important victim, the sum of importances, how many, how long they ran.
+    /// Lower is better. Compares budget violations, highest victim priority, sum of priorities, victim count, then
+    /// running time.
     fn cost(&self) -> impl Ord + use<> {
         let top = self
             .victims
             .first()
             .map_or(i32::MIN, |victim| victim.priority);
-        // Shifted so that many unimportant victims never look cheaper than few.
+        // Offset the priorities, so that more victims with negative priority never cost less.
         let sum: i64 = self
             .victims
             .iter()
@@ -56,7 +56,7 @@ impl Preemption {
     }
 }
 
-/// The best eviction, or why there is none, in words. `offset` says where the search begins.
+/// The best preemption, or a message explaining why there is none. The search starts at `offset`.
 pub fn preempt(
     cluster: &mut Cluster,
     pod: &Arc<PodInfo>,
@@ -94,7 +94,7 @@ pub fn preempt(
     best.ok_or_else(|| in_vain(no_fit.nodes.len(), nodes.len()))
 }
 
-/// Whether a pod that fits nowhere, and has nobody to evict, goes on waiting for the node that was promised to it.
+/// Whether an unschedulable pod without new victims keeps its nominated node.
 pub fn still_waits(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> bool {
     ineligible(cluster, pod, no_fit).is_some()
 }
@@ -144,7 +144,7 @@ fn on_node(
     if lower.is_empty() {
         return None;
     }
-    // Important and long-running pods are asked first whether they may stay.
+    // Try to reprieve high-priority and long-running pods first.
     lower.sort_by(|a, b| {
         let key = |pod: &PodInfo| (Reverse(pod.priority), pod.started, pod.uid.clone());
         key(a).cmp(&key(b))
@@ -160,7 +160,7 @@ fn on_node(
         trial.take_away(other);
     }
     let victims = trial.fits().then(|| trial.spare(&lower, budgets));
-    // Whoever is still away comes back, so that the context serves the next node.
+    // Restore the removed pods, so that the context can be reused for the next node.
     for other in &lower {
         if !trial.node.pods.contains_key(&other.uid) {
             trial.put_back(other);
@@ -174,7 +174,7 @@ fn on_node(
     })
 }
 
-/// A node with some of its pods thought away.
+/// A simulation of a node without some of its pods.
 struct Trial<'a> {
     cluster: &'a Cluster,
     pod: &'a Arc<PodInfo>,
@@ -203,7 +203,7 @@ impl Trial<'_> {
             && self.context.check(self.slot).is_none()
     }
 
-    /// Lets those stay that can: first those whose going would break a budget.
+    /// Reprieves as many pods as possible, starting with those protected by a disruption budget.
     fn spare(&mut self, lower: &[Arc<PodInfo>], budgets: &[&Budget]) -> (Vec<Arc<PodInfo>>, usize) {
         let violating = violations(lower.iter().map(|pod| &**pod), budgets);
         let (mut victims, mut broken) = (Vec::new(), 0);

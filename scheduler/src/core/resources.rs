@@ -1,5 +1,5 @@
-//! Amounts of resources: what containers ask for and what nodes can give. Integers in base units: thousandths for
-//! cpu, bytes for memory and ephemeral storage, counts for the rest.
+//! Requests and allocatable resources as integers for the filter loop: millicores, bytes or counts. Pod totals come
+//! from `corten_api::rules::resources`.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use corten_api::rules::quantity::{ResourceList, base_units, entries};
 use corten_api::rules::resources::{Field, in_use, in_use_with_defaults};
 use k8s_openapi::api::core::v1::Pod;
 
-/// What a container that asks for nothing counts as in scores, so that such pods spread too.
+/// The requests assumed in scoring for containers that specify none, so that such pods spread too.
 const DEFAULT_CPU_MILLI: i64 = 100;
 const DEFAULT_MEMORY: i64 = 200 << 20;
 
@@ -23,7 +23,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Reads the API's form. What is not a quantity counts as nothing (the API server refuses such objects).
+    /// Converts a resource list, skipping malformed quantities.
     pub fn read(list: Option<&ResourceList>) -> Self {
         Self::from_quantities(entries(list))
     }
@@ -59,7 +59,7 @@ impl Resources {
         }
     }
 
-    /// The names of resources of which `self` asks more than `allocatable` less `used` leaves.
+    /// The resources for which `self` exceeds `allocatable` minus `used`.
     pub fn exceeding<'a>(
         &'a self,
         allocatable: &'a Self,
@@ -101,13 +101,12 @@ pub struct Shortage<'a> {
     pub used: i64,
 }
 
-/// What a pod asks for: the larger of what runs together later and what runs while it is set up, plus overhead.
-/// Restartable init containers (sidecars) run from their start to the end.
+/// The requests that count against the pod's node.
 pub fn pod_requests(pod: &Pod) -> Resources {
     Resources::from_quantities(in_use(pod, Field::Requests))
 }
 
-/// The same as (cpu, memory) for scores, with defaults for containers that ask for nothing.
+/// (millicores, bytes of memory) for scoring, with defaults for containers without requests.
 pub fn pod_score_requests(pod: &Pod) -> (i64, i64) {
     let defaults = [
         ("cpu", Quantity::from_milli(DEFAULT_CPU_MILLI)),

@@ -1,5 +1,5 @@
-//! How good candidates are, from 0 to 100 per aspect, times the aspect's weight. Upstream's aspects, formulas and weights:
-//! people know what to expect of them. Whole numbers throughout, so that the order is the same on every machine.
+//! Scores feasible nodes: 0 to 100 per criterion, times its weight. Criteria, formulas and weights match upstream's
+//! score plugins. Integer arithmetic keeps the ranking the same on every machine.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ const WEIGHT_LEAST_ALLOCATED: i64 = 1;
 const WEIGHT_BALANCED: i64 = 1;
 const WEIGHT_IMAGES: i64 = 1;
 
-/// Images below the first size are not worth a thought; above the second (per container) they all count the same.
+/// Image locality thresholds in bytes: smaller sizes score 0, and the score saturates at the maximum per container.
 const IMAGE_MIN: i64 = 23 << 20;
 const IMAGE_MAX: i64 = 1_000 << 20;
 
@@ -122,7 +122,7 @@ fn by_statics(
     (taints, preferences)
 }
 
-/// Wishes of the pod about pods there, and of pods there about the pod.
+/// Scores the pod's preferred affinity to placed pods, and theirs to it.
 fn pod_affinity(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<Vec<i64>> {
     let mut weighted: Vec<(i64, Domains)> = Vec::new();
     for (weight, term) in &pod.preferred {
@@ -199,7 +199,7 @@ fn spread(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<
                 (Some(id), Some(score)) => {
                     *score += domains.counts[id] * weight + (constraint.max_skew - 1) * 1_000;
                 }
-                // Outside of an own constraint's topology is the worst place; the default ones do not mind.
+                // A node without the topology label scores worst, except under the default constraints.
                 (None, _) if own => *score = None,
                 _ => {}
             }
@@ -236,7 +236,7 @@ fn different(domains: &Domains, candidates: &[usize]) -> usize {
     seen.into_iter().filter(|seen| *seen).count()
 }
 
-/// `ln(size + 2)` in thousandths: larger topologies say more.
+/// `ln(size + 2)` in thousandths: topologies with more domains weigh more.
 fn log_weight(size: usize) -> i64 {
     #[expect(
         clippy::cast_precision_loss,
@@ -279,7 +279,7 @@ fn sibling_counts(
     }
 }
 
-/// Pods of one controller are spread over hosts and zones even if nobody asks.
+/// By default, a controller's pods are spread over hosts and zones.
 fn default_spread(pod: &PodInfo) -> Option<Vec<Spread>> {
     let siblings = pod.default_siblings.clone().or_else(|| {
         pod.owner
@@ -300,7 +300,7 @@ fn default_spread(pod: &PodInfo) -> Option<Vec<Spread>> {
     ])
 }
 
-/// Images that are there already, worth less the fewer nodes have them (so that pods do not heap up on one).
+/// Image locality, scaled by how many nodes have the image so that pods do not pile up on one.
 fn images(cluster: &Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<Vec<i64>> {
     let known: HashMap<String, usize> = pod
         .images

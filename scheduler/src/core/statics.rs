@@ -1,5 +1,5 @@
-//! What a node's labels and taints mean for a kind of pod, computed once per (kind, node) and kept until the node changes.
-//! Pods of one Deployment ask the same question thousands of times. Invariant: a kept verdict is what `evaluate` would say now.
+//! Caches label and taint checks per (`StaticSpec`, node) until the node changes, because the pods of a workload repeat
+//! the same checks. Invariant: a cached verdict equals the current result of `evaluate`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use k8s_openapi::api::core::v1::Taint;
 use super::node::{NodeInfo, NodeSpec};
 use super::pod::StaticSpec;
 
-/// Kinds of pods kept; each costs 16 bytes per node.
+/// The maximum number of cached specs; each costs 16 bytes per node.
 const CLASSES_LIMIT: usize = 512;
 
-/// The answer for one node.
+/// The result of the label and taint checks for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verdict {
     /// Node selector and required node affinity hold.
@@ -39,7 +39,7 @@ impl Verdict {
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
 impl StaticSpec {
-    /// Judges a node.
+    /// Checks a node's labels and taints.
     pub fn evaluate(&self, name: &str, node: &NodeSpec) -> Verdict {
         let cordon = || Taint {
             key: UNSCHEDULABLE.to_owned(),
@@ -85,7 +85,7 @@ struct Class {
     last_used: u64,
 }
 
-/// All kept verdicts.
+/// The verdict cache.
 #[derive(Clone, Debug, Default)]
 pub struct Statics {
     classes: HashMap<Arc<StaticSpec>, Class>,
@@ -99,7 +99,7 @@ pub struct Verdicts<'a> {
 }
 
 impl Verdicts<'_> {
-    /// The verdict on a node; a node that does not exist is closed.
+    /// The verdict for a node. A node that does not exist fails every check.
     pub fn of(&mut self, slot: usize, node: &NodeInfo) -> Verdict {
         if let Some(Some(verdict)) = self.class.verdicts.get(slot) {
             return *verdict;
@@ -135,7 +135,7 @@ impl Statics {
         Verdicts { spec, class }
     }
 
-    /// A node changed: all verdicts on it are void.
+    /// Invalidates the verdicts for a node that changed.
     pub fn forget_node(&mut self, slot: usize) {
         for class in self.classes.values_mut() {
             if let Some(verdict) = class.verdicts.get_mut(slot) {

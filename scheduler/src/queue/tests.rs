@@ -22,7 +22,7 @@ fn order(queue: &mut Queue, now: Instant) -> Vec<String> {
 }
 
 #[test]
-fn important_pods_first_then_by_turn() {
+fn pods_are_ordered_by_priority_then_fifo() {
     let (mut queue, now) = (Queue::default(), Instant::now());
     for (name, priority) in [("a", 0), ("b", 10), ("c", 0), ("d", 10)] {
         queue.add(pod(name, priority), false, now);
@@ -97,7 +97,7 @@ fn gates_hold_and_changes_of_the_pod_wake() {
 }
 
 #[test]
-fn whoever_waits_too_long_is_tried_again() {
+fn unschedulable_pods_are_retried_after_a_timeout() {
     let (mut queue, now) = (Queue::default(), Instant::now());
     queue.add(pod("a", 0), false, now);
     queue.take(now).expect("turn");

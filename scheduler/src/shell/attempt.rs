@@ -1,4 +1,4 @@
-//! One attempt to place one pod, and what follows from it: assume and bind; or wait, tell why, and perhaps evict.
+//! One scheduling attempt: assume and bind the pod, or report it unschedulable and try preemption.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -48,7 +48,7 @@ impl Shell {
             && pod.nominated.is_some()
             && !still_waits(&state.cluster, pod, no_fit);
         if gives_up {
-            // Else the node would be kept free of less important pods for one that cannot use it.
+            // Otherwise the node would stay reserved for a pod that cannot use it.
             state.cluster.clear_nomination(&pod.uid);
             state.queue.set_nominated(&pod.uid, None);
             state.queue.wake(waits::ROOM | waits::PODS, now);
@@ -83,7 +83,7 @@ impl Shell {
         }
     }
 
-    /// Keeps the node's room for the pod; whoever waits there and is less important waits on elsewhere.
+    /// Nominates the pod to the node and clears lower-priority nominations there.
     fn reserve(&mut self, pod: &Arc<PodInfo>, preemption: &Preemption) {
         let state = &mut self.state;
         let displaced: Vec<Arc<PodInfo>> = state
@@ -104,7 +104,7 @@ impl Shell {
             .nominate(nominated.as_ref().unwrap_or(pod), &preemption.node);
     }
 
-    /// Whether the pod's condition says just this already.
+    /// Whether the pod's condition already has this message.
     fn was_reported(&self, pod: &PodInfo, message: &str) -> bool {
         let Some(cached) = self.caches.pods.get(&pod.namespace, &pod.name) else {
             return false;

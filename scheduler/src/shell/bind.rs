@@ -1,5 +1,5 @@
-//! Sends bindings, several at once, and brings back what came of them. Invariant: never more than `limit` are under way,
-//! which is also the size of the channel of answers, so no answer ever waits.
+//! Sends bindings concurrently and returns their results. Invariant: at most `limit` are in flight, which is also the
+//! capacity of the result channel, so sending a result never blocks.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,12 +15,12 @@ use tracing::Instrument;
 
 use crate::core::pod::PodInfo;
 
-/// What came of a binding.
+/// The result of a binding.
 pub(super) struct BindResult {
     pub(super) pod: Arc<PodInfo>,
     pub(super) node: String,
     pub(super) result: Result<(), Error>,
-    /// Since when the pod had waited.
+    /// When the pod entered the queue.
     pub(super) added: Instant,
     /// How long the call took.
     pub(super) took: Duration,
@@ -56,12 +56,12 @@ impl Binder {
         self.in_flight < self.limit
     }
 
-    /// Bindings that have not been answered.
+    /// The number of bindings awaiting a result.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// An answer was taken in.
+    /// Records that a result was received.
     pub(super) fn completed(&mut self) {
         self.in_flight -= 1;
     }
@@ -102,7 +102,7 @@ impl Binder {
                 added,
                 took: begin.elapsed(),
             };
-            // Nobody listens only when the process is stopping.
+            // The receiver is closed only during shutdown.
             let _ = results.send(bound).await;
         });
     }

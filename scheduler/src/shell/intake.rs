@@ -1,5 +1,4 @@
-//! From what the watches bring to the cluster's picture and the queue: what changed, and whom that could help. It decides
-//! no placement.
+//! Applies watch events to the scheduler cache and queue, and retries the pods that a change could make schedulable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +21,10 @@ use crate::core::node::NodeSpec;
 use crate::core::pod::{PodInfo, Siblings};
 use crate::core::resources::pod_requests;
 
-/// The default scheduler's name: pods that name none are its.
+/// The scheduler of pods without a `schedulerName`.
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
-/// Drops what decides no placement: most of a pod's bytes.
+/// Drops the fields that do not affect scheduling, which are most of a pod's bytes.
 pub(super) fn strip_pod(pod: &mut Pod) {
     pod.metadata.annotations = None;
     if let Some(spec) = &mut pod.spec {
@@ -46,7 +45,7 @@ pub(super) fn strip_pod(pod: &mut Pod) {
 
 type Requests = BTreeMap<String, Quantity>;
 
-/// What each container asks for.
+/// The requests of each container, by name.
 fn sizes(spec: &PodSpec) -> BTreeMap<String, Requests> {
     let init = spec.init_containers.iter().flatten();
     let size = |container: &Container| {
@@ -60,7 +59,7 @@ fn sizes(spec: &PodSpec) -> BTreeMap<String, Requests> {
         .collect()
 }
 
-/// Of the statuses, only those of containers whose size changes decide anything: what they have, and what was promised.
+/// Keeps only the actual and allocated resources of containers that are being resized.
 fn strip_statuses(statuses: &mut Option<Vec<ContainerStatus>>, own: &BTreeMap<String, Requests>) {
     let Some(all) = statuses else { return };
     all.retain(|status| {
@@ -278,7 +277,7 @@ fn node_of(pod: &Pod) -> Option<&str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Whether its node says something of its size that its spec does not.
+/// Whether a stripped pod's status reports resources that differ from its spec.
 fn is_resizing(pod: &Pod) -> bool {
     let has_statuses = |status: &PodStatus| {
         status.container_statuses.is_some() || status.init_container_statuses.is_some()
@@ -286,7 +285,7 @@ fn is_resizing(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(has_statuses)
 }
 
-/// Whether an update leaves alone all that decides placements.
+/// Whether an update changes nothing that affects scheduling.
 fn same_scheduling_inputs(old: &Pod, new: &Pod) -> bool {
     let nominated = |pod: &Pod| {
         pod.status

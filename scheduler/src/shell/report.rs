@@ -1,5 +1,5 @@
-//! Tells why a pod waits (condition and event), and evicts victims. Runs beside the loop, several calls at once, from a
-//! bounded queue: a report that finds no room is dropped, and comes again with the pod's next attempt.
+//! Reports unschedulable pods (condition and event) and deletes preemption victims. It runs concurrently with the event
+//! loop, from a bounded queue. When that is full the report is dropped; the pod's next attempt repeats it.
 
 use std::sync::Arc;
 
@@ -23,17 +23,17 @@ const BACKLOG: usize = 16_384;
 /// Reports carried out at once.
 const AT_ONCE: usize = 32;
 
-/// What is to be told and done about a pod that fits nowhere.
+/// The status update and evictions for an unschedulable pod.
 pub(super) struct Report {
     pub(super) pod: Arc<PodInfo>,
     pub(super) message: String,
-    /// The node that will be cleared for it.
+    /// The nominated node.
     pub(super) nominated: Option<String>,
-    /// The node that was promised to it helps no longer.
+    /// Whether to clear the pod's previous nomination.
     pub(super) gives_up: bool,
-    /// Who has to go for it.
+    /// The pods to preempt.
     pub(super) victims: Vec<Arc<PodInfo>>,
-    /// The condition says so already: only the event is repeated.
+    /// The condition is up to date, so only the event is repeated.
     pub(super) already_reported: bool,
 }
 
@@ -42,14 +42,14 @@ enum Job {
     ClearNomination(Arc<PodInfo>),
 }
 
-/// The way to the reporting task.
+/// The handle of the reporting task.
 pub(super) struct Reporter {
     jobs: mpsc::Sender<Job>,
 }
 
 struct Worker {
     client: Client,
-    /// To see that a report has come too late.
+    /// Used to detect stale reports.
     pods: Cache<Pod>,
     recorder: Recorder,
     scheduler_name: String,
@@ -88,14 +88,14 @@ impl Reporter {
         Self { jobs }
     }
 
-    /// Sends a report; whether there was room.
+    /// Queues a report. Returns false if the queue is full.
     pub(super) fn send(&self, report: Report) -> bool {
         self.jobs.try_send(Job::NoFit(report)).is_ok()
     }
 
-    /// Takes back the promise of a node.
+    /// Clears the pod's `nominatedNodeName`.
     pub(super) fn clear_nomination(&self, pod: &Arc<PodInfo>) {
-        // If there is no room, the stale name in the status does no harm: it is a hint.
+        // If the queue is full the stale name remains, which is harmless: it is only a hint.
         let _ = self.jobs.try_send(Job::ClearNomination(Arc::clone(pod)));
     }
 }
@@ -131,7 +131,7 @@ impl Worker {
         }
     }
 
-    /// Marks a victim for its owner to see, then deletes it with its grace period.
+    /// Sets the victim's DisruptionTarget condition, then deletes it gracefully.
     async fn evict(&self, victim: &Arc<PodInfo>, report: &Report) {
         let node = report.nominated.as_deref().unwrap_or_default();
         let condition = json!({
@@ -174,16 +174,16 @@ impl Worker {
             .patch_status::<Pod>(&pod.namespace, &pod.name, &patch)
             .await
         {
-            // Gone, or another one of the name: then it is not about this one.
+            // The pod was deleted or replaced, so the write is obsolete.
             Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => {}
             Err(error) => tracing::warn!(pod = pod.full_name(), %error, "pod status not written"),
         }
     }
 }
 
-/// Reports wait in a queue: meanwhile the pod may have got a node, or have gone and come again.
+/// Whether the pod was bound or recreated while its report was queued.
 fn has_moved_on(cached: Option<&Pod>, pod: &PodInfo) -> bool {
-    // Nothing is held before the pod is seen, and after it has gone: the server knows then.
+    // If the pod is not cached, leave the decision to the API server.
     let Some(cached) = cached else { return false };
     let node = cached
         .spec
@@ -193,7 +193,7 @@ fn has_moved_on(cached: Option<&Pod>, pod: &PodInfo) -> bool {
         || node.is_some_and(|node| !node.is_empty())
 }
 
-/// The patch for this pod and no other of its name.
+/// Adds the pod's uid to a patch as a precondition.
 fn of_exactly(pod: &PodInfo, mut patch: Value) -> Value {
     patch["metadata"] = json!({"uid": pod.uid});
     patch
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_report_told_a_bound_pod_or_its_successor_that_it_fits_nowhere() {
+    fn reports_for_bound_or_recreated_pods_are_dropped() {
         let info = Arc::new(PodInfo::read(&pod("u1", None)));
         for (cached, late) in [
             (None, false),

@@ -1,4 +1,4 @@
-//! What Go reads otherwise than one would think.
+//! Tests of surprising behaviour of Go's decoders that we reproduce.
 
 use super::*;
 use crate::protobuf;
@@ -84,7 +84,7 @@ fn an_anchor_may_be_used_often_but_not_to_fill_the_memory() {
 }
 
 #[test]
-fn a_map_or_struct_that_json_has_twice_is_filled_further() {
+fn duplicate_json_maps_and_structs_are_merged() {
     let twice = r#"{"metadata":{"name":"a","labels":{"x":"1","y":"1"}},"spec":{"hostPID":true},
         "metadata":{"labels":{"y":"2"}},"spec":{"hostIPC":true,"nodeSelector":{}}}"#;
     let read = json(&POD, twice, FieldValidation::Ignore)
@@ -104,7 +104,7 @@ fn a_map_or_struct_that_json_has_twice_is_filled_further() {
 }
 
 #[test]
-fn never_is_a_time() {
+fn the_last_second_of_year_9999_is_accepted() {
     let never = "9999-12-31T23:59:59Z";
     let read = object(
         &POD,
@@ -143,7 +143,7 @@ fn times_with_microseconds_have_six_digits() {
 }
 
 #[test]
-fn amounts_of_resources_end_at_thousandths() {
+fn resource_quantities_are_rounded_to_thousandths() {
     let body = r#"{"spec":{"containers":[{"name":"c","resources":{
         "requests":{"a":"100u","b":"0.0001","c":"1.0005","d":"-100u","e":"1500m","f":"1Gi"}}}]}}"#;
     let read = object(&POD, body);
@@ -151,14 +151,14 @@ fn amounts_of_resources_end_at_thousandths() {
         read["spec"]["containers"][0]["resources"]["requests"],
         json!({"a": "1m", "b": "1m", "c": "1001m", "d": "-1m", "e": "1500m", "f": "1Gi"})
     );
-    // What is no list of resources keeps what it says.
+    // Quantities outside a `ResourceList` are not rounded.
     let volume = r#"{"spec":{"volumes":[{"name":"v","emptyDir":{"sizeLimit":"100u"}}]}}"#;
     let read = object(&POD, volume);
     assert_eq!(read["spec"]["volumes"][0]["emptyDir"]["sizeLimit"], "100u");
 }
 
 #[test]
-fn no_policies_for_an_autoscaler_is_something_said() {
+fn empty_autoscaler_policies_are_preserved() {
     let kind = GroupVersionKind::from_static("autoscaling", "v2", "HorizontalPodAutoscaler");
     let read = object(
         &kind,

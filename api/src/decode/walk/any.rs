@@ -1,4 +1,4 @@
-//! Values of any type, as they come.
+//! Decodes values that have no schema.
 
 use std::fmt;
 
@@ -8,20 +8,20 @@ use serde_json::{Map, Value};
 
 use super::path::{Context, Path, Step};
 
-/// The whole number that a float is, as far as floats count exactly.
+/// The float as an integer, if it is one and lies in the exactly representable range.
 pub(super) fn whole(value: f64) -> Option<i64> {
     const EXACT: f64 = 9_007_199_254_740_992.0;
     #[expect(clippy::cast_possible_truncation, reason = "the bound is checked")]
     (value.fract() == 0.0 && value.abs() <= EXACT).then_some(value as i64)
 }
 
-/// Keeps what comes, of any type; tells of duplicate fields when it knows where it is.
+/// Accepts any value. Reports duplicate fields if it has a path.
 pub(in crate::decode) struct AnyVisitor<'a> {
     at: Option<(&'a Context, Path<'a>)>,
 }
 
 impl<'a> AnyVisitor<'a> {
-    /// Tells of nothing.
+    /// A visitor that does not report duplicates.
     pub(in crate::decode) const SILENT: AnyVisitor<'static> = AnyVisitor { at: None };
 
     pub(in crate::decode) fn reporting_duplicates(context: &'a Context) -> Self {

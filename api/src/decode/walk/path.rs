@@ -1,6 +1,6 @@
-//! Where the walk is, and what it found wrong there.
+//! The decoder's current field path and the errors that it has collected.
 //!
-//! Invariant: only the first failure counts, and faults are bounded.
+//! Invariant: only the first fatal error is kept, and the number of unknown and duplicate fields is capped.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -10,10 +10,10 @@ use serde::de::Error;
 use crate::quote::quote;
 use crate::schema::{Field, Type};
 
-/// Unknown and duplicate fields beyond these are not told.
+/// The maximum number of unknown and duplicate fields reported.
 const FAULTS_MAX: usize = 100;
 
-/// A field that should not be there.
+/// An unknown or duplicate field.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::decode) struct Fault {
     /// `unknown` or `duplicate`.
@@ -27,11 +27,11 @@ impl fmt::Display for Fault {
     }
 }
 
-/// What the walk found besides the value. Serde's errors cannot carry it without losing the words.
+/// Decoder options and findings. Serde's errors cannot carry the messages unchanged.
 #[derive(Default)]
 pub(in crate::decode) struct Context {
     found: RefCell<Findings>,
-    /// Whether nulls and empty lists stay, because they say something.
+    /// Whether nulls and empty lists are preserved.
     keeps_empty: bool,
     /// Whether the source is YAML, which Go reads by way of JSON that it writes itself.
     yaml: bool,
@@ -44,7 +44,7 @@ struct Findings {
 }
 
 impl Context {
-    /// Of what a manager applies: a null is a wish too.
+    /// For an applied configuration, in which nulls are significant.
     pub(in crate::decode) fn for_apply() -> Self {
         Self {
             keeps_empty: true,
@@ -52,7 +52,7 @@ impl Context {
         }
     }
 
-    /// Of YAML. There a whole number may have a fraction of zeros, and of two fields with one name the last counts.
+    /// For YAML, where an integer may be written as `1.0` and the last duplicate field wins.
     pub(in crate::decode) fn of_yaml() -> Self {
         Self {
             yaml: true,
@@ -95,7 +95,7 @@ impl Context {
     }
 }
 
-/// Where the walk is: a chain of steps on the stack, turned into text only when something is wrong.
+/// The current field path: a linked list on the stack, formatted only on error.
 #[derive(Clone, Copy)]
 pub(super) struct Path<'a> {
     parent: Option<&'a Path<'a>>,
@@ -146,7 +146,8 @@ impl<'a> Path<'a> {
         out.push_str(name);
     }
 
-    /// As Go's decoder tells it: the innermost struct, then the fields from the root, without indexes and keys.
+    /// The path in the format of Go's decoder: the innermost struct, then the fields from the root, without indexes and
+    /// keys.
     pub(super) fn go_field(&self) -> String {
         let (mut names, mut owner, mut at) = (Vec::new(), None, Some(self));
         while let Some(path) = at {

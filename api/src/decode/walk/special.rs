@@ -1,13 +1,13 @@
-//! What Go does with single fields that the schema does not tell.
+//! Special cases of upstream's decoding that the schema does not express.
 //!
-//! Invariant: each is a fact of upstream's types or defaults, named with its place there.
+//! Invariant: each follows from an upstream type or default, which its comment names.
 
 use serde_json::Value;
 
 use super::scalar;
 use crate::schema::{Field, Shape, Type};
 
-/// Rounds the amounts of a `ResourceList` up to thousandths (`SetDefaults_ResourceList` of the core group).
+/// Rounds the quantities of a `ResourceList` up to thousandths (`SetDefaults_ResourceList` of the core group).
 pub(super) fn round_quantities(ty: &Type, field: &Field, value: &mut Value) {
     let is_list = matches!(&field.shape, Shape::Map(item) if **item == Shape::Quantity);
     if !is_list || !ty.name.starts_with("io.k8s.api.core.v1.") {
@@ -24,12 +24,12 @@ pub(super) fn round_quantities(ty: &Type, field: &Field, value: &mut Value) {
     }
 }
 
-/// Whether an empty list is another wish than none: the defaults of an autoscaler's rules are for those who say nothing.
+/// Whether an empty list differs from an absent one. Autoscaler policies are defaulted only when absent.
 pub(super) fn means_empty(ty: &Type, field: &Field) -> bool {
     ty.name == "io.k8s.api.autoscaling.v2.HPAScalingRules" && field.name == "policies"
 }
 
-/// What JSON that has a field twice makes of it: structs and maps are filled further, all else is replaced.
+/// Combines duplicate JSON fields: structs and maps are merged, other values are replaced.
 pub(super) fn filled_further(shape: &Shape, earlier: Value, later: Value) -> Value {
     let (Value::Object(mut known), Value::Object(later)) = (earlier, &later) else {
         return later;

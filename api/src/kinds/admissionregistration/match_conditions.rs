@@ -1,12 +1,12 @@
-//! Match conditions: expressions that decide whether a request is looked at. Whether they compile is not checked here:
-//! that needs an evaluator of CEL, which belongs to the admission that will run them.
+//! Validation of match conditions. The CEL expressions are not compiled here; that belongs to the admission plugin that
+//! will evaluate them.
 
 use serde_json::Value;
 
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
-/// Conditions of one webhook or policy.
+/// The maximum number of conditions per webhook or policy.
 const CONDITIONS_MAX: usize = 64;
 
 /// Checks the conditions of a webhook or a policy.

@@ -1,4 +1,4 @@
-//! Which objects a policy, or a binding of one, speaks of.
+//! Defaults and validation of the resources that a policy or binding matches.
 
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::kinds::{Errors, Path, names};
 const SELECTORS: [&str; 2] = ["namespaceSelector", "objectSelector"];
 const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 
-/// Fills in what matches when nothing is said: everything.
+/// Defaults to matching everything.
 pub(super) fn default_match_resources(resources: &mut Value) {
     default_to(resources, "matchPolicy", "Equivalent");
     for key in SELECTORS {
@@ -22,7 +22,7 @@ pub(super) fn default_match_resources(resources: &mut Value) {
     }
 }
 
-/// Checks what matches, which must have its defaults.
+/// Validates defaulted match resources.
 pub(super) fn validate_match_resources(resources: &Value, path: &Path<'_>, errors: &mut Errors) {
     let policy = resources.text("matchPolicy");
     errors.one_of(&path.child("matchPolicy"), policy, MATCH_POLICIES);

@@ -1,4 +1,4 @@
-//! Rules: which operations on which resources are looked at.
+//! Admission rules: which operations on which resources are intercepted.
 
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ pub(super) fn validate_rule(rule: &Value, path: &Path<'_>, errors: &mut Errors) 
     }
 }
 
-/// A list that must not be empty, in which `*` stands alone.
+/// Validates a non-empty list in which `*` must be the only entry.
 fn lone_wildcard(rule: &Value, key: &str, what: &str, path: &Path<'_>, errors: &mut Errors) {
     let items = texts(rule, key);
     let at = path.child(key);

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicy: expressions that must hold of what is about to be stored. A binding puts it to use.
+//! ValidatingAdmissionPolicy: CEL expressions that requests must satisfy. It takes effect through a binding.
 
 mod status;
 mod validate;

@@ -34,7 +34,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &ValidatingAdmissionPolicyBinding,
 };
 
-/// What becomes of a request that breaks the policy.
+/// Values of `validationActions`.
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 
 struct ValidatingAdmissionPolicyBinding;
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&ValidatingAdmissionPolicyBinding, binding()), none);
         let cases = [

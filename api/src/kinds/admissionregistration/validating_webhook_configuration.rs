@@ -1,4 +1,4 @@
-//! ValidatingWebhookConfiguration: webhooks that may refuse what is about to be stored.
+//! ValidatingWebhookConfiguration: webhooks that may reject what is about to be stored.
 
 use jiff::Timestamp;
 use serde_json::Value;

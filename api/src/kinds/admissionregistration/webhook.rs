@@ -1,4 +1,4 @@
-//! What the two kinds of webhook configurations share: nearly all.
+//! Defaults, validation and printing shared by mutating and validating webhook configurations.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -12,13 +12,13 @@ use crate::kinds::strategy::Generation;
 use crate::kinds::value::{Get, default_to, items_at, same};
 use crate::kinds::{Column, Errors, Path, Rules, duration, names};
 
-/// Versions of AdmissionReview that the server speaks.
+/// Supported versions of AdmissionReview.
 const REVIEW_VERSIONS: &[&str] = &["v1", "v1beta1"];
 /// Side effects that are safe in a dry run.
 const HARMLESS: &[&str] = &["None", "NoneOnDryRun"];
 /// All side effects that were ever allowed.
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];
-/// How often a mutating webhook may be asked about one request.
+/// Values of `reinvocationPolicy`.
 const REINVOCATION_POLICIES: &[&str] = &["IfNeeded", "Never"];
 
 pub(super) static RULES: Rules = Rules {
@@ -60,7 +60,7 @@ pub(super) fn default_webhooks(object: &mut Value, mutating: bool) {
     }
 }
 
-/// What is borne because the object had it before.
+/// Checks that are relaxed because the old object already violated them.
 struct Options {
     ignore_conditions: bool,
     harmless: bool,
@@ -173,7 +173,7 @@ fn validate_webhook(hook: &Value, options: &Options, path: &Path<'_>, errors: &m
     }
 }
 
-/// Refuses a text that is there and not known.
+/// Rejects a value that is set but not supported.
 fn known(hook: &Value, key: &str, supported: &[&str], path: &Path<'_>, errors: &mut Errors) {
     if let Some(text) = hook.opt_text(key).filter(|text| !supported.contains(text)) {
         errors.not_supported(&path.child(key), text, supported);
@@ -186,7 +186,7 @@ fn validate_selectors(hook: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Names are domains, so that those of different vendors never meet.
+/// Names must be domain names, so that vendors do not collide.
 fn validate_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
     let faults = names::subdomain(name, false);
     if name.is_empty() {

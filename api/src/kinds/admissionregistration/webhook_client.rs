@@ -1,4 +1,4 @@
-//! Where a webhook is: a URL, or a Service of the cluster.
+//! A webhook's `clientConfig`: a URL or a Service reference.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::kinds::value::{Get, default_to};
 use crate::kinds::{Errors, Path, names};
 use crate::quote::quote;
 
-/// What is told with each malformed URL.
+/// The suffix of every malformed URL error.
 const FORM: &str = "; desired format: https://host[/path]";
 
 /// Fills in the port of the Service.
@@ -16,7 +16,7 @@ pub(super) fn default_client(client: &mut Value) {
     }
 }
 
-/// Checks where the webhook is.
+/// Validates `clientConfig`.
 pub(super) fn validate_client(client: &Value, path: &Path<'_>, errors: &mut Errors) {
     match (client.opt_text("url"), client.opt("service")) {
         (Some(url), None) => validate_url(url, &path.child("url"), errors),
@@ -35,7 +35,7 @@ struct Url<'a> {
     fragment: &'a str,
 }
 
-/// Takes a URL apart as Go does; what Go refuses to parse is refused with its words.
+/// Parses a URL like Go, with the same error messages.
 fn parse(text: &str) -> Result<Url<'_>, String> {
     let fault = |why: String| Err(format!("parse {}: {why}", quote(text)));
     if text.contains(|c: char| c.is_ascii_control()) {

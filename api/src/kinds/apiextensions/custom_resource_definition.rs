@@ -1,7 +1,6 @@
-//! CustomResourceDefinition: there is none, as no API server here serves what it would define.
+//! CustomResourceDefinition: a read-only, always empty resource, because custom resources are not implemented.
 //!
-//! It can be read, so that clients which look for definitions find that there are none; whoever writes one is told why that
-//! cannot be. Invariant: none is ever stored.
+//! Writes are rejected with an explanation. Invariant: no definition is ever stored.
 
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
-//! ControllerRevision: a template as it once was, kept by the controllers of DaemonSets and StatefulSets.
+//! ControllerRevision: a snapshot of a DaemonSet's or StatefulSet's template.
 //!
-//! Invariant: its data never changes; only its number does, when an old template comes into use again.
+//! Invariant: `data` is immutable; only `revision` changes, when an old template is used again.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -74,7 +74,7 @@ impl Strategy for ControllerRevision {
     }
 }
 
-/// The owner in charge, as `kind.group/name`.
+/// The controller owner, as `kind.group/name`.
 fn controller(meta: &Value) -> String {
     let owners = meta.list("ownerReferences");
     let Some(owner) = owners.iter().find(|owner| owner.flag("controller")) else {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_an_object_and_stays() {
+    fn data_is_an_immutable_object() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&ControllerRevision, revision()), none);
         let cases = [

@@ -57,7 +57,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 /// The annotation that counts the changes of the template.
 pub const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// The counts in the status, beside that of collisions.
+/// The status counters other than `collisionCount`.
 const COUNTS: &[&str] = &[
     "currentNumberScheduled",
     "numberMisscheduled",
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&DaemonSet, daemon_set()), none);
         let no_match = "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match \

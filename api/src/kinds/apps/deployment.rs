@@ -1,4 +1,4 @@
-//! Deployment: pods kept at a number and replaced gently when their template changes.
+//! Deployment: replicated pods with rollouts when their template changes.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -81,7 +81,7 @@ impl Strategy for Deployment {
     }
 
     fn carry_over_status(&self, new: &mut Value, old: &Value) {
-        // The controller writes status; labels are the users'.
+        // A status update must not change labels.
         if let Some(meta) = object_at(new, "metadata") {
             keep(meta, old.at("metadata"), "labels");
         }
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&Deployment, deployment()), none);
         let cases = [
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_stay() {
+    fn selectors_are_immutable() {
         let mut new = with(deployment(), "/spec/selector/matchLabels/app", json!("x"));
         new["spec"]["template"]["metadata"]["labels"]["app"] = json!("x");
         assert_eq!(

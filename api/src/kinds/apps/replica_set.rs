@@ -73,7 +73,7 @@ impl Strategy for ReplicaSet {
         let path = Path::new("spec");
         errors.non_negative(&path.child("replicas"), spec.int("replicas"));
         errors.non_negative(&path.child("minReadySeconds"), spec.int("minReadySeconds"));
-        // Upstream has this word here too.
+        // Upstream's message has "deployment" for ReplicaSets too.
         validate_selector(spec, "deployment", errors);
         if spec.is_empty_at("template") {
             errors.required(&path.child("template"), "");

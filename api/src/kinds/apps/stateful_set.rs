@@ -44,7 +44,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct StatefulSet;
 
 static RULES: Rules = Rules {
-    // Its pods' names are its own with a number, and their host names.
+    // The name plus an ordinal becomes each pod's name and hostname.
     name: NameRule::Label,
     status: true,
     generation: Generation::Spec,
@@ -63,7 +63,7 @@ impl Strategy for StatefulSet {
         if let Some(template) = object_at(spec, "template") {
             pod::default_template(template);
         }
-        // Upstream writes it even when nobody set it, and clients of old count on that.
+        // Upstream always serializes this field, and old clients rely on it.
         default_absent(spec, "serviceName", "");
         default_to(spec, "podManagementPolicy", "OrderedReady");
         if let Some(strategy) = object_at(spec, "updateStrategy") {
@@ -145,7 +145,7 @@ impl Strategy for StatefulSet {
     }
 }
 
-/// A strategy without a type is a rolling one, and only then gets the numbers of one made for it.
+/// The type defaults to RollingUpdate. `rollingUpdate` is created only if the type was omitted.
 fn default_strategy(strategy: &mut Value) {
     if strategy.is_empty_at("type") {
         set(strategy, "type", "RollingUpdate");

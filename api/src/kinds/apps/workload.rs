@@ -1,4 +1,4 @@
-//! What kinds that make pods from a template share: selectors, templates, counts that may be percentages.
+//! Validation shared by workloads: selectors, pod templates and int-or-percent values.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ use crate::kinds::{Errors, Path};
 use crate::rules::int_or_percent;
 use crate::selector::LabelSelector;
 
-/// Upstream's words for a selector that would not find the template's pods.
+/// Upstream's message for a selector that does not match the template.
 const NO_MATCH: &str = "`selector` does not match template `labels`";
 
 /// Checks the selector of a workload: present and not empty. `kind` is the word for it in upstream's message.
@@ -26,7 +26,7 @@ pub(crate) fn validate_selector(spec: &Value, kind: &str, errors: &mut Errors) {
     validate_not_empty(selector, kind, errors);
 }
 
-/// Refuses a selector that would take every pod; none at all is another mistake.
+/// Rejects an empty selector, which would match every pod. A missing selector is reported elsewhere.
 pub(crate) fn validate_not_empty(selector: &Value, kind: &str, errors: &mut Errors) {
     let empty = selector.is_empty_at("matchLabels") && selector.is_empty_at("matchExpressions");
     if empty && !selector.is_null() {
@@ -35,7 +35,8 @@ pub(crate) fn validate_not_empty(selector: &Value, kind: &str, errors: &mut Erro
     }
 }
 
-/// Refuses a selector that would not find the template's pods. A missing one finds none, an empty one all.
+/// Rejects a selector that does not match the template's labels. A missing selector matches nothing, an empty one
+/// everything.
 pub(crate) fn validate_selector_matches(spec: &Value, errors: &mut Errors) {
     let labels = spec.at("template").at("metadata").at("labels");
     let none = serde_json::Map::new();
@@ -108,7 +109,7 @@ pub(crate) fn validate_counts(
     }
 }
 
-/// Refuses negative numbers in the fields that are named.
+/// Rejects negative numbers in the fields that are named.
 pub(crate) fn validate_non_negative(
     object: &Value,
     path: &Path<'_>,
@@ -120,7 +121,7 @@ pub(crate) fn validate_non_negative(
     }
 }
 
-/// Refuses a count of name collisions that shrinks: names would be given out twice.
+/// Rejects a decreasing `collisionCount`, which would cause names to be reused.
 pub(crate) fn validate_collisions(new: &Value, old: &Value, errors: &mut Errors) {
     let count = |object: &Value| object.at("status").int("collisionCount");
     if let Some(before) = count(old)
@@ -131,7 +132,7 @@ pub(crate) fn validate_collisions(new: &Value, old: &Value, errors: &mut Errors)
     }
 }
 
-/// Refuses another selector: the controller would lose the pods of the old one.
+/// Rejects a selector change, which would orphan the existing pods.
 pub(crate) fn validate_selector_stays(new: &Value, old: &Value, errors: &mut Errors) {
     let (new, old) = (new.at("spec"), old.at("spec"));
     immutable(
@@ -142,7 +143,7 @@ pub(crate) fn validate_selector_stays(new: &Value, old: &Value, errors: &mut Err
     );
 }
 
-/// Checks a count that may be a percentage. `bounded` refuses more than 100 %.
+/// Checks a count that may be a percentage. `bounded` rejects more than 100 %.
 pub(crate) fn validate_int_or_percent(
     value: &Value,
     bounded: bool,
@@ -167,14 +168,14 @@ pub(crate) fn percent(value: &Value) -> Option<i64> {
     int_or_percent::percent(value.as_str()?)
 }
 
-/// Whether a count is zero, as a number or as a percentage. What is neither counts as nothing.
+/// Whether an int-or-percent value is zero. A malformed value counts as zero.
 pub(crate) fn is_zero(value: &Value) -> bool {
     let in_text = || value.as_str().and_then(|text| text.parse().ok());
     let quantity = percent(value).or_else(|| value.as_i64()).or_else(in_text);
     quantity.unwrap_or(0) == 0
 }
 
-/// What to tell whoever names a workload such that its pods' host names are no DNS labels.
+/// The warning for a workload name that would give its pods hostnames that are not DNS labels.
 pub(crate) fn pod_name_warning(object: &Value) -> Option<String> {
     let name = object.at("metadata").text("name");
     let faults = crate::names::dns1123_label(name);

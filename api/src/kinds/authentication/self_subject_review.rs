@@ -1,4 +1,4 @@
-//! SelfSubjectReview: asks who one is.
+//! SelfSubjectReview: returns the caller's identity.
 
 use serde_json::Value;
 

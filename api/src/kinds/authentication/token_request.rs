@@ -6,19 +6,19 @@ use crate::field::FieldError;
 use crate::kinds::value::{Get, default_to, object_at};
 use crate::kinds::{Errors, Path};
 
-/// Shortest life a token may be asked to have: ten minutes.
+/// The minimum token lifetime: ten minutes.
 pub const EXPIRATION_SECONDS_MIN: i64 = 600;
-/// Longest life, to keep dates representable.
+/// The maximum token lifetime, which keeps dates representable.
 pub const EXPIRATION_SECONDS_MAX: i64 = 1 << 32;
 
-/// Fills in the default life of a token: one hour.
+/// Defaults the token lifetime to one hour.
 pub fn default(request: &mut Value) {
     if let Some(spec) = object_at(request, "spec") {
         default_to(spec, "expirationSeconds", 3600);
     }
 }
 
-/// All that is wrong with a request.
+/// Returns all validation errors of a TokenRequest.
 pub fn validate(request: &Value) -> Vec<FieldError> {
     let mut errors = Errors::new();
     let path = Path::new("spec.expirationSeconds");
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lives_are_bounded() {
+    fn token_lifetimes_are_limited() {
         let mut request = json!({});
         default(&mut request);
         assert!(validate(&request).is_empty());

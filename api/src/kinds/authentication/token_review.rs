@@ -1,4 +1,4 @@
-//! TokenReview: asks whose a token is.
+//! TokenReview: authenticates a token.
 
 use serde_json::Value;
 

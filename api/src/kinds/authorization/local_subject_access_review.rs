@@ -1,4 +1,4 @@
-//! LocalSubjectAccessReview: asks what somebody may do in one namespace.
+//! LocalSubjectAccessReview: checks a subject's permission in one namespace.
 
 use serde_json::Value;
 

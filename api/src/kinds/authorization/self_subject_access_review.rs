@@ -1,4 +1,4 @@
-//! SelfSubjectAccessReview: asks what one may do.
+//! SelfSubjectAccessReview: checks the caller's permission.
 
 use serde_json::Value;
 

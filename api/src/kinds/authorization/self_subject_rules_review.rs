@@ -1,4 +1,4 @@
-//! SelfSubjectRulesReview: asks for all that one may do in a namespace.
+//! SelfSubjectRulesReview: lists the caller's permissions in a namespace.
 
 use serde_json::Value;
 

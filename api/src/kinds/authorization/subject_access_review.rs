@@ -1,4 +1,4 @@
-//! SubjectAccessReview: asks what somebody may do.
+//! SubjectAccessReview: checks a subject's permission.
 
 use serde_json::Value;
 

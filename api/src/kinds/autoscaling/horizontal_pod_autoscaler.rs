@@ -1,7 +1,7 @@
-//! HorizontalPodAutoscaler: how many replicas a workload shall have, by what its pods use. This is autoscaling/v2,
-//! the form that is stored; `v1` shows the same objects in the words of the older version.
+//! HorizontalPodAutoscaler in autoscaling/v2, the storage version: scales a workload by metrics. The `v1` module serves
+//! the same objects as autoscaling/v1.
 //!
-//! Invariant: no stored object carries the annotations in which the older version keeps what it has no fields for.
+//! Invariant: stored objects never have the annotations in which v1 carries v2-only fields.
 
 pub mod v1;
 
@@ -46,7 +46,7 @@ const COLUMNS: &[Column] = &[
     Column::AGE,
 ];
 
-/// Utilization of the CPU that is aimed at when nothing else is said, in percent.
+/// The default CPU utilization target, in percent.
 const DEFAULT_CPU_PERCENT: i64 = 80;
 
 struct HorizontalPodAutoscaler;
@@ -63,7 +63,7 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn default(&self, object: &mut Value) {
-        // Here every fact has a field, so a stale copy in an annotation could only mislead.
+        // In v2 everything has a field, so these annotations could only be stale.
         convert::drop_annotations(object);
         if let Some(status) = object.get_mut("status") {
             default_absent(status, "currentMetrics", Value::Null);
@@ -130,7 +130,7 @@ fn cpu_utilization(percent: Value) -> Value {
     })
 }
 
-/// Up: at once, and by four pods or to twice as many every 15 seconds, whichever is more.
+/// Default scale-up: no delay; add four pods or double every 15 seconds, whichever is more.
 fn default_up() -> Value {
     json!({
         "stabilizationWindowSeconds": 0,
@@ -142,7 +142,7 @@ fn default_up() -> Value {
     })
 }
 
-/// Down: as far as the metrics say; how long to wait before is the controller's own default.
+/// Default scale-down: no rate limit. The stabilization window is left to the controller.
 fn default_down() -> Value {
     json!({
         "selectPolicy": "Max",

@@ -59,7 +59,7 @@ pub fn apply_to_workload(workload: &mut Value, scale: &Value) {
     }
 }
 
-/// All that is wrong with a scale.
+/// Returns all validation errors of a Scale.
 pub fn validate(scale: &Value) -> Vec<FieldError> {
     let mut errors = Errors::new();
     let rules = Rules {

@@ -43,7 +43,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &CronJob,
 };
 
-/// What a time in minutes and a hyphen leave of a Job's name.
+/// The maximum name length, which leaves room in Job names for a hyphen and a timestamp in minutes.
 const NAME_MAX: usize = 52;
 
 struct CronJob;
@@ -156,7 +156,7 @@ fn validate_spec(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
     validate_non_negative(spec, &path, &limits, errors);
 }
 
-/// A zone inside a schedule is from a time before there was a field for it; what has one may keep it.
+/// A time zone inside the schedule predates `timeZone`; only objects that already have one may keep it.
 fn validate_schedule(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut Errors) {
     let schedule = spec.text("schedule");
     if schedule.is_empty() {

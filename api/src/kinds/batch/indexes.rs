@@ -1,13 +1,13 @@
-//! Lists of indexes as the status of an Indexed Job has them: `1,3-5,7`.
+//! Index lists in the status of an Indexed Job: `1,3-5,7`.
 //!
-//! Invariant: intervals that were read or made here ascend and do not touch each other in part.
+//! Invariant: intervals are ascending and do not overlap.
 
 use crate::quote::quote;
 
 /// From the first to the last index, both of them included.
 pub type Interval = (i64, i64);
 
-/// Reads a list of indexes below `completions`; what is wrong is said in upstream's words.
+/// Parses a list of indexes below `completions`. Error messages match upstream.
 pub fn parse(text: &str, completions: i64) -> Result<Vec<Interval>, String> {
     let mut intervals: Vec<Interval> = Vec::new();
     if text.is_empty() {
@@ -51,7 +51,7 @@ pub fn count(intervals: &[Interval]) -> i64 {
     intervals.iter().map(|(first, last)| last - first + 1).sum()
 }
 
-/// The first index that is in both lists. Parts that cannot be read are passed over: their own check names them.
+/// The first index that is in both lists. Parts that cannot be read are skipped: their own check names them.
 pub(crate) fn overlap(completed: &str, failed: &str, completions: i64) -> Option<i64> {
     let read = |text: &str| -> Vec<Interval> {
         let parts = text.split(',');
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named() {
+    fn parse_errors_name_the_cause() {
         let cases = [
             ("x", "cannot convert string to integer for index: \"x\""),
             ("-1", "cannot convert string to integer for index: \"\""),

@@ -1,6 +1,6 @@
-//! Job: pods that are to end well, so and so often.
+//! Job: runs pods until a number of them succeed.
 //!
-//! Invariant: unless its author chose the selector, a Job's selector finds its own pods and no others, by its uid.
+//! Invariant: unless `manualSelector` is set, the selector matches only the Job's own pods, by its uid.
 
 mod policies;
 mod selector;
@@ -47,9 +47,9 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &Job,
 };
 
-/// More indexes than this cannot be followed when many of them fail.
+/// Above this many completions, the status may be unable to track many failed indexes.
 const COMPLETIONS_SOFT_MAX: i64 = 100_000;
-/// Pods at once that are too many for so many indexes.
+/// The parallelism above which a Job with that many completions gets a warning.
 const PARALLELISM_SOFT_MAX: i64 = 10_000;
 
 struct Job;
@@ -74,7 +74,7 @@ impl Strategy for Job {
             set(spec, "completions", 1);
         }
         default_to(spec, "parallelism", 1);
-        // Where each index has tries of its own, the sum is not to end the Job.
+        // With a per-index backoff limit, the total number of retries must not fail the Job.
         let tries = if spec.has("backoffLimitPerIndex") {
             i32::MAX
         } else {
@@ -124,7 +124,7 @@ impl Strategy for Job {
         selector::rename(object, name);
     }
 
-    /// As it was before there was a garbage collector.
+    /// For compatibility with the behaviour before garbage collection existed.
     fn orphans_by_default(&self) -> bool {
         true
     }
@@ -158,7 +158,7 @@ impl Strategy for Job {
     }
 }
 
-/// What the template of a Job gets that its author left out, be it in a Job or in a CronJob.
+/// Applies the pod template defaults of a Job spec, in a Job or a CronJob.
 pub(super) fn default_template(spec: &mut Value) {
     if let Some(template) = object_at(spec, "template") {
         pod::default_template(template);
@@ -173,7 +173,7 @@ pub(super) fn default_template(spec: &mut Value) {
     }
 }
 
-/// What is worth telling about the spec of a Job.
+/// Warnings for a Job spec.
 pub(super) fn spec_warnings(spec: &Value, path: &Path<'_>) -> Vec<String> {
     let mut found = Vec::new();
     let count = |key: &str| spec.int(key).unwrap_or(0);

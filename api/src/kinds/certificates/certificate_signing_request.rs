@@ -1,7 +1,7 @@
-//! CertificateSigningRequest: somebody asks a signer for a certificate, an approver agrees, the signer issues.
+//! CertificateSigningRequest: a certificate request that an approver approves and a signer fulfils.
 //!
-//! Invariant: who asks is what the server saw, and stays; only the approver says Approved or Denied, and only the signer
-//! sets the certificate, once.
+//! Invariant: the requester is the authenticated user and is immutable. Only the `approval` subresource sets Approved
+//! or Denied, and only `status` sets the certificate, once.
 
 mod contents;
 mod validate;
@@ -53,15 +53,15 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 };
 
 const APPROVAL: &str = "approval";
-/// What only the approver may say.
+/// Conditions that only the `approval` subresource may set.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
-/// What the server knows of the one who asks.
+/// The fields that identify the requester.
 const REQUESTER: [&str; 4] = ["username", "uid", "groups", "extra"];
 
 struct CertificateSigningRequest;
 
 static RULES: Rules = Rules {
-    // Names are free but for what a path can hold.
+    // Any valid path segment is a valid name.
     name: NameRule::PathSegment,
     status: true,
     ..Rules::CLUSTER
@@ -183,7 +183,7 @@ fn note_requester(object: &mut Value, request: &Request<'_>) {
     }
 }
 
-/// Conditions that came without times get them: a change of status is now, the same status keeps its time.
+/// Fills in missing condition times: now if the status changed, otherwise the previous time.
 fn note_times(new: &mut Value, old: &Value, now: Timestamp) {
     let now = format_time(now);
     let Some(status) = new.get_mut("status") else {
@@ -207,7 +207,7 @@ fn note_times(new: &mut Value, old: &Value, now: Timestamp) {
     }
 }
 
-/// Puts back the conditions of a type as they were. When some came or went, validation has something to refuse.
+/// Restores the old conditions of a type. Additions and removals are left for validation to reject.
 fn keep_conditions(new: &mut Value, old: &Value, kind: &str) {
     let of_kind = |condition: &&Value| condition.text("type") == kind;
     let before: Vec<&Value> = old
@@ -229,7 +229,7 @@ fn keep_conditions(new: &mut Value, old: &Value, kind: &str) {
     }
 }
 
-/// How far it has come, in the words that people know.
+/// The Condition column.
 fn state(status: &Value) -> String {
     let has = |kind: &str| {
         let mut conditions = status.list("conditions").iter();

@@ -9,7 +9,7 @@ const DASHES: &str = "-----";
 
 /// One block.
 pub(super) struct Block<'a> {
-    /// What it says it is, such as `CERTIFICATE`.
+    /// The block type, such as `CERTIFICATE`.
     pub(super) label: &'a str,
     /// Whether lines like `Proc-Type: x` stood before the data.
     pub(super) has_headers: bool,
@@ -17,7 +17,7 @@ pub(super) struct Block<'a> {
     pub(super) bytes: Vec<u8>,
 }
 
-/// The blocks of a text, in order.
+/// The blocks of a string, in order.
 pub(super) fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
     let mut lines = text.lines();
     std::iter::from_fn(move || {
@@ -29,7 +29,7 @@ pub(super) fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
             let Some(label) = label else {
                 continue;
             };
-            // A broken block is passed over from its first line only: a whole one may begin inside.
+            // Skip only the first line of a malformed block: a valid block may begin inside it.
             let mut ahead = lines.clone();
             if let Some(block) = read_block(label, &mut ahead) {
                 lines = ahead;

@@ -1,4 +1,4 @@
-//! Lease: who leads, and which node lives.
+//! Lease: used for leader election and node heartbeats.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -92,7 +92,7 @@ impl Strategy for Lease {
     }
 }
 
-/// Coordinated leader election is off, as it is upstream by default: nobody would heed its fields.
+/// Drops the fields of coordinated leader election, which is disabled, as it is upstream by default.
 fn drop_unserved(lease: &mut Value, old: &Value) {
     if let Some(spec) = lease.get_mut("spec") {
         for key in ["strategy", "preferredHolder"] {

@@ -1,6 +1,6 @@
-//! ComponentStatus: whether a part of the control plane answers; made when somebody asks, never stored.
+//! ComponentStatus: the health of a control plane component, computed per request and never stored.
 //!
-//! Upstream has called it deprecated since v1.19 and serves it still, for `kubectl get componentstatuses`.
+//! Deprecated upstream since v1.19, but still served for `kubectl get componentstatuses`.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn row_tells_the_condition() {
+    fn row_shows_the_condition() {
         let row = |conditions: Value| {
             let object = json!({"metadata": {"name": "etcd-0"}, "conditions": conditions});
             Value::from(ComponentStatus.row(&object, Timestamp::UNIX_EPOCH))

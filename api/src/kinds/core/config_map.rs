@@ -29,7 +29,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &ConfigMap,
 };
 
-/// All values of a ConfigMap or Secret together, in bytes.
+/// The maximum total size of the values in a ConfigMap or Secret, in bytes.
 pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
 
 const IMMUTABLE: &str = "field is immutable when `immutable` is set";
@@ -82,7 +82,7 @@ impl Strategy for ConfigMap {
     }
 }
 
-/// Refuses changes to a ConfigMap or Secret that is marked immutable.
+/// Rejects changes to a ConfigMap or Secret that is marked immutable.
 pub(crate) fn validate_immutable(new: &Value, old: &Value, keys: &[&str], errors: &mut Errors) {
     if !old.flag("immutable") {
         return;
@@ -97,7 +97,7 @@ pub(crate) fn validate_immutable(new: &Value, old: &Value, keys: &[&str], errors
     }
 }
 
-/// Bytes that a base64 text stands for.
+/// The decoded length of a base64 string, in bytes.
 pub(crate) fn decoded_len(base64: &str) -> usize {
     let padding = base64.bytes().rev().take_while(|b| *b == b'=').count();
     (base64.len() / 4 * 3).saturating_sub(padding)
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn immutable_stays() {
+    fn immutable_data_cannot_change() {
         let old = with(map(), "/immutable", json!(true));
         assert_eq!(
             update(&ConfigMap, with(map(), "/data/k", json!("w")), old),

@@ -10,7 +10,7 @@ use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::value::{Get, default_to, items_at};
 use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
 
-/// The label that says who wrote them, and the controller that does it for Services.
+/// The managed-by label, and its value for the endpoints controller.
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpoint-controller";
 
@@ -36,7 +36,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &Endpoints,
 };
 
-/// Entries that a table cell shows before it only counts.
+/// The maximum number of entries shown in a table cell; the rest are counted.
 const SHOWN_MAX: usize = 3;
 
 struct Endpoints;
@@ -169,7 +169,7 @@ fn validate_address(address: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks an address that traffic is sent to: an IP, and none that means a host to itself.
+/// Validates an endpoint IP, rejecting addresses that are local to a host.
 pub(crate) fn validate_endpoint_ip(text: &str, path: &Path<'_>, errors: &mut Errors) {
     let Some(ip) = meant_ip(text) else {
         errors.invalid(path, text, names::NOT_AN_IP);

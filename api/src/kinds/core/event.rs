@@ -1,4 +1,5 @@
-//! Event: a report about an object, kept for an hour. `events.k8s.io` shows the same objects in other words.
+//! Event: a report about an object, kept for an hour. `events.k8s.io` serves the same objects with different field
+//! names.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -54,7 +55,7 @@ pub(crate) static RULES: Rules = Rules {
     ..Rules::NAMESPACED
 };
 
-/// Texts that events of the newer kind bound, in bytes: who reported what, and the message.
+/// Length limits for new-style events, in bytes: the short fields, then the message.
 const WORD_BYTES_MAX: usize = 128;
 const NOTE_BYTES_MAX: usize = 1024;
 
@@ -93,7 +94,7 @@ impl Strategy for Event {
         &RULES
     }
 
-    /// Clients in Go always write these, and others read them without looking if they are there.
+    /// Go always serializes these fields, and some clients assume that they are present.
     fn default(&self, object: &mut Value) {
         for key in ["eventTime", "firstTimestamp", "lastTimestamp"] {
             default_absent(object, key, Value::Null);
@@ -189,11 +190,10 @@ fn source(object: &Value) -> String {
     }
 }
 
-/// Checks an event in the words of the core group, whichever view it came by. `controller` is what that view calls
-/// `reportingComponent`.
+/// Validates an event in its core form. `controller` is the name of `reportingComponent` in the request's API group.
 pub(crate) fn validate(object: &Value, controller: &str, errors: &mut Errors) {
     validate_namespace(object, errors);
-    // Events of the newer kind are marked by their time and obey stricter rules.
+    // New-style events, recognized by `eventTime`, are validated more strictly.
     if !object.has("eventTime") {
         return;
     }
@@ -224,7 +224,7 @@ fn validate_namespace(object: &Value, errors: &mut Errors) {
     let namespace = object.at("metadata").text("namespace");
     let involved = object.at("involvedObject").text("namespace");
     let newer = object.has("eventTime");
-    // What has no namespace is reported in the default one (or, for events of the newer kind, in kube-system).
+    // Events about cluster-scoped objects belong in `default`; new-style ones may also be in `kube-system`.
     let fits = match involved {
         "" => namespace == "default" || (newer && namespace == "kube-system"),
         _ => newer || namespace == involved,
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_tell_who_what_and_how_often() {
+    fn rows_show_source_object_and_count() {
         let now: Timestamp = "2024-01-01T00:05:00Z".parse().expect("a timestamp");
         let cells = row(&event(), now);
         assert_eq!(
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn events_with_a_time_say_who_reports() {
+    fn events_with_event_time_require_a_reporter() {
         let newer = with(event(), "/eventTime", json!("2024-01-01T00:00:00.000000Z"));
         let expected = ["reportingComponent", "reportingInstance", "action"];
         let expected = expected.map(|key| format!("{key}: Required value"));

@@ -1,4 +1,4 @@
-//! LimitRange: bounds and defaults for what containers, pods and claims of a namespace may ask for.
+//! LimitRange: minimum, maximum and default resources for the containers, pods and claims of a namespace.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &LimitRange,
 };
 
-/// The amounts of an item.
+/// The resource lists of an item.
 const MAPS: [&str; 5] = [
     "max",
     "min",
@@ -37,7 +37,7 @@ const MAPS: [&str; 5] = [
     "maxLimitRequestRatio",
 ];
 
-/// What limits may be about, besides names with a domain.
+/// The standard limit types. Domain-qualified types are allowed too.
 const TYPES: &[&str] = &["Pod", "Container", "PersistentVolumeClaim"];
 
 struct LimitRange;
@@ -58,7 +58,7 @@ impl Strategy for LimitRange {
         };
         for item in items_at(spec, "limits") {
             if item.text("type") == "Container" {
-                // A limit is the highest allowed, a request is the limit, or the lowest allowed.
+                // The default limit falls back to `max`; the default request to the default limit, then to `min`.
                 inherit(item, "default", "max");
                 inherit(item, "defaultRequest", "default");
                 inherit(item, "defaultRequest", "min");
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         let good = json!({"type": "Container", "min": {"cpu": "50m"}, "max": {"cpu": "1"}, "maxLimitRequestRatio": {"cpu": "4"}});
         assert_eq!(create(&LimitRange, range(good)), none);

@@ -44,14 +44,14 @@ pub const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// The finalizer that stands for the namespace controller's work.
 pub const FINALIZER: &str = "kubernetes";
 
-/// Marks a namespace that is being deleted: the phase tells everybody that nothing new may be made in it.
+/// Sets the phase to Terminating, in which no objects may be created in the namespace.
 pub fn begin_termination(namespace: &mut Value) {
     if let Some(status) = object_at(namespace, "status") {
         set(status, "phase", "Terminating");
     }
 }
 
-/// Whether the namespace controller is done, so that the object itself may go.
+/// Whether finalization is complete, so that the Namespace can be deleted.
 pub fn is_finalized(namespace: &Value) -> bool {
     namespace.at("spec").is_empty_at("finalizers")
 }

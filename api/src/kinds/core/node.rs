@@ -48,7 +48,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE_LABEL: &str = "kubernetes.io/role";
 
-/// What is said of every node, if only that nothing is known.
+/// The `nodeInfo` fields, which are always present, even if empty.
 const NODE_INFO: [&str; 10] = [
     "machineID",
     "systemUUID",
@@ -87,7 +87,7 @@ impl Strategy for Node {
         let Some(status) = object_at(object, "status") else {
             return;
         };
-        // Always there, as Go writes them: some clients refuse a node without.
+        // Always there, as Go writes them: some clients reject a node without.
         if let Some(endpoints) = object_at(status, "daemonEndpoints")
             && let Some(kubelet) = object_at(endpoints, "kubeletEndpoint")
         {
@@ -120,7 +120,7 @@ impl Strategy for Node {
     }
 
     fn carry_over_status(&self, new: &mut Value, _old: &Value) {
-        // Agents take no configuration from the API any more.
+        // Dynamic kubelet configuration was removed.
         if let Some(status) = new.get_mut("status") {
             remove(status, "config");
             for condition in items_at(status, "conditions") {

@@ -1,4 +1,4 @@
-//! Labels of nodes that are no longer to be used, and what people are told who still select by them.
+//! Deprecated node labels, and the warnings for selectors that use them.
 
 use serde_json::Value;
 
@@ -55,7 +55,7 @@ const SUCCESSORS: &[(&str, &str)] = &[
     ),
 ];
 
-/// What to say of a label that should not be used any more.
+/// The deprecation notice for a label.
 pub(crate) fn deprecation(key: &str) -> Option<&'static str> {
     let found = DEPRECATED.iter().find(|(label, _)| *label == key);
     found.map(|(_, notice)| *notice)

@@ -1,6 +1,6 @@
-//! PersistentVolume: a piece of storage in the cluster, with where it is and who has claimed it.
+//! PersistentVolume: a piece of cluster storage, with its source and its claim.
 //!
-//! Invariant: where a volume is never changes once it exists.
+//! Invariant: the volume source is immutable.
 
 mod source;
 mod validate;
@@ -58,7 +58,7 @@ pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-cla
 const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 const TRANSITION_TIME: &str = "lastPhaseTransitionTime";
 
-/// Sources of which nothing works any more, and what people are told of them.
+/// Volume sources that no longer work, with their warnings.
 const GONE: [(&str, &str, &str); 6] = [
     (
         "cephfs",
@@ -165,7 +165,7 @@ impl Strategy for PersistentVolume {
     }
 }
 
-/// Notes when the phase changed, unless the one who changed it says so.
+/// Records the time of a phase change, unless the client set it.
 fn note_transition(new: &mut Value, old: Option<&Value>, now: Timestamp) {
     let nothing = Value::Null;
     let before = old.map_or(&nothing, |old| old.at("status"));
@@ -225,7 +225,7 @@ pub(super) fn size(quantities: &Value) -> String {
     quantity.to_string()
 }
 
-/// The phase, or that the object is on its way out.
+/// The phase, or `Terminating` during deletion.
 pub(super) fn phase(object: &Value) -> &str {
     if object.at("metadata").has("deletionTimestamp") {
         "Terminating"

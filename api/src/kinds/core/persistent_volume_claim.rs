@@ -1,7 +1,7 @@
-//! PersistentVolumeClaim: somebody asks for storage, and gets a volume bound to it.
+//! PersistentVolumeClaim: a request for storage, to which a volume is bound.
 //!
-//! Invariant: what was asked for stays, but for the size and the attributes of a bound claim; all else would get around
-//! quotas and limits.
+//! Invariant: the spec is immutable except for the size and attributes class of a bound claim; other changes would
+//! bypass quotas and limits.
 
 mod validate;
 
@@ -111,7 +111,7 @@ impl Strategy for PersistentVolumeClaim {
             object.at("spec"),
             object.at("status"),
         );
-        // Until it is bound, nobody knows what it gets.
+        // Capacity and access modes are unknown until the claim is bound.
         let (capacity, modes) = match spec.is_empty_at("volumeName") {
             true => (String::new(), String::new()),
             false => (
@@ -138,8 +138,8 @@ pub(crate) fn default_spec(spec: &mut Value) {
     default_absent(spec, "volumeMode", "Filesystem");
 }
 
-/// There are two fields for what a volume is filled with at first: an older one that knows claims and snapshots, and
-/// drops all else silently, and a newer one. Each is made to say what the other says.
+/// Keeps `dataSource` and `dataSourceRef` in sync. The older `dataSource` supports only claims and snapshots, and other
+/// kinds are silently dropped from it.
 fn settle_data_sources(spec: &mut Value, old: &Value) {
     let (source, reference) = ("dataSource", "dataSourceRef");
     let from_elsewhere = !spec.at(reference).is_empty_at("namespace");
@@ -193,7 +193,7 @@ fn warnings(object: &Value) -> Vec<String> {
     found
 }
 
-/// Warns of amounts with parts of bytes, in a claim or a template of claims.
+/// Warns about fractional byte quantities in a claim or claim template.
 pub(crate) fn quantity_warnings(spec: &Value, path: &Path<'_>) -> Vec<String> {
     let path = path.child("resources");
     let warning = |kind: &str| {

@@ -1,6 +1,6 @@
 //! Pod: containers that share a host, a network and volumes.
 //!
-//! Invariant: once made, the spec of a pod stays but for what `update.rs` lists.
+//! Invariant: the spec is immutable except for the fields listed in `update.rs`.
 
 pub mod binding;
 
@@ -92,7 +92,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &Pod,
 };
 
-/// Negative ones are taken for one second.
+/// A negative grace period is defaulted to one second.
 const GRACE: &str = "terminationGracePeriodSeconds";
 
 struct Pod;
@@ -118,7 +118,7 @@ impl Strategy for Pod {
         if let Some(spec) = object_at(object, "spec") {
             default_spec(spec);
             defaults::pod_only(spec);
-            // Whenever a pod is sent, and in no template: whoever applies one again says the same as before.
+            // Applied on every pod write but not to templates, so that reapplying a manifest changes nothing.
             if spec.int(GRACE).is_some_and(|seconds| seconds < 0) {
                 set(spec, GRACE, 1);
             }
@@ -149,7 +149,7 @@ impl Strategy for Pod {
         if old.is_some() {
             return;
         }
-        // Only the condition that gates make is there yet.
+        // At this point the only condition is the one for scheduling gates.
         if let Some(status) = new.get_mut("status") {
             for condition in items_at(status, "conditions") {
                 set(condition, "lastTransitionTime", format_time(request.now));
@@ -247,7 +247,7 @@ impl Strategy for Pod {
         errors.finish()
     }
 
-    /// Pods are changed by programs, which read none.
+    /// Warnings are for creates only: pods are updated by controllers, which ignore them.
     fn warnings_of_new(&self, object: &Value) -> Vec<String> {
         let of_name = warnings::of_name(object).into_iter();
         of_name.chain(warnings(object, &Path::ROOT)).collect()
@@ -286,7 +286,7 @@ impl Strategy for Pod {
         let mut seconds = requested
             .or_else(|| spec.int("terminationGracePeriodSeconds"))
             .unwrap_or(0);
-        // Nobody runs it yet, or any more: there is nothing to wait for.
+        // An unscheduled or terminal pod needs no grace period.
         if spec.is_empty_at("nodeName") || rules::json::is_terminal(object) {
             seconds = 0;
         }
@@ -301,7 +301,7 @@ impl Strategy for Pod {
     }
 }
 
-/// Counts a change of the spec that came through a subresource.
+/// Increments the generation for a spec change made through a subresource.
 fn grow_generation(new: &mut Value, old: &Value) {
     if !same(new.at("spec"), old.at("spec"))
         && let Some(meta) = object_at(new, "metadata")

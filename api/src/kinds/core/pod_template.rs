@@ -1,4 +1,4 @@
-//! PodTemplate: a pod's description, kept for whoever wants it.
+//! PodTemplate: a stored pod template.
 
 use jiff::Timestamp;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! ReplicationController: the elder of ReplicaSet, with a plain map as its selector.
+//! ReplicationController: the predecessor of ReplicaSet, with a map as its selector.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -61,7 +61,7 @@ impl Strategy for ReplicationController {
         let labels = labels.clone();
         if let Some(spec) = object_at(object, "spec") {
             default_to(spec, "replicas", 1);
-            // Without a template there is nothing to fill in, and what is missing must be told.
+            // A missing template is not created, so that validation reports it.
             if let Some(template) = spec
                 .get_mut("template")
                 .filter(|template| template.is_object())
@@ -107,7 +107,7 @@ impl Strategy for ReplicationController {
         validate_status_counts(new.at("status"), errors);
     }
 
-    /// As it was before there was a garbage collector.
+    /// For compatibility with the behaviour before garbage collection existed.
     fn orphans_by_default(&self) -> bool {
         true
     }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&ReplicationController, controller()), none);
         let cases = [

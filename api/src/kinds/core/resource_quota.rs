@@ -1,4 +1,4 @@
-//! ResourceQuota: how much of what a namespace may hold.
+//! ResourceQuota: limits on a namespace's total resource usage and object counts.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &ResourceQuota,
 };
 
-/// Names without a slash or a dot that quotas know.
+/// The standard quota resource names.
 const KNOWN: [&str; 23] = [
     "configmaps",
     "cpu",
@@ -60,7 +60,7 @@ const KNOWN: [&str; 23] = [
     "events",
     "limitranges",
 ];
-/// Of these there are only whole ones.
+/// Resources whose quantities must be integers.
 const WHOLE: [&str; 9] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         let good = json!({"hard": {"pods": "5", "cpu": "1500m", "count/jobs.batch": "1", "requests.example.com/x": "3"}});
         assert_eq!(create(&ResourceQuota, quota(good)), none);

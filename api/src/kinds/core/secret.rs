@@ -1,4 +1,4 @@
-//! Secret: like a ConfigMap, for what must not be seen.
+//! Secret: like a ConfigMap, for confidential data.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

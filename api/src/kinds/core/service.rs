@@ -49,7 +49,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &Service,
 };
 
-/// How long a client sticks to a pod when nothing else is said: three hours.
+/// The default session affinity timeout: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;
 
 struct Service;
@@ -71,7 +71,7 @@ pub fn needs_node_ports(service: &Value) -> bool {
     spec_needs_node_ports(service.at("spec"))
 }
 
-/// Whether the service gets one more node port, where load balancers ask for the health of each node.
+/// Whether the Service needs a `healthCheckNodePort`.
 pub fn needs_health_check_port(service: &Value) -> bool {
     validate::needs_health_check(service.at("spec"))
 }
@@ -181,7 +181,7 @@ impl Strategy for Service {
     }
 }
 
-/// Addresses of load balancers are taken for ones that packets still carry when they come to a node.
+/// Defaults the `ipMode` of load balancer addresses to VIP.
 fn default_ip_mode(object: &mut Value) {
     let balancer = object
         .get_mut("status")

@@ -10,7 +10,7 @@ use crate::kinds::{Errors, Path};
 const LUN_MAX: i64 = 255;
 const LUN: &str = "must be between 0 and 255, inclusive";
 const TENANT_BYTES_MAX: usize = 64;
-/// Beginnings of the addresses of a disk, by its kind.
+/// The URI prefix and format of an Azure disk, by kind.
 const DISKS: [(&str, &str, &str); 2] = [
     (
         "Managed",
@@ -35,7 +35,7 @@ const HOST_PATH_TYPES: &[&str] = &[
     "Socket",
 ];
 
-/// Fills in what sources of volumes and of pods' volumes leave out.
+/// Applies the defaults of the volume source in a pod volume or PersistentVolume spec.
 pub(crate) fn default_source(holder: &mut Value) {
     let texts: [(&str, &[(&str, &str)]); 4] = [
         (
@@ -76,7 +76,7 @@ pub(crate) fn default_source(holder: &mut Value) {
     of("hostPath", "type", "".into());
 }
 
-/// Checks a place on the node.
+/// Validates a `hostPath` source.
 pub(crate) fn validate_host_path(value: &Value, path: &Path<'_>, errors: &mut Errors) {
     let text = value.text("path");
     if text.is_empty() {
@@ -90,7 +90,7 @@ pub(crate) fn validate_host_path(value: &Value, path: &Path<'_>, errors: &mut Er
     }
 }
 
-/// Refuses paths that climb.
+/// Rejects paths with a `..` component.
 pub(crate) fn validate_no_backsteps(text: &str, path: &Path<'_>, errors: &mut Errors) {
     if text.split('/').any(|part| part == "..") {
         errors.invalid(path, text, "must not contain '..'");
@@ -220,7 +220,8 @@ fn fibre_channel(source: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks an iSCSI source except for the fields that it must have. `unknown` is said of names that begin with none of the three prefixes.
+/// Validates an iSCSI source, except for required fields. `unknown` is the message for names without an iqn, eui or naa
+/// prefix.
 pub(crate) fn validate_iscsi(source: &Value, unknown: &str, path: &Path<'_>, errors: &mut Errors) {
     for (key, shown) in [("iqn", "iqn"), ("initiatorName", "initiatorname")] {
         let name = source.text(key);

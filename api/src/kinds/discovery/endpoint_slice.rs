@@ -37,13 +37,13 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &EndpointSlice,
 };
 
-/// The label that says who wrote a slice, and the controllers of the control plane among them.
+/// The managed-by label, and its values for the built-in controllers.
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const CONTROLLERS: [&str; 2] = [
     "endpointslice-controller.k8s.io",
     "endpointslicemirroring-controller.k8s.io",
 ];
-/// Entries that a table cell shows before it only counts.
+/// The maximum number of entries shown in a table cell; the rest are counted.
 const SHOWN_MAX: usize = 3;
 const ENDPOINTS_MAX: usize = 1000;
 const PORTS_MAX: usize = 20_000;
@@ -68,7 +68,7 @@ impl Strategy for EndpointSlice {
             default_to_empty(port, "name");
             default_to(port, "protocol", "TCP");
         }
-        // Clients in Go write the list even when there is none.
+        // Go serializes this list even when it is nil.
         default_absent(object, "endpoints", Value::Null);
         for endpoint in items_at(object, "endpoints") {
             object_at(endpoint, "conditions");
@@ -86,7 +86,7 @@ impl Strategy for EndpointSlice {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        // What was accepted once may stay.
+        // Unchanged endpoints are not validated again.
         if !same(new.at("endpoints"), old.at("endpoints")) {
             validate_endpoints(new, errors);
         }
@@ -103,7 +103,7 @@ impl Strategy for EndpointSlice {
         if object.text("addressType") == "FQDN" {
             warnings.push("spec.addressType: FQDN endpoints are deprecated".to_owned());
         }
-        // What controllers write they have put into good form.
+        // The built-in controllers write canonical addresses.
         let labels = object.at("metadata").at("labels");
         if !CONTROLLERS.contains(&labels.text(MANAGED_BY)) {
             let path = Path::new("endpoints");

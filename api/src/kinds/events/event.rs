@@ -1,5 +1,5 @@
-//! Event of events.k8s.io: the core group's events in newer words. Both views share one stored object, which is
-//! the core one. Invariant: converting there and back loses nothing.
+//! Event of events.k8s.io: core events with newer field names. The core form is the one stored. Invariant: conversion
+//! round-trips without loss.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -108,7 +108,7 @@ impl Strategy for Event {
         }
     }
 
-    /// All but labels, annotations and the series stays as it was reported.
+    /// Everything except labels, annotations and the series is immutable.
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         if !same(new.at("series"), old.at("series")) {
             validate_series(new, errors);

@@ -1,4 +1,4 @@
-//! FlowSchema: which requests belong together, and which priority level they go through.
+//! FlowSchema: classifies requests into flows and assigns them a priority level.
 
 mod validate;
 
@@ -40,7 +40,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &FlowSchema,
 };
 
-/// Where a schema stands when nothing is said.
+/// The default `matchingPrecedence`.
 const DEFAULT_PRECEDENCE: i64 = 1000;
 
 struct FlowSchema;

@@ -1,6 +1,6 @@
-//! The objects that flow control cannot be without: what is never held back, and what takes all that nothing else takes.
+//! The mandatory `exempt` and `catch-all` flow control objects.
 //!
-//! Servers make them, and act as if they were there when they are not. Invariant: defaults change nothing in them.
+//! API servers create them, and behave as if they existed when they do not. Invariant: defaulting does not change them.
 
 use std::sync::LazyLock;
 
@@ -12,15 +12,15 @@ use super::GROUP;
 pub const EXEMPT: &str = "exempt";
 /// Name of the schema and of the level for requests that nothing else matches.
 pub const CATCH_ALL: &str = "catch-all";
-/// Annotation that says whether servers may bring the spec back to what they know.
+/// The annotation that lets API servers reset the spec to the built-in one.
 pub const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 
-/// A FlowSchema that servers look after.
+/// A FlowSchema maintained by the API server.
 pub fn schema_object(name: &str, spec: Value) -> Value {
     object("FlowSchema", name, spec)
 }
 
-/// A PriorityLevelConfiguration that servers look after.
+/// A PriorityLevelConfiguration maintained by the API server.
 pub fn level_object(name: &str, spec: Value) -> Value {
     object("PriorityLevelConfiguration", name, spec)
 }
@@ -103,7 +103,7 @@ mod tests {
     use crate::kinds::errors::testing::create;
 
     #[test]
-    fn what_is_mandatory_is_good_and_whole() {
+    fn mandatory_objects_are_valid_and_defaulted() {
         let none: Vec<String> = vec![];
         let kinds = [
             (&flow_schema::DESCRIPTOR, schemas()),

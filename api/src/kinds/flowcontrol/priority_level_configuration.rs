@@ -1,4 +1,4 @@
-//! PriorityLevelConfiguration: how much of the server the requests of a level may have, and what becomes of the rest.
+//! PriorityLevelConfiguration: a level's concurrency share, and whether excess requests are queued or rejected.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -125,7 +125,7 @@ impl Strategy for PriorityLevelConfiguration {
     }
 }
 
-/// Mandatory levels stay as they are, but for how much the exempt one lends.
+/// Mandatory levels stay as they are, except for how much the exempt one lends.
 fn validate_fixed(name: &str, spec: &Value, errors: &mut Errors) {
     let Some(fixed) = fixed_spec(levels(), name) else {
         return;

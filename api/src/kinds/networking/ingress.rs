@@ -1,4 +1,4 @@
-//! Ingress: which Service answers which host and path from outside.
+//! Ingress: routes external HTTP traffic to Services by host and path.
 
 mod validate;
 
@@ -40,9 +40,9 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &Ingress,
 };
 
-/// How classes were named before there was a field for it.
+/// The annotation that preceded `ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// Hosts that a table cell shows before it only counts.
+/// The maximum number of hosts shown in a table cell; the rest are counted.
 const HOSTS_SHOWN_MAX: usize = 3;
 
 struct Ingress;

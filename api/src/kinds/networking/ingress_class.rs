@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_cluster_wide_when_nothing_is_said() {
+    fn parameters_default_to_cluster_scope() {
         let mut object = class();
         IngressClass.default(&mut object);
         assert_eq!(object["spec"]["parameters"]["scope"], "Cluster");
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&IngressClass, class()), none);
         let parameters = "spec.parameters";
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_stay() {
+    fn the_controller_is_immutable() {
         let new = with(class(), "/spec/controller", json!("example.com/d"));
         assert_eq!(
             update(&IngressClass, new, class()),

@@ -1,4 +1,4 @@
-//! IPAddress: an address of the Services' ranges that is taken, named by the address itself.
+//! IPAddress: an allocated Service IP, named after the address.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&IpAddress, address()), none);
         let cases = [
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn parents_stay() {
+    fn the_parent_is_immutable() {
         let new = with(address(), "/spec/parentRef/name", json!("c"));
         let errors = update(&IpAddress, new, address());
         assert!(errors[0].ends_with("field is immutable"), "{errors:?}");

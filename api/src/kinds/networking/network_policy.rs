@@ -51,7 +51,7 @@ impl Strategy for NetworkPolicy {
         let Some(spec) = object_at(object, "spec") else {
             return;
         };
-        // An absent selector selects every pod, which the API always says aloud.
+        // An absent selector matches every pod and is always serialized as `{}`.
         object_at(spec, "podSelector");
         if spec.list("policyTypes").is_empty() {
             let types: &[&str] = if spec.list("egress").is_empty() {

@@ -72,7 +72,7 @@ impl Strategy for ServiceCidr {
                 errors.invalid(&path.index(i), after, IMMUTABLE);
             }
         }
-        // The one change that is allowed: the range of the other family comes to it.
+        // The only allowed change is adding a CIDR of the other IP family.
         if grows {
             validate_ranges(new.at("spec"), errors);
         }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&ServiceCidr, ranges(&["10.0.0.0/16"])), none);
         let both = ["10.0.0.0/16", "fd00::/112"];
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_stay_but_may_become_two() {
+    fn cidrs_are_immutable_but_a_second_family_may_be_added() {
         let none: Vec<String> = vec![];
         let old = || ranges(&["10.0.0.0/16"]);
         let both = ranges(&["10.0.0.0/16", "fd00::/112"]);

@@ -1,4 +1,4 @@
-//! RuntimeClass: a way to run pods, what it costs on top, and on which nodes it is there.
+//! RuntimeClass: a container runtime handler, with its overhead and scheduling constraints.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ impl Strategy for RuntimeClass {
         let path = Path::new("handler");
         errors.invalid_each(&path, handler, names::label(handler, false));
         if let Some(overhead) = object.opt("overhead") {
-            // Checked as the limits of a container, and told so.
+            // Validated and reported as container limits.
             let limits = json!({"limits": overhead.at("podFixed")});
             validate_resources(&limits, &Path::new("overhead"), errors);
         }
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&RuntimeClass, class()), none);
         let found = create(&RuntimeClass, with(class(), "/handler", json!("")));

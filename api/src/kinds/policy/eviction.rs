@@ -1,4 +1,4 @@
-//! Eviction: a wish to delete a pod that its disruption budgets may refuse. Posted to `pods/eviction`, never stored.
+//! Eviction: a request to delete a pod, subject to its disruption budgets. Posted to `pods/eviction` and never stored.
 
 use serde_json::Value;
 
@@ -7,11 +7,11 @@ use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path};
 use crate::rules::pod::is_terminal_phase;
 
-/// All that is wrong with an eviction posted to the pod `name` in `namespace`.
+/// All validation errors of an eviction posted to the pod `name` in `namespace`.
 pub fn validate(eviction: &Value, namespace: &str, name: &str) -> Vec<FieldError> {
     let mut errors = Errors::new();
     let meta = eviction.at("metadata");
-    // Both may be left out: the path already tells which pod is meant.
+    // Both are optional, because the request path identifies the pod.
     for (key, expected) in [("name", name), ("namespace", namespace)] {
         let given = meta.text(key);
         if !given.is_empty() && given != expected {
@@ -26,7 +26,7 @@ pub fn validate(eviction: &Value, namespace: &str, name: &str) -> Vec<FieldError
     errors.finish()
 }
 
-/// Whether a budget holds for a pod in this phase: pods that are done, or never started, may always go.
+/// Whether the pod can be evicted regardless of disruption budgets: it is pending, terminal or already being deleted.
 pub fn ignores_budgets(pod: &Value) -> bool {
     let phase = pod.at("status").opt_text("phase").unwrap_or("Pending");
     phase == "Pending" || is_terminal_phase(phase) || pod.at("metadata").has("deletionTimestamp")

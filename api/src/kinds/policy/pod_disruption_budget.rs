@@ -1,4 +1,4 @@
-//! PodDisruptionBudget: how many pods of a set may be missing on purpose.
+//! PodDisruptionBudget: limits voluntary disruptions of a set of pods.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bound_only() {
+    fn min_available_and_max_unavailable_are_exclusive() {
         let none: Vec<String> = vec![];
         assert_eq!(
             create(&PodDisruptionBudget, budget(json!({"minAvailable": "50%"}))),

@@ -1,4 +1,4 @@
-//! ClusterRole: what may be done anywhere, or a role that several namespaces share.
+//! ClusterRole: permissions that apply cluster-wide or are shared by several namespaces.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -33,7 +33,7 @@ impl Strategy for ClusterRole {
         &CLUSTER
     }
 
-    /// Clients in Go write the list even when there is none.
+    /// Go serializes this list even when it is nil.
     fn default(&self, object: &mut Value) {
         default_absent(object, "rules", Value::Null);
     }

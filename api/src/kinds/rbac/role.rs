@@ -1,4 +1,4 @@
-//! Role: what may be done in one namespace.
+//! Role: permissions within one namespace.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -33,7 +33,7 @@ impl Strategy for Role {
         &NAMESPACED
     }
 
-    /// Clients in Go write the list even when there is none.
+    /// Go serializes this list even when it is nil.
     fn default(&self, object: &mut Value) {
         default_absent(object, "rules", Value::Null);
     }

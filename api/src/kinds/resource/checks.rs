@@ -1,4 +1,4 @@
-//! Checks that several kinds of this group need: names of drivers' things, selectors, configuration, bounded lists.
+//! Validation shared by this group: pool and attribute names, selectors, configuration and list sizes.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ const POOL_NAME_BYTES_MAX: usize = 253;
 const IDENTIFIER_BYTES_MAX: usize = 32;
 const SELECTORS_MAX: usize = 32;
 const EXPRESSION_BYTES_MAX: usize = 10 * 1024;
-/// What only a driver understands, as JSON.
+/// The maximum size of opaque driver parameters, in bytes.
 pub(super) const OPAQUE_BYTES_MAX: usize = 10 * 1024;
 const IDENTIFIER: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of \
     alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is \
@@ -34,7 +34,7 @@ pub(super) fn bounded<'a>(
     items
 }
 
-/// Refuses keys that stand twice.
+/// Rejects duplicate keys.
 pub(super) fn unique<'a>(
     keys: impl Iterator<Item = &'a str>,
     path: &Path<'_>,
@@ -84,7 +84,7 @@ pub(super) fn qualified_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
                 identifier(id, path, errors);
             }
         }
-        // More slashes are let through by upstream too.
+        // More slashes are accepted by upstream too.
         _ => {}
     }
 }
@@ -131,7 +131,7 @@ pub(super) fn selectors(selectors: &[Value], path: &Path<'_>, errors: &mut Error
     }
 }
 
-/// Checks what is passed on to a driver. What is `stored` already may be longer than is let in today.
+/// Validates driver configuration. If it is already `stored`, it may exceed the current size limit.
 pub(super) fn configuration(config: &Value, stored: bool, path: &Path<'_>, errors: &mut Errors) {
     let at = path.child("opaque");
     let Some(opaque) = config.opt("opaque") else {
@@ -148,7 +148,7 @@ pub(super) fn configuration(config: &Value, stored: bool, path: &Path<'_>, error
     );
 }
 
-/// Checks JSON whose meaning is the driver's: an object of so many bytes.
+/// Validates opaque JSON: an object of at most `bytes_max` bytes.
 pub(super) fn raw_object(raw: &Value, bytes_max: usize, path: &Path<'_>, errors: &mut Errors) {
     if raw.is_null() {
         errors.required(path, "");

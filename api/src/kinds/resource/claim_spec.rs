@@ -1,4 +1,4 @@
-//! What a claim asks for, in a claim or in a template: requests for devices, constraints between them, configuration.
+//! The spec of a ResourceClaim or its template: device requests, constraints and configuration.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ pub(super) const REQUESTS_MAX: usize = 32;
 pub(super) const CONFIGS_MAX: usize = 32;
 const CONSTRAINTS_MAX: usize = 32;
 const ALTERNATIVES_MAX: usize = 8;
-/// Namespaces with it may look at devices that others use.
+/// The namespace label that permits admin access to devices.
 const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 const REFERENCE: &str = "must be the name of a request in the claim or the name of a request and a subrequest \
     separated by '/'";
@@ -40,7 +40,7 @@ fn default_request(request: &mut Value) {
     }
 }
 
-/// Drops what belongs to features that are off.
+/// Drops the fields of disabled features.
 pub(super) fn drop_disabled(spec: &mut Value) {
     let Some(devices) = spec.get_mut("devices") else {
         return;
@@ -141,7 +141,7 @@ pub(super) fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) 
     }
 }
 
-/// Refuses a look at devices that others use: whether the namespace allows it is not known here.
+/// Rejects admin access, because the namespace's labels are not available here.
 pub(super) fn refuse_admin_access(spec: &Value, errors: &mut Errors) {
     let requests = spec.at("devices").list("requests");
     let asks = |request: &Value| request.at("exactly").flag("adminAccess");

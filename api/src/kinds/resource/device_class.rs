@@ -56,7 +56,7 @@ impl Strategy for DeviceClass {
     }
 }
 
-/// Names for the old way to ask for devices are an alpha feature.
+/// Extended resource names are an alpha feature.
 fn drop_disabled(object: &mut Value) {
     if let Some(spec) = object_at(object, "spec") {
         remove(spec, "extendedResourceName");
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         let good = json!({"selectors": [{"cel": {"expression": "device.driver == 'gpu.example.com'"}}],
             "config": [{"opaque": {"driver": "gpu.example.com", "parameters": {"a": 1}}}]});

@@ -1,6 +1,6 @@
-//! ResourceClaim: somebody asks for devices, and the scheduler notes which ones it got and who uses them.
+//! ResourceClaim: a request for devices. The scheduler records the allocation and its consumers in the status.
 //!
-//! Invariant: what is asked for never changes, and what was given stays until it is given back whole.
+//! Invariant: the spec is immutable, and an allocation can only be removed as a whole.
 
 mod status;
 

@@ -1,4 +1,4 @@
-//! ResourceClaimTemplate: claims that are made for each pod of its own.
+//! ResourceClaimTemplate: the template for per-pod ResourceClaims.
 
 use serde_json::Value;
 
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_are_checked_and_stay() {
+    fn templates_are_validated_and_immutable() {
         let none: Vec<String> = vec![];
         let strategy = &ResourceClaimTemplate;
         assert_eq!(create(strategy, template()), none);

@@ -120,7 +120,7 @@ impl Strategy for ResourceSlice {
     }
 }
 
-/// Drops what belongs to features that are off: taints, parts of devices, shared devices, conditions for binding.
+/// Drops the fields of disabled features: taints, parts of devices, shared devices, conditions for binding.
 fn drop_disabled(object: &mut Value) {
     let Some(spec) = object_at(object, "spec") else {
         return;
@@ -161,7 +161,7 @@ fn pool(pool: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks on which nodes the devices are, said in exactly one way.
+/// Requires exactly one form of node selection.
 fn nodes(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     let mut ways = Vec::new();
     if let Some(name) = spec.opt_text("nodeName") {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&ResourceSlice, slice()), none);
         let one = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_devices_they_are_stays() {
+    fn identifying_fields_are_immutable() {
         let new = with(slice(), "/spec/pool/name", json!("m"));
         let new = with(new, "/spec/driver", json!("other"));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! PriorityClass: a name for how important a pod is.
+//! PriorityClass: a named pod priority.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn values_stay() {
+    fn the_value_is_immutable() {
         assert_eq!(
             update(&PriorityClass, class("a", 2), class("a", 1)),
             ["value: Forbidden: may not be changed in an update."]

@@ -76,7 +76,7 @@ impl Strategy for CsiDriver {
     }
 
     fn init(&self, object: &mut Value) {
-        // Counting begins with the first change.
+        // The generation is first set when the spec changes.
         if let Some(meta) = object_at(object, "metadata") {
             remove(meta, "generation");
         }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&CsiDriver, driver(json!({}))), none);
         let cases = [
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn attaching_stays_and_changes_are_counted() {
+    fn attach_required_is_immutable_and_changes_bump_the_generation() {
         let old = driver(json!({}));
         let new = with(old.clone(), "/spec/attachRequired", json!(false));
         assert_eq!(

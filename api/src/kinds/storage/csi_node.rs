@@ -48,7 +48,7 @@ impl Strategy for CsiNode {
         &RULES
     }
 
-    /// Clients in Go write the list even when there is none.
+    /// Go serializes this list even when it is nil.
     fn default(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec")
             && spec.is_empty_at("drivers")
@@ -75,7 +75,7 @@ impl Strategy for CsiNode {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        // How many volumes a driver takes may change, what it is may not.
+        // Only a driver's allocatable volume count is mutable.
         let fixed = |driver: &Value| {
             let mut driver = driver.clone();
             remove(&mut driver, "allocatable");
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         let good = json!([{"name": "csi.example.com", "nodeID": "i", "topologyKeys": ["zone"]}]);
         assert_eq!(create(&CsiNode, node(good)), none);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_stay_what_they_are() {
+    fn driver_identity_is_immutable() {
         let of = |id: &str, count: i64| {
             node(json!([{"name": "a", "nodeID": id, "allocatable": {"count": count}}]))
         };

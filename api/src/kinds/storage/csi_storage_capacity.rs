@@ -1,4 +1,4 @@
-//! CSIStorageCapacity: how much a driver can still make, of a class and where.
+//! CSIStorageCapacity: the capacity available for a storage class in a topology segment.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         let strategy = &CsiStorageCapacity;
         assert_eq!(create(strategy, capacity()), none);

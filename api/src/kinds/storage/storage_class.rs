@@ -1,4 +1,4 @@
-//! StorageClass: a way in which volumes are made, that claims ask for by name.
+//! StorageClass: a named provisioner with parameters, which claims refer to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &StorageClass,
 };
 
-/// Marks the class of claims that name none, under its name of today and of old.
+/// The current and beta annotations that mark the default class.
 pub const DEFAULT_ANNOTATIONS: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
@@ -125,7 +125,7 @@ impl Strategy for StorageClass {
     }
 }
 
-/// Checks where volumes may be made: terms of labels with values, no term twice.
+/// Validates `allowedTopologies`; terms must be unique.
 fn validate_topologies(object: &Value, errors: &mut Errors) {
     let path = Path::new("allowedTopologies");
     let mut seen: Vec<BTreeMap<&str, BTreeSet<&str>>> = Vec::new();
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         assert_eq!(create(&StorageClass, class()), none);
         let zone = |key: &str, values: Value| json!({"matchLabelExpressions": [{"key": key, "values": values}]});
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn how_volumes_are_made_stays() {
+    fn provisioning_settings_are_immutable() {
         let none: Vec<String> = vec![];
         let grows = with(class(), "/allowVolumeExpansion", json!(true));
         assert_eq!(update(&StorageClass, grows, class()), none);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn old_labels_are_told() {
+    fn deprecated_labels_produce_warnings() {
         let mut object = class();
         object["allowedTopologies"] = json!([{"matchLabelExpressions": [
             {"key": "failure-domain.beta.kubernetes.io/zone", "values": ["a"]}]}]);

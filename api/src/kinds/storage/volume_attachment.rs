@@ -41,7 +41,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &VolumeAttachment,
 };
 
-/// What the driver noted of the attached volume, all together.
+/// The maximum total size of the attachment metadata, in bytes.
 const METADATA_BYTES_MAX: usize = 256 * 1024;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
@@ -149,7 +149,7 @@ fn validate_results(status: &Value, errors: &mut Errors) {
         };
         let at = path.child(key);
         if error.text("message").len() > MESSAGE_BYTES_MAX {
-            // Upstream tells the bound of the metadata here.
+            // Upstream reports the metadata size limit here.
             errors.too_long(&at.child("message"), METADATA_BYTES_MAX);
         }
         if let Some(code) = error.int("errorCode").filter(|code| *code < 0) {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         let strategy = &VolumeAttachment;
         assert_eq!(create(strategy, attachment()), none);

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_fields_are_reported() {
         let none: Vec<String> = vec![];
         let strategy = &VolumeAttributesClass;
         assert_eq!(create(strategy, class()), none);

@@ -1,4 +1,4 @@
-//! Lists that name something more than once: who updates may write them, who applies may not.
+//! Tests of lists with duplicate keys, which updates may write and applies may not.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn with_env(env: &Value) -> Value {
     web(json!([container]))
 }
 
-/// No more than variables of the container.
+/// A configuration with only the container's environment variables.
 fn config(env: &Value) -> Value {
     let containers = json!([{"name": "c", "env": env}]);
     json!({
@@ -32,9 +32,9 @@ fn doubled() -> Value {
     written(&with_env(&env), "maker")
 }
 
-/// Every program that added a variable to such an object had to use force.
+/// Adding a variable to such an object used to require force.
 #[test]
-fn items_of_one_key_are_owned_as_one_and_hinder_nobody() {
+fn duplicate_keys_are_owned_together_and_do_not_block_other_keys() {
     let live = doubled();
     let owned_env: Vec<String> = owned(&live, "maker")
         .into_iter()
@@ -60,7 +60,7 @@ fn items_of_one_key_are_owned_as_one_and_hinder_nobody() {
 }
 
 #[test]
-fn who_applies_one_of_them_replaces_all_by_force_and_may_take_it_back() {
+fn a_forced_apply_replaces_all_items_with_a_duplicate_key() {
     let live = doubled();
     let one = config(&json!([variable("A", "9")]));
     let conflicts = applied(&live, &one, "two", false).expect_err("they are the maker's");
@@ -96,7 +96,7 @@ fn an_update_to_one_or_to_several_of_a_key_takes_them() {
 }
 
 #[test]
-fn what_is_applied_names_everything_once() {
+fn applied_configurations_must_have_unique_keys() {
     let mut object = config(&json!([variable("D", "1"), variable("D", "2")]));
     object["metadata"]["finalizers"] = json!(["a/b", "c/d", "a/b"]);
     object["spec"]["template"]["spec"]["containers"][0]["ports"] = json!([

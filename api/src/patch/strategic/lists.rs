@@ -1,7 +1,7 @@
-//! Lists in strategic merge patches: items are found by the merge key, or by equality when they are scalars.
+//! Lists in strategic merge patches. Items are matched by merge key, scalars by equality.
 //!
-//! Order: items the patch names stand in the patch's order, others keep their place before the named ones they stood before.
-//! Invariant: no item of the target is lost unless a directive names it.
+//! Patched items follow the patch's order; others stay before the patched items that they preceded. Invariant: only a
+//! directive removes an item.
 
 use serde_json::{Map, Value};
 
@@ -95,7 +95,7 @@ fn replaces(changes: &[Value]) -> bool {
         .any(|item| item.get(PATCH).and_then(Value::as_str) == Some("replace"))
 }
 
-/// How items of a list are told apart.
+/// How list items are identified.
 #[derive(Clone, Copy)]
 enum Keyed {
     By(&'static str),
@@ -186,7 +186,7 @@ fn merge_items(
     Ok(merged)
 }
 
-/// The patch's items must stand in the order the patch demands.
+/// The patch's items must be in the order the patch demands.
 fn check_order(
     changes: &[Value],
     order: &[Value],

@@ -1,4 +1,4 @@
-//! What a claim of storage uses of a quota, and whether the one scope that speaks of claims takes it in.
+//! The quota usage and scopes of a PersistentVolumeClaim.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::kinds::value::Get;
 use crate::quantity::{Format, Quantity};
 use crate::selector::Operator;
 
-/// The storage asked for, in all and by class, and one claim of the class.
+/// Requested storage in total and per storage class, and the claim count per class.
 pub(super) fn usage(claim: &Value) -> Quantities {
     let mut quantities = Quantities::new();
     let class = class(claim);
@@ -27,7 +27,7 @@ pub(super) fn usage(claim: &Value) -> Quantities {
     quantities
 }
 
-/// What is asked for, or what was allocated already when that is more: a growing that failed is asked for less again.
+/// The larger of requested and allocated storage; the request may be lowered after a failed expansion.
 fn storage(claim: &Value) -> Option<Quantity> {
     let of = |quantities: &Value| Quantity::from_json(quantities.at("storage")).ok();
     let requested = of(claim.at("spec").at("resources").at("requests"))?;

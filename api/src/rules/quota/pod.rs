@@ -1,4 +1,4 @@
-//! What a pod uses of a quota, and which scopes it is in.
+//! The quota usage and scopes of a pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::rules::qos::QosClass;
 use crate::rules::resources::{Field, in_use};
 use crate::selector::Operator;
 
-/// What a pod that has not ended uses; nothing of one that has.
+/// The pod's quota usage; empty if it is terminal.
 pub(super) fn usage(pod: &Value) -> Quantities {
     if json::is_terminal(pod) {
         return Quantities::new();
@@ -22,7 +22,7 @@ pub(super) fn usage(pod: &Value) -> Quantities {
         if is_native(name) {
             quantities.insert(name.to_owned(), quantity);
         }
-        // What is not Kubernetes' own can be asked for but not limited apart.
+        // Extended resources are tracked only under `requests.`.
         quantities.insert(format!("requests.{name}"), quantity);
     }
     for (name, quantity) in in_use(&pod, Field::Limits) {
@@ -37,7 +37,8 @@ fn is_native(name: &str) -> bool {
     matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-")
 }
 
-/// Of these names, those that some container does not say, with the containers; quotas of them need every container to.
+/// Lists the CPU and memory quota names that some containers do not specify, with those containers. Empty if there are
+/// none.
 pub fn missing<'a>(pod: &Value, names: impl Iterator<Item = &'a String>) -> String {
     let spec = pod.at("spec");
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What pods and other objects use of quotas, and which of them scopes take in.
+//! Tests of quota usage and scopes.
 
 use serde_json::json;
 
@@ -27,7 +27,7 @@ fn pods_use_what_they_ask_for() {
     assert_eq!(usage_text("", "pods", &ended), "count/pods=1");
 }
 
-/// A node that has not let go yet, one that has not given yet, and one that never will.
+/// Covers a pending decrease, a deferred increase and an infeasible increase.
 #[test]
 fn a_pod_that_changes_its_size_uses_the_larger_one() {
     let resized = |has: &str, promised: &str, reason: &str| {
@@ -48,7 +48,7 @@ fn a_pod_that_changes_its_size_uses_the_larger_one() {
 }
 
 #[test]
-fn the_hungriest_moment_of_a_start_counts() {
+fn peak_init_usage_is_charged() {
     let container = |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
     let mut sidecar = container("100m");
     sidecar["restartPolicy"] = json!("Always");
@@ -123,7 +123,7 @@ fn scopes_choose_pods() {
 }
 
 #[test]
-fn a_quota_of_cpu_needs_containers_to_say_theirs() {
+fn a_cpu_quota_requires_cpu_on_every_container() {
     let names = ["cpu", "limits.memory", "pods", "services.nodeports"].map(str::to_owned);
     let missing = |pod: &Value| missing_in_pod(pod, names.iter());
     assert_eq!(

@@ -1,4 +1,4 @@
-//! How long a promised node is kept for a pod.
+//! Tests of when a pod keeps its nominated node.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -7,7 +7,7 @@ use super::super::preempt::still_waits;
 use super::*;
 
 #[test]
-fn a_nomination_was_never_given_up() {
+fn a_nomination_is_dropped_when_waiting_cannot_help() {
     let mut cluster = Cluster::new();
     cluster.set_node("n1", node("n1", &[("cpu", "2")]));
     let (big, _) = pod(
@@ -21,11 +21,11 @@ fn a_nomination_was_never_given_up() {
         let evicts = preempt(cluster, &big, &no_fit, &[], 0).is_ok();
         (evicts, still_waits(cluster, &big, &no_fit))
     };
-    // Its victim is going: it waits.
+    // The victim is terminating, so the pod waits.
     let (victim, _) = pod("victim", &[("cpu", "1"), ("terminating", "")]);
     cluster.add_pod(&victim, "n1");
     assert_eq!(waits(&mut cluster), (false, true));
-    // Somebody more important took the room: nothing is left to wait for.
+    // A higher-priority pod took the capacity, so waiting is pointless.
     cluster.remove_pod("victim");
     let (top, _) = pod("top", &[("cpu", "1"), ("priority", "9")]);
     cluster.add_pod(&top, "n1");

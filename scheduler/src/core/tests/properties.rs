@@ -105,7 +105,7 @@ fn check_sums(cluster: &Cluster) {
     }
 }
 
-/// No two pods on one host where one of them wants to be alone.
+/// Asserts that no pods on the same node violate anti-affinity.
 fn check_anti_affinity(cluster: &Cluster) {
     for slot in cluster.slots() {
         let pods: Vec<_> = cluster.node(slot).pods.values().collect();
@@ -121,7 +121,7 @@ fn check_anti_affinity(cluster: &Cluster) {
     }
 }
 
-/// Counts kept as pods come and go are those of a scan.
+/// Asserts that the incremental counts equal a fresh scan.
 fn check_groups(cluster: &mut Cluster, kinds: &[Kind]) {
     for kind in kinds {
         let Cluster {

@@ -1,4 +1,4 @@
-//! What the controller that checks types may write.
+//! Validation of a policy's status, which the type-checking controller writes.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Defaults, mistakes, status and the row.
+//! Tests of defaults, validation, status and printing.
 
 use super::*;
 use crate::kinds::errors::testing::{create, update, with};
@@ -26,7 +26,7 @@ fn defaults() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&ValidatingAdmissionPolicy, policy()), none);
     let cases = [
@@ -97,7 +97,7 @@ fn mistakes_are_named() {
 }
 
 #[test]
-fn updates_bear_conditions_that_were_there() {
+fn updates_tolerate_existing_conditions() {
     let none: Vec<String> = vec![];
     let odd = with(policy(), "/spec/matchConditions", json!([{"name": "a"}]));
     let errors = update(&ValidatingAdmissionPolicy, odd.clone(), policy());
@@ -109,7 +109,7 @@ fn updates_bear_conditions_that_were_there() {
 }
 
 #[test]
-fn status_is_the_controllers_and_metadata_is_not() {
+fn status_updates_do_not_change_metadata() {
     let mut new = policy();
     new["metadata"]["labels"] = json!({"a": "b"});
     new["status"] = json!({

@@ -1,4 +1,4 @@
-//! What a policy must look like, but for its expressions: whether they compile is the evaluator's business.
+//! Validation of a policy's spec. Its CEL expressions are not compiled here.
 
 use serde_json::Value;
 
@@ -8,13 +8,13 @@ use super::super::match_resources::validate_match_resources;
 use crate::kinds::value::{Get, same};
 use crate::kinds::{Errors, Path, names};
 
-/// Audit annotations of one policy.
+/// The maximum number of audit annotations per policy.
 const ANNOTATIONS_MAX: usize = 20;
 /// Longest expression for the value of one.
 const ANNOTATION_EXPRESSION_BYTES_MAX: usize = 5 * 1024;
-/// Reasons that a refusal may carry.
+/// Reasons that a rejection may carry.
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];
-/// Words of CEL that cannot be names.
+/// Reserved words of CEL.
 const RESERVED: &[&str] = &[
     "as",
     "break",
@@ -178,7 +178,7 @@ fn validate_annotations(policy: &Value, path: &Path<'_>, errors: &mut Errors) {
         if name.is_empty() {
             errors.invalid(&key_path, key, "requires metadata.name be non-empty");
         } else {
-            // The key as it will stand in the audit log.
+            // The key as it will appear in the audit log.
             let whole = format!("{name}/{key}");
             errors.invalid_each(&key_path, &whole, names::qualified_name(&whole));
         }

@@ -46,7 +46,7 @@ fn defaults() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(MUTATING, configuration()), none);
     assert_eq!(create(VALIDATING, configuration()), none);
@@ -115,7 +115,7 @@ fn mistakes_are_named() {
 }
 
 #[test]
-fn updates_bear_what_was_there() {
+fn updates_tolerate_existing_invalid_values() {
     let none: Vec<String> = vec![];
     let mut old = configuration();
     old["webhooks"][0]["sideEffects"] = json!("Some");

@@ -1,6 +1,6 @@
-//! The templates of claims in a StatefulSet: one volume for each pod.
+//! A StatefulSet's `volumeClaimTemplates`.
 //!
-//! A template is a claim in full, but only its spec counts; its status is there because Go's type has one.
+//! A template is a complete claim, but only its spec is used; it has a status because Go's type does.
 
 use serde_json::Value;
 
@@ -16,10 +16,10 @@ const ACCESS_MODES: &[&str] = &[
     "ReadWriteOnce",
     "ReadWriteOncePod",
 ];
-/// The mode that allows no other beside it.
+/// The access mode that cannot be combined with others.
 const ONE_POD: &str = "ReadWriteOncePod";
 
-/// What a template gets that its author left out.
+/// Applies the defaults of a claim template.
 pub(super) fn default(template: &mut Value) {
     set(template, "apiVersion", "v1");
     set(template, "kind", "PersistentVolumeClaim");

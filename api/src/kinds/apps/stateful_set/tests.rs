@@ -1,4 +1,4 @@
-//! Tables of what a StatefulSet gets, what is refused, and how it prints.
+//! Table tests of StatefulSet defaults, validation and printing.
 
 use super::*;
 use crate::kinds::errors::testing::{create, update, with};
@@ -72,7 +72,7 @@ fn a_strategy_that_is_named_is_not_filled_in() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of mistakes")]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&StatefulSet, stateful_set()), none);
     let cases = [
@@ -205,7 +205,7 @@ fn host_names_of_pods_are_the_controllers() {
 }
 
 #[test]
-fn most_of_the_spec_stays() {
+fn most_of_the_spec_is_immutable() {
     let none: Vec<String> = vec![];
     let allowed = [
         ("/spec/replicas", json!(4)),
@@ -237,7 +237,7 @@ fn most_of_the_spec_stays() {
 }
 
 #[test]
-fn broken_templates_of_old_stay_updatable() {
+fn objects_with_invalid_stored_templates_can_be_updated() {
     let broken = with(
         stateful_set(),
         "/spec/template/spec/containers/0/name",
@@ -262,7 +262,7 @@ fn status_counts_agree() {
 }
 
 #[test]
-fn slips_are_told() {
+fn questionable_values_produce_warnings() {
     let mut object = with(stateful_set(), "/spec/revisionHistoryLimit", json!(-1));
     object["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"] =
         json!("500m");

@@ -1,4 +1,4 @@
-//! What a StatefulSet must look like, and what an update may change.
+//! Validation of StatefulSets on create and update.
 
 use std::borrow::Cow;
 
@@ -23,14 +23,14 @@ const CHANGEABLE: &[&str] = &[
     "persistentVolumeClaimRetentionPolicy",
 ];
 
-/// How much of a spec is checked: what could be stored before a rule came must stay updatable.
+/// How much of a spec is validated. Objects stored before a check was added must remain updatable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
     /// All of it.
     New,
-    /// Not the fields that cannot change.
+    /// Skips immutable fields.
     Update,
-    /// Nor the pods of the template, which were wrong before.
+    /// Also skips the pod template, which was already invalid.
     UpdateOfBroken,
 }
 

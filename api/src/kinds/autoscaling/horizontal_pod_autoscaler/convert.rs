@@ -1,8 +1,8 @@
-//! Between the two versions of an autoscaler. What autoscaling/v1 has no field for stands in annotations, as JSON whose
-//! texts clients of upstream read and write: keys and their order are part of the contract.
+//! Conversion between autoscaling/v1 and v2. Fields that v1 lacks are carried as JSON in annotations, which clients
+//! read and write: keys and their order are part of the contract.
 //!
-//! Invariant: an annotation that cannot be read is as good as none, and one that was read never stays in the newer form.
-//! What upstream loses on the way (the order of metrics, a second CPU target) is lost here too.
+//! Invariant: a malformed annotation is ignored, and none remains in v2. What upstream's conversion loses (metric
+//! order, a second CPU target) is lost here too.
 
 mod metrics;
 
@@ -143,7 +143,7 @@ fn cpu_percent(metric: &Value) -> Option<&Value> {
     cpu.then(|| resource.at("target").opt("averageUtilization"))?
 }
 
-/// Writes an annotation; an empty list is not worth one.
+/// Writes an annotation, unless the value is an empty list.
 fn annotate(object: &mut Value, key: &str, value: impl Into<Value>) {
     let value = value.into();
     if value.as_array().is_some_and(Vec::is_empty) {
@@ -156,7 +156,7 @@ fn annotate(object: &mut Value, key: &str, value: impl Into<Value>) {
     }
 }
 
-/// JSON as Go's encoder writes it, with the characters escaped that HTML would take for its own.
+/// Serializes JSON like Go's encoder, which escapes HTML characters.
 fn go_text(value: &Value) -> String {
     let mut text = String::new();
     for character in value.to_string().chars() {
@@ -226,7 +226,7 @@ fn status_from_v1(
         "desiredReplicas",
         older.int("desiredReplicas").unwrap_or(0),
     );
-    // The annotation tells more than the percentage, the amount behind it for one.
+    // The annotation has more detail than the percentage field, such as the absolute value.
     let percent = older.opt("currentCPUUtilizationPercentage");
     let statuses = statuses.or_else(|| {
         let current = json!({"averageUtilization": percent?});
@@ -272,7 +272,7 @@ fn checked_list(part: &str, key: &str, list: Vec<Value>) -> Option<Vec<Value>> {
     }
 }
 
-/// Holds what an annotation said to the schema of the newer version: types, amounts in their canonical texts.
+/// Checks an annotation's content against the v2 schema and canonicalizes its quantities.
 fn checked(part: &str, key: &str, value: Value) -> Option<Value> {
     let gvk = GroupVersionKind::from_static(V2.group, V2.version, V2.kind);
     let object = json!({"metadata": {}, (part): {(key): value}});
@@ -306,7 +306,7 @@ fn behavior_into_v1(behavior: &Value) -> Value {
     json!({"ScaleUp": rules("scaleUp"), "ScaleDown": rules("scaleDown")})
 }
 
-/// The way back. Go matches keys in any case, so people could write the names they know from the newer version.
+/// Parses the behavior annotation. Go matches keys case-insensitively, so the v2 names work too.
 fn behavior_from(text: &Value) -> Option<Value> {
     let mut behavior = json!({});
     for direction in ["scaleUp", "scaleDown"] {

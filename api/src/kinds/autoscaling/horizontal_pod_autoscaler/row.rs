@@ -1,4 +1,4 @@
-//! The row of an autoscaler: its metrics as `current/wanted`, two of them at most.
+//! The table row of an autoscaler, with at most two metrics as `current/target`.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -34,7 +34,7 @@ fn metrics(specs: &[Value], statuses: &[Value]) -> String {
     if specs.is_empty() {
         return "<none>".to_owned();
     }
-    // Statuses stand in the order of their metrics.
+    // Statuses are in the same order as their metrics.
     let texts = specs
         .iter()
         .enumerate()
@@ -68,7 +68,7 @@ fn metric(spec: &Value, status: &Value) -> String {
     }
 }
 
-/// A metric from outside the pods: an amount, or an amount for each pod.
+/// Formats an object or external metric: a total or a per-pod average.
 fn outside(source: &Value, status: Option<&Value>) -> String {
     let target = source.at("target");
     let current = status.map(|status| status.at("current"));
@@ -97,7 +97,7 @@ fn resource(source: &Value, status: Option<&Value>) -> String {
     format!("{name}: {current}/{wanted}")
 }
 
-/// A quantity as it stands there: the decoder has made it canonical.
+/// The quantity's string, which the decoder has canonicalized.
 fn quantity_text(quantity: &Value) -> String {
     match quantity {
         Value::String(text) => text.clone(),

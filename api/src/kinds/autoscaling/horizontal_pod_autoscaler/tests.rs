@@ -1,4 +1,4 @@
-//! Defaults, mistakes, rows, and the way between the two versions.
+//! Tests of autoscaler defaults, validation, printing and conversion.
 
 use super::*;
 use crate::kinds::errors::testing::{create, update, with};
@@ -224,7 +224,7 @@ fn mistakes_in_metrics_are_named() {
 }
 
 #[test]
-fn updates_bear_what_was_there() {
+fn updates_tolerate_existing_invalid_values() {
     let none: Vec<String> = vec![];
     let odd = with(
         with(autoscaler(), "/spec/scaleTargetRef/apiVersion", json!("v1")),
@@ -404,7 +404,7 @@ fn creating_in_the_older_version() {
     let expected =
         "spec.behavior.scaleUp.policies: Required value: must specify at least one Policy";
     assert_eq!(errors, [expected]);
-    // What cannot be read is as good as nothing.
+    // Malformed annotations are ignored.
     for broken in ["", "{", "7", "[7]", r#"[{"type": 7}]"#, r#"[{"pods": 1}]"#] {
         let mut object = annotations("metrics", broken);
         V1.prepare_for_create(&mut object);

@@ -1,5 +1,5 @@
-//! What an autoscaler must look like. The checks are written against autoscaling/v2; the older version is converted
-//! before, so its errors name the newer fields too, as upstream's do.
+//! Validation of autoscalers in autoscaling/v2. A v1 object is converted first, so its errors name v2 fields, as
+//! upstream's do.
 
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ const TYPES: &[&str] = &[
     "Pods",
     "Resource",
 ];
-/// Where the types keep what they need, in the order in which they are looked at.
+/// The source field of each metric type, in validation order.
 const SOURCES: &[(&str, &str)] = &[
     ("Object", "object"),
     ("External", "external"),
@@ -36,13 +36,13 @@ const SOURCES: &[(&str, &str)] = &[
 enum ApiVersion {
     /// It must name a group.
     Grouped,
-    /// The core group will do, and so will nothing.
+    /// The core group and an empty value are accepted too.
     Any,
-    /// It was there before, so it is borne.
+    /// Not validated, because the old object already had the value.
     Unchecked,
 }
 
-/// What is borne because the object had it before, or because of what it refers to.
+/// Checks that are relaxed because of the old object or the scale target.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Options {
     replicas_min: i64,
@@ -71,7 +71,7 @@ impl Options {
             old.list("metrics").iter().any(described)
         });
         Self {
-            // Only who has it already keeps scaling to zero; it is behind a feature that is off.
+            // Scaling to zero is behind a disabled feature gate; only objects that already use it may keep it.
             replicas_min: match old.and_then(|old| old.int("minReplicas")) {
                 Some(0) => 0,
                 _ => 1,
@@ -271,7 +271,7 @@ fn validate_target(target: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Each kind of source knows which amounts it can be held against.
+/// Requires one of the target fields that this source type supports.
 fn require_quantity(kind: &str, target: &Value, path: &Path<'_>, errors: &mut Errors) {
     let (value, average) = (target.has("value"), target.has("averageValue"));
     let utilization = target.has("averageUtilization");

@@ -1,4 +1,4 @@
-//! Tables of what a CronJob gets, what is refused, and how it prints.
+//! Table tests of CronJob defaults, validation and printing.
 
 use serde_json::json;
 
@@ -39,7 +39,7 @@ fn defaults() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of mistakes")]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&CronJob, cron_job()), none);
     let zoned = with(cron_job(), "/spec/timeZone", json!("Europe/Berlin"));
@@ -118,7 +118,7 @@ fn mistakes_are_named() {
 }
 
 #[test]
-fn zones_in_schedules_of_old_may_stay() {
+fn an_existing_time_zone_in_a_schedule_is_tolerated() {
     let old = with(cron_job(), "/spec/schedule", json!("TZ=UTC 0 * * * *"));
     let none: Vec<String> = vec![];
     let suspended = with(old.clone(), "/spec/suspend", json!(true));

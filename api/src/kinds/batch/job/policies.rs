@@ -1,4 +1,4 @@
-//! What a Job says of failed pods, of enough success, and of when to replace a pod.
+//! Validation of a Job's pod failure, pod replacement and success policies.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 use crate::quote::quote;
 
-/// Rules in either policy.
+/// The maximum number of rules per policy.
 const RULES_MAX: usize = 20;
 /// Exit codes in one rule: a byte without zero.
 const EXIT_CODES_MAX: usize = 255;
@@ -37,7 +37,7 @@ pub(super) fn replacement(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     let Some(policy) = spec.opt_text("podReplacementPolicy") else {
         return;
     };
-    // Whether a pod that still ends has failed, no policy can tell yet.
+    // A failure policy cannot classify a pod that is still terminating.
     let supported: &[&str] = if spec.has("podFailurePolicy") {
         &["Failed"]
     } else {
@@ -199,7 +199,7 @@ fn success_rule(rule: &Value, completions: i64, path: &Path<'_>, errors: &mut Er
     }
 }
 
-/// Refuses a word that is not listed, and lists them when there is none.
+/// Rejects an unsupported value. For an empty value the error lists the supported ones.
 fn one_of(word: &str, known: &[&str], path: &Path<'_>, errors: &mut Errors) {
     if word.is_empty() {
         let quoted: Vec<String> = known.iter().map(|word| quote(word)).collect();

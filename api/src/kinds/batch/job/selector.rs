@@ -1,7 +1,7 @@
-//! The labels by which a Job finds its pods.
+//! The generated selector and pod labels of a Job.
 //!
-//! Unless the Job says `manualSelector`, the server makes them: the name is for people, the uid tells apart. They stand
-//! there twice, since there was a time before labels had prefixes.
+//! Unless `manualSelector` is set, the server adds a name label for users and a uid label for uniqueness, each with a
+//! prefixed key and a legacy unprefixed key.
 
 use serde_json::{Map, Value};
 
@@ -19,7 +19,7 @@ pub const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 const LEGACY_UID: &str = "controller-uid";
 const LEGACY_NAME: &str = "job-name";
 
-/// Adds the selector and the labels that it finds. Labels of the author stay, for validation to refuse.
+/// Adds the selector and its labels. Conflicting user labels are kept, so that validation rejects them.
 pub(super) fn generate(job: &mut Value) {
     if job.at("spec").flag("manualSelector") {
         return;
@@ -42,7 +42,7 @@ pub(super) fn generate(job: &mut Value) {
     }
 }
 
-/// Gives a Job a name that was found after its labels were made.
+/// Updates the labels when the Job's name is generated after them.
 pub(super) fn rename(job: &mut Value, name: &str) {
     let manual = job.at("spec").flag("manualSelector");
     let before = job.at("metadata").text("name").to_owned();

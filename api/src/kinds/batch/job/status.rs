@@ -1,7 +1,8 @@
-//! What the status of a Job may become.
+//! Validation of Job status updates.
 //!
-//! Others than our own controller may run a Job, so that its clients are promised: what has ended stays so, and what a
-//! status says fits together. A rule holds only where what it speaks of changes, lest one old fault stop all updates.
+//! External controllers may manage a Job, so the server guarantees that a finished Job stays finished and that its
+//! status is consistent. A check runs only when its fields change, so that an existing violation does not block all
+//! updates.
 
 use serde_json::Value;
 
@@ -45,7 +46,7 @@ fn is_finished(status: &Value) -> bool {
     is_true(status, "Complete") || is_true(status, "Failed")
 }
 
-/// Pods whose end is noted and not yet counted: each once, by its uid.
+/// Validates `uncountedTerminatedPods`: each uid appears once.
 fn uncounted(pods: &Value, errors: &mut Errors) {
     let mut seen: Vec<&str> = Vec::new();
     let path = STATUS.child("uncountedTerminatedPods");
@@ -100,7 +101,7 @@ impl Update<'_> {
         self.spec.text("completionMode") == "Indexed"
     }
 
-    /// A Job has one end, and an end has its reason noted before.
+    /// A Job has at most one terminal condition, preceded by the corresponding interim condition.
     fn ends(&self, errors: &mut Errors) {
         let (complete, failed) = (self.is("Complete"), self.is("Failed"));
         let complete_turned = self.turned("Complete");
@@ -157,7 +158,7 @@ impl Update<'_> {
             let detail = "active>0 is invalid for finished job";
             errors.invalid(&STATUS.child("active"), count("active"), detail);
         }
-        // What has nothing to do may end without having been started.
+        // A suspended Job with no work may finish without a start time.
         let idle = self.spec.flag("suspend") && self.spec.int("completions") == Some(0);
         if checks("startTime") && !idle && !self.new.has("startTime") {
             let detail = "startTime is required for finished job";
@@ -222,7 +223,7 @@ impl Update<'_> {
         }
     }
 
-    /// Enough success is the way to completion, and to nothing else.
+    /// `SuccessCriteriaMet` can only lead to `Complete`.
     fn criteria(&self, errors: &mut Errors) {
         let met = self.is("SuccessCriteriaMet");
         let policy = self.spec.has("successPolicy");
@@ -243,7 +244,7 @@ impl Update<'_> {
         refuse(&rules, errors);
     }
 
-    /// What was reached is not taken back.
+    /// Progress must not be reverted.
     fn progress(&self, errors: &mut Errors) {
         for end in ["Failed", "Complete", "FailureTarget"] {
             let detail = format!("cannot disable the terminal {end}=True condition");

@@ -1,4 +1,4 @@
-//! Tables of what a Job gets, what is refused, how it ends, and how it prints.
+//! Table tests of Job defaults, validation, status transitions and printing.
 
 use serde_json::json;
 
@@ -92,7 +92,7 @@ fn generated_names_reach_the_labels() {
 }
 
 #[test]
-fn selectors_of_authors_need_their_word() {
+fn a_custom_selector_requires_manual_selector() {
     let mut object = job();
     object["spec"]["template"]["metadata"] = json!({"labels": {"app": "pi"}});
     object["spec"]["selector"] = json!({"matchLabels": {"app": "pi"}});
@@ -119,7 +119,7 @@ fn selectors_of_authors_need_their_word() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&Job, job()), none);
     let cases = [
@@ -309,7 +309,7 @@ fn rules_of_success_are_checked() {
 }
 
 #[test]
-fn most_of_the_spec_stays() {
+fn most_of_the_spec_is_immutable() {
     let old = made(job());
     let none: Vec<String> = vec![];
     for (pointer, value) in [
@@ -352,7 +352,7 @@ fn indexed_jobs_grow_in_step() {
 }
 
 #[test]
-fn queues_place_suspended_jobs_before_they_start() {
+fn scheduling_directives_are_mutable_until_a_suspended_job_starts() {
     let mut old = made(with(job(), "/spec/suspend", json!(true)));
     let mut placed = with(
         old.clone(),
@@ -370,7 +370,7 @@ fn queues_place_suspended_jobs_before_they_start() {
 }
 
 #[test]
-fn jobs_of_old_need_no_prefixed_labels() {
+fn legacy_jobs_need_no_prefixed_labels() {
     let mut old = made(job());
     let unprefixed = json!({"controller-uid": "u-1", "job-name": "pi"});
     old["spec"]["template"]["metadata"]["labels"] = unprefixed;
@@ -404,7 +404,7 @@ fn with_conditions(types: &[&str], mut status: Value) -> Value {
 }
 
 #[test]
-fn ends_are_told_properly() {
+fn terminal_conditions_must_be_consistent() {
     let end = "2024-01-01T00:00:05Z";
     let times = json!({"startTime": START, "completionTime": end, "failed": 2, "succeeded": 3});
     let running = json!({"startTime": START, "active": 1, "failed": 2, "succeeded": 1});

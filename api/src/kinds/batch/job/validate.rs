@@ -1,4 +1,4 @@
-//! What a Job must look like, and what an update may change.
+//! Validation of Jobs on create and update.
 
 use serde_json::Value;
 
@@ -13,11 +13,11 @@ use crate::names;
 const PARALLELISM_MAX: i64 = 100_000;
 /// So must the list of those that failed.
 const FAILED_INDEXES_MAX: i64 = 100_000;
-/// From so many completions on, with tries for each index, the next two hold.
+/// The completion count beyond which the next two limits apply to Jobs with `backoffLimitPerIndex`.
 const COMPLETIONS_SOFT_MAX: i64 = 100_000;
 const PARALLELISM_MAX_OF_MANY: i64 = 10_000;
 const FAILED_INDEXES_MAX_OF_MANY: i64 = 10_000;
-/// Bytes in the name of who runs the Job.
+/// The maximum length of `managedBy`, in bytes.
 const MANAGED_BY_MAX: usize = 63;
 
 const COUNTS: &[&str] = &[
@@ -30,7 +30,7 @@ const COUNTS: &[&str] = &[
     "maxFailedIndexes",
 ];
 
-/// The fields that stay, after the template.
+/// The immutable fields that are checked after the template.
 const IMMUTABLE: &[&str] = &[
     "completionMode",
     "podFailurePolicy",
@@ -69,7 +69,7 @@ pub(super) fn change(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Checks the spec of a Job, but for its selector.
+/// Checks the spec of a Job, except for its selector.
 pub(crate) fn spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     validate_non_negative(spec, path, COUNTS, errors);
     if spec.has("maxFailedIndexes") && !spec.has("backoffLimitPerIndex") {
@@ -169,7 +169,7 @@ fn at_most(value: Option<i64>, max: i64, when: &str, path: &Path<'_>, errors: &m
     }
 }
 
-/// Pods that always start again never end, which is what a Job waits for.
+/// Rejects `restartPolicy: Always`, with which pods would never finish.
 fn restart_policy(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     match spec.at("template").at("spec").text("restartPolicy") {
         "Never" => {}
@@ -198,7 +198,7 @@ fn host_names(job: &Value, errors: &mut Errors) {
     }
 }
 
-/// An Indexed Job may grow and shrink when it runs all of its indexes at once; others stay.
+/// `completions` is mutable only for an Indexed Job, and only together with an equal `parallelism`.
 fn completions_change(new: &Value, old: &Value, errors: &mut Errors) {
     let path = Path::new("spec.completions");
     let (now, before) = (new.int("completions"), old.int("completions"));
@@ -213,8 +213,8 @@ fn completions_change(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// The old template with what the new one says of where the pods may run: schedulers of queues fill that in before a
-/// suspended Job starts.
+/// The old template with the new one's scheduling directives, which queue controllers may set before a suspended Job
+/// starts.
 fn with_directives_of(new: &Value, old: &Value) -> Value {
     let mut mixed = old.clone();
     if let Some(meta) = object_at(&mut mixed, "metadata") {

@@ -1,4 +1,4 @@
-//! What is inside: the PKCS#10 request and the certificates, both PEM in base64.
+//! Parses the PKCS#10 request and the certificates of a signing request; both are base64-encoded PEM.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +8,7 @@ use x509_parser::prelude::{FromDer, parse_x509_certificate};
 
 use super::super::pem;
 
-/// What is wrong with a request, its signature included: whoever asks must hold the key.
+/// Validates a PKCS#10 request, including its signature, which proves possession of the key.
 pub(super) fn request_fault(encoded: &str) -> Option<String> {
     let text = decoded(encoded);
     let block = pem::blocks(&text).next();
@@ -28,7 +28,7 @@ pub(super) fn request_fault(encoded: &str) -> Option<String> {
     }
 }
 
-/// Go's words, by the family of the algorithm.
+/// Go's verification error for this algorithm family.
 fn unverified(algorithm: &str) -> &'static str {
     if algorithm.starts_with("1.2.840.10045.") {
         "x509: ECDSA verification failure"
@@ -39,7 +39,7 @@ fn unverified(algorithm: &str) -> &'static str {
     }
 }
 
-/// What is wrong with a chain of certificates. None at all is fine.
+/// Validates a certificate chain. An empty one is valid.
 pub(super) fn certificate_fault(encoded: &str) -> Option<String> {
     if encoded.is_empty() {
         return None;
@@ -70,7 +70,7 @@ pub(super) fn certificate_fault(encoded: &str) -> Option<String> {
     (!found).then(|| "must contain at least one CERTIFICATE PEM block".to_owned())
 }
 
-/// The organizations in the subject of a request: the groups that it asks for. None of what cannot be read.
+/// The subject's organizations, which are the requested groups. Empty if the request is malformed.
 pub fn organizations(encoded: &str) -> Vec<String> {
     let text = decoded(encoded);
     let Some(block) = pem::blocks(&text).next() else {
@@ -86,7 +86,7 @@ pub fn organizations(encoded: &str) -> Vec<String> {
         .collect()
 }
 
-/// PEM is ASCII; what is not becomes what no block can hold.
+/// Decodes base64. Non-ASCII bytes become characters that are invalid in a PEM block.
 fn decoded(encoded: &str) -> String {
     let bytes = STANDARD.decode(encoded).unwrap_or_default();
     String::from_utf8_lossy(&bytes).into_owned()

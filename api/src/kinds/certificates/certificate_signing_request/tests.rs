@@ -1,4 +1,4 @@
-//! Who may write what, mistakes, and the row.
+//! Tests of signing request subresources, validation and printing.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -73,7 +73,7 @@ fn write(through: &str, new: &Value, old: &Value) -> (Value, Vec<String>) {
 }
 
 #[test]
-fn the_server_says_who_asks() {
+fn the_server_sets_the_requester() {
     let mut object = decided(&["Approved"]);
     object["spec"]["groups"] = json!(["system:masters"]);
     CertificateSigningRequest.prepare_for_create(&mut object);
@@ -99,7 +99,7 @@ fn the_server_says_who_asks() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&CertificateSigningRequest, request()), none);
     let cases = [
@@ -183,7 +183,7 @@ fn the_main_resource_changes_metadata_only() {
 }
 
 #[test]
-fn approval_decides_and_never_takes_back() {
+fn an_approval_decision_is_final() {
     let none: Vec<String> = vec![];
     let mut new = decided(&["Approved"]);
     new["spec"]["signerName"] = json!("example.com/other");
@@ -215,7 +215,7 @@ fn approval_decides_and_never_takes_back() {
 }
 
 #[test]
-fn status_issues_and_never_decides() {
+fn status_sets_the_certificate_but_cannot_approve() {
     let none: Vec<String> = vec![];
     let approved = decided(&["Approved"]);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! What a signing request must look like, and who may change which part of its status.
+//! Validation of signing requests, including which subresource may change which part of the status.
 
 use serde_json::Value;
 
@@ -11,14 +11,14 @@ use crate::quote::quote;
 
 /// Conditions that are true or not there.
 const TRUE_ONLY: &[&str] = &["Approved", "Denied", "Failed"];
-/// Shortest life of a certificate that can be asked for.
+/// The minimum certificate lifetime.
 const EXPIRATION_SECONDS_MIN: i64 = 600;
 /// A signer that only a former version of the API knew.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 /// Longest signer: a subdomain, and a path that may name a namespaced resource in it.
 const SIGNER_BYTES_MAX: usize = 2 * DNS_SUBDOMAIN_MAX + DNS_LABEL_MAX + 2;
 
-/// What a certificate can be for, sorted as errors list it.
+/// Key usages, in the order in which errors list them.
 const USAGES: &[&str] = &[
     "any",
     "cert sign",
@@ -45,18 +45,18 @@ const USAGES: &[&str] = &[
     "timestamping",
 ];
 
-/// The path of a write.
+/// The subresource through which a write arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WritePath {
     /// The object itself.
     Main,
-    /// The signer's.
+    /// `status`, used by signers.
     Status,
-    /// The approver's.
+    /// `approval`, used by approvers.
     Approval,
 }
 
-/// Checks a new object, or an update of `old`. What is wrong in `old` already is borne.
+/// Validates a new object or an update. Errors that `old` already had are tolerated.
 pub(super) fn validate(new: &Value, old: Option<&Value>, through: WritePath, errors: &mut Errors) {
     validate_spec(new.at("spec"), old.map(|old| old.at("spec")), errors);
     let (status, old_status) = (new.at("status"), old.map(|old| old.at("status")));

@@ -1,5 +1,4 @@
-//! Where a volume is: one of many kinds of storage. Kinds that need a plugin of the past get the checks that need no
-//! knowledge of them, their required fields.
+//! Validation of a PersistentVolume's source. Legacy in-tree plugins get only basic checks, such as required fields.
 
 use serde_json::Value;
 
@@ -10,7 +9,7 @@ use crate::kinds::storage::validate_driver_name;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
-/// The kinds in the order in which they are looked at, with the fields that they cannot do without.
+/// The source types in validation order, with their required fields.
 pub(super) const SOURCES: &[(&str, &[&str])] = &[
     ("hostPath", &[]),
     ("gcePersistentDisk", &["pdName"]),

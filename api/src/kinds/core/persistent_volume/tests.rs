@@ -1,4 +1,4 @@
-//! Defaults, mistakes, updates and rows, as tables.
+//! Table tests of defaults, validation, updates and printing.
 
 use super::*;
 use crate::kinds::errors::testing::{create, update, with};
@@ -34,7 +34,7 @@ fn defaults() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of mistakes")]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&PersistentVolume, volume()), none);
     let cases = [
@@ -152,7 +152,7 @@ fn local_and_host_paths() {
 }
 
 #[test]
-fn where_it_is_stays() {
+fn the_volume_source_is_immutable() {
     let none: Vec<String> = vec![];
     let grown = with(volume(), "/spec/capacity/storage", json!("9Gi"));
     assert_eq!(update(&PersistentVolume, grown, volume()), none);

@@ -1,4 +1,4 @@
-//! What a volume must look like, also one that a VolumeAttachment describes in itself, and what of it stays.
+//! Validation of PersistentVolumes on create and update, and of the inline spec of a VolumeAttachment.
 
 use serde_json::{Map, Value};
 
@@ -39,7 +39,7 @@ const MOUNTED: [&str; 13] = [
     "photonPersistentDisk",
 ];
 
-/// Where the spec of a volume stands.
+/// The object that contains a volume spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Context<'a> {
     /// In a PersistentVolume of this name.
@@ -94,7 +94,7 @@ pub(crate) fn validate_spec(
     classes(spec, inline, path, errors);
 }
 
-/// Checks the ways in which a volume is used; one pod alone excludes all others.
+/// Validates access modes. `ReadWriteOncePod` cannot be combined with others.
 pub(crate) fn validate_access_modes(modes: &[Value], path: &Path<'_>, errors: &mut Errors) {
     let modes: Vec<&str> = modes.iter().map(|m| m.as_str().unwrap_or("")).collect();
     for mode in modes.iter().filter(|mode| !ACCESS_MODES.contains(mode)) {
@@ -207,7 +207,7 @@ fn classes(spec: &Value, inline: bool, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks whether a volume holds files or is a device.
+/// Validates `volumeMode`.
 pub(crate) fn validate_volume_mode(mode: &str, path: &Path<'_>, errors: &mut Errors) {
     let modes = ["Block", "Filesystem"];
     if !modes.contains(&mode) {
@@ -215,7 +215,7 @@ pub(crate) fn validate_volume_mode(mode: &str, path: &Path<'_>, errors: &mut Err
     }
 }
 
-/// Refuses mount options for sources that are not mounted with any.
+/// Rejects mount options for sources that are not mounted with any.
 pub(super) fn validate_mount_options(object: &Value, errors: &mut Errors) {
     let spec = object.at("spec");
     let annotations = object.at("metadata").at("annotations");
@@ -228,10 +228,10 @@ pub(super) fn validate_mount_options(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// Checks what of a volume stays.
+/// Rejects changes to immutable fields.
 pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
     let (mut after, before) = (source_of(new), source_of(old));
-    // The secret for growing a volume may come later.
+    // The expansion secret may be added later.
     let secret = "controllerExpandSecretRef";
     if let Some(driver) = after.get_mut("csi")
         && before.has("csi")

@@ -1,4 +1,4 @@
-//! Defaults, mistakes, updates and rows, as tables.
+//! Table tests of defaults, validation, updates and printing.
 
 use super::*;
 use crate::kinds::errors::testing::{create, update, with};
@@ -31,7 +31,7 @@ fn defaults() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&PersistentVolumeClaim, claim()), none);
     let cases = [
@@ -104,7 +104,7 @@ fn data_sources_are_made_to_agree() {
 }
 
 #[test]
-fn what_was_asked_for_stays() {
+fn the_claim_spec_is_mostly_immutable() {
     let none: Vec<String> = vec![];
     let cases = [
         (claim(), "/spec/volumeName", json!("disk"), none.clone()),

@@ -1,4 +1,4 @@
-//! What a claim must look like, alone or in a template, and what of it may change.
+//! Validation of PersistentVolumeClaims and claim templates on create and update.
 
 use serde_json::Value;
 
@@ -14,7 +14,7 @@ use crate::quantity::Quantity;
 
 const CLASS: &str = "storageClassName";
 const ATTRIBUTES_CLASS: &str = "volumeAttributesClassName";
-/// How far growing has come, sorted as errors list it.
+/// Volume expansion states, in the order in which errors list them.
 const RESIZE_STATUSES: &[&str] = &[
     "ControllerResizeInProgress",
     "ControllerResizeInfeasible",
@@ -70,7 +70,7 @@ fn class_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
 
 fn data_sources(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
     let keys = ["dataSource", "dataSourceRef"];
-    // A group that was let in once stays.
+    // An API group that was accepted before is not validated again.
     let grouped = keys.iter().any(|key| old.at(key).has("apiGroup"));
     for key in keys {
         let Some(source) = spec.opt(key) else {
@@ -112,7 +112,7 @@ fn data_sources(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors)
     }
 }
 
-/// Checks what of a claim stays.
+/// Rejects changes to immutable fields.
 pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
     let (spec, before) = (new.at("spec"), old.at("spec"));
     let mut masked = spec.clone();
@@ -128,7 +128,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
         }
         keep(&mut masked, before, ATTRIBUTES_CLASS);
     }
-    // An empty class says that there shall be none, an absent one leaves it to others.
+    // An empty class means no class; an absent one may be defaulted.
     let absence = |key: &str| masked.has(key) != before.has(key);
     if !same(&masked, before) || absence(CLASS) || absence(ATTRIBUTES_CLASS) {
         let changed = differences("spec", &masked, before);
@@ -149,7 +149,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
     attributes_class(spec, old, errors);
 }
 
-/// Sets back a change of the class that is allowed: from the annotation of old to the field, or from nothing.
+/// Masks the allowed class changes: from the beta annotation to the field, or from unset.
 fn mask_class(masked: &mut Value, new: &Value, old: &Value, errors: &mut Errors) {
     let annotation = |object: &'_ Value| {
         let annotations = object.at("metadata").at("annotations");
@@ -176,7 +176,7 @@ fn mask_class(masked: &mut Value, new: &Value, old: &Value, errors: &mut Errors)
     }
 }
 
-/// A claim may ask for less again, but not for what it has already or less.
+/// The request may decrease, but must remain above the current capacity.
 fn shrinking(spec: &Value, old: &Value, errors: &mut Errors) {
     let quantity =
         |holder: &Value| Quantity::from_json(holder.at("storage")).unwrap_or(Quantity::ZERO);
@@ -239,7 +239,7 @@ fn not_below_zero(quantity: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Of Kubernetes' own resources a claim has storage only.
+/// `storage` is the only native resource of a claim.
 fn resource_key(name: &str, path: &Path<'_>, errors: &mut Errors) -> bool {
     let faults = names::qualified_name(name);
     if !faults.is_empty() {

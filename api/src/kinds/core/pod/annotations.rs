@@ -1,5 +1,5 @@
-//! Annotations that mean something to the API server: older names of fields, what a controller reads, and the mark of pods that node
-//! agents make from files.
+//! Pod annotations that the API server validates: legacy forms of fields, hints for controllers, and the mirror pod
+//! marker.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::kinds::core::volume_source::validate_no_backsteps;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path};
 
-/// Set by node agents on the pods they read from files.
+/// Marks the mirror pod of a static pod.
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
@@ -65,8 +65,8 @@ fn app_armor(pod: &Value, container: &str, profile: &str, path: &Path<'_>, error
     }
 }
 
-/// Checks an update, of whatever part of the pod. A pod stays or never becomes the mirror of a file: what a node agent may reach by its
-/// pods depends on it. Profiles are put on when containers are made.
+/// Validates annotation changes through any subresource. The mirror marker is immutable because node authorization
+/// depends on it; security profiles are, because they are applied at container creation.
 pub(super) fn validate_change(new: &Value, old: &Value, errors: &mut Errors) {
     let of = |pod: &Value| pod.at("metadata").at("annotations").clone();
     let (new_ones, old_ones) = (of(new), of(old));

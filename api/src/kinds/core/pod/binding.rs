@@ -16,7 +16,7 @@ pub enum BindError {
         /// The pod's uid.
         found: String,
     },
-    /// The pod is on its way out.
+    /// The pod is being deleted.
     #[error("pod {0} is being deleted, cannot be assigned to a host")]
     Deleting(String),
     /// The pod has a node.
@@ -27,12 +27,12 @@ pub enum BindError {
         /// Its node.
         node: String,
     },
-    /// Something still holds the pod back.
+    /// The pod still has scheduling gates.
     #[error("pod {0} has non-empty .spec.schedulingGates")]
     Gated(String),
 }
 
-/// Sets the pod's node, the annotations of the binding, and the condition that says so.
+/// Sets `nodeName`, copies the binding's annotations and sets the PodScheduled condition.
 pub fn bind(pod: &mut Value, binding: &Value, now: Timestamp) -> Result<(), BindError> {
     let name = pod.at("metadata").text("name").to_owned();
     let wanted = binding.at("metadata").text("uid");
@@ -76,12 +76,12 @@ pub fn bind(pod: &mut Value, binding: &Value, now: Timestamp) -> Result<(), Bind
 }
 
 fn set_scheduled(pod: &mut Value, now: Timestamp) {
-    // A binding is no change of what is wanted: the generation stays.
+    // Binding does not increment the generation.
     let generation = pod.at("metadata").int("generation").unwrap_or(0);
     let Some(status) = object_at(pod, "status") else {
         return;
     };
-    // It has a node now, so it waits for room on no other.
+    // A bound pod needs no nomination.
     remove(status, "nominatedNodeName");
     let mut conditions: Vec<Value> = status
         .list("conditions")

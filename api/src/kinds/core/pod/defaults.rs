@@ -1,4 +1,4 @@
-//! What a pod gets that its author left out.
+//! Defaults of pods and pod templates.
 
 use serde_json::{Value, json};
 
@@ -68,9 +68,9 @@ pub(super) fn pod_only(spec: &mut Value) {
     }
 }
 
-/// What clients in Go always write into a status, and others read without looking if it is there.
+/// Adds the status fields that Go always serializes, which some clients assume are present.
 pub(super) fn status(status: &mut Value) {
-    // Older nodes only know the first address: where both are given and differ, it counts.
+    // Older nodes set only `podIP`, so it wins if `podIPs` disagrees.
     let first = status.text("podIP").to_owned();
     let known = status.list("podIPs").first().map_or("", |ip| ip.text("ip"));
     if !first.is_empty() && first != known {
@@ -143,7 +143,7 @@ fn default_container(container: &mut Value) {
     }
 }
 
-/// Signals of their own are an alpha feature (KEP-4960), off here as upstream.
+/// Custom stop signals are an alpha feature (KEP-4960), disabled as upstream.
 fn drop_stop_signal(container: &mut Value) {
     if let Some(lifecycle) = container.get_mut("lifecycle")
         && remove(lifecycle, "stopSignal").is_some()
@@ -218,7 +218,7 @@ fn requests_from_limits(resources: &mut Value, which: impl Fn(&str) -> bool) {
     }
 }
 
-/// Writes amounts in their canonical form, as every read shows them; malformed ones are left for validation.
+/// Writes quantities in their canonical form, as every read shows them; malformed ones are left for validation.
 pub(crate) fn canonicalize_quantities(object: &mut Value, key: &str) {
     let Some(map) = object.get_mut(key).and_then(Value::as_object_mut) else {
         return;

@@ -1,5 +1,4 @@
-//! `observedGeneration` of a pod's status and of its conditions. Who writes a status without it knows the field not, and takes
-//! nothing back: what stood there stays.
+//! Preserves `observedGeneration` in a pod's status and conditions when a client that does not know the field omits it.
 
 use std::collections::HashMap;
 
@@ -18,7 +17,7 @@ pub(super) fn keep_observed(new: &mut Value, old: &Value) {
     if is_missing(status) {
         keep(status, old.at("status"), FIELD);
     }
-    // A type may stand there several times; the first is followed by the first.
+    // A condition type may repeat; occurrences are paired in order.
     let mut known: HashMap<&str, Vec<&Value>> = HashMap::new();
     for condition in old.at("status").list("conditions").iter().rev() {
         known
@@ -41,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_writer_does_not_know_of_stays() {
+    fn omitted_observed_generations_are_preserved() {
         let condition = |kind: &str, generation: Value| json!({"type": kind, FIELD: generation});
         let old = json!({"status": {FIELD: 3, "conditions": [
             condition("a", json!(1)), condition("b", json!(2)), condition("a", json!(3)),

@@ -1,5 +1,5 @@
-//! `matchLabelKeys` and `mismatchLabelKeys`: a new pod's own labels become part of the selectors that name their keys (KEP-3243,
-//! KEP-3633), so that whoever reads the pod needs to know nothing of them.
+//! Merges `matchLabelKeys` and `mismatchLabelKeys` into a new pod's selectors (KEP-3243, KEP-3633), so that other
+//! components can ignore those fields.
 
 use serde_json::{Value, json};
 

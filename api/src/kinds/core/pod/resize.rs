@@ -1,7 +1,7 @@
-//! Resizing a pod where it runs: `pods/resize` changes cpu and memory of containers and sidecars, and nothing else.
-//! Whether a node can give what is asked is not known here; its agent decides and says so in the status.
+//! In-place resize: `pods/resize` changes only the CPU and memory of app containers and sidecars. The node agent
+//! decides whether a resize fits and reports that in the status.
 //!
-//! Invariant: a resize never changes the class of a pod, and takes no request and no limit away.
+//! Invariant: a resize never changes the QoS class and never removes a request or limit.
 
 use serde_json::Value;
 
@@ -15,14 +15,14 @@ use crate::rules::resources::has_pod_level;
 /// The subresource.
 pub(super) const RESIZE: &str = "resize";
 
-/// Upstream's path for what is wrong with the pod as a whole.
+/// Upstream's field path for errors about the whole pod.
 const POD: Path<'static> = Path::new("[]");
 
 /// The resources that can change while a container runs.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Drops everything from an update but the resources of containers. Containers that do not match the present ones one by
-/// one are left as they came: validation says what is wrong with them.
+/// Drops all changes except container resources. A container list that does not match the old one is kept for
+/// validation to reject.
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     let mut kept = old.clone();
     let lists = ["containers", "initContainers"];
@@ -56,7 +56,7 @@ fn merge_resources(spec: &mut Value, wanted: &Value, key: &str) {
     }
     for (container, wanted) in items_at(spec, key).zip(wanted.list(key)) {
         keep(container, wanted, "resources");
-        // Not to be changed either; kept so that the attempt is refused and not passed over.
+        // Immutable, but kept so that a change is rejected instead of ignored.
         keep(container, wanted, "resizePolicy");
     }
 }
@@ -106,7 +106,7 @@ fn never_resized(pod: &Value) -> Option<&'static str> {
     }
 }
 
-/// A node agent that can resize shows the resources of what runs. Where nothing runs yet, one cannot tell.
+/// A node supports resize if it reports the resources of running containers. This is unknown until one runs.
 fn node_knows_resizes(pod: &Value) -> bool {
     let statuses = pod.at("status").list("containerStatuses");
     let running = statuses

@@ -35,9 +35,9 @@ impl Restarts {
     }
 }
 
-/// What the init containers came to.
+/// A summary of the init container statuses.
 struct Init {
-    /// The status word, while they are not done.
+    /// The Status column while initialization is incomplete.
     reason: Option<String>,
     /// Restarts of all of them that were looked at.
     restarts: Restarts,
@@ -68,7 +68,7 @@ pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
         restarts = init.sidecar_restarts;
         let (summary, running) = containers(status, &mut restarts, &mut ready);
         reason = summary.unwrap_or(reason);
-        // Some have ended well, but others are at work.
+        // Some containers have completed while others are still running.
         if reason == "Completed" && running {
             reason = if is_ready(pod) { "Running" } else { "NotReady" }.to_owned();
         }
@@ -177,7 +177,7 @@ fn init_containers(spec: &Value, status: &Value) -> Init {
     init
 }
 
-/// Goes through the containers from last to first, so that the first one has the last word.
+/// Iterates in reverse, so that the first container's reason wins.
 fn containers(
     status: &Value,
     restarts: &mut Restarts,
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_and_ended_containers_have_the_word() {
+    fn waiting_and_terminated_reasons_become_the_status() {
         let one = || json!({"containers": [{}]});
         let with_state = |phase: &str, state: Value| json!({"phase": phase, "containerStatuses": [{"state": state}]});
         let crash = json!({"waiting": {"reason": "CrashLoopBackOff"}});
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn one_done_one_at_work() {
+    fn a_pod_with_a_running_container_is_not_completed() {
         let statuses = json!([
             {"ready": false, "state": {"terminated": {"reason": "Completed"}}},
             {"ready": true, "state": {"running": {}}}]);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn deletion_has_the_last_word_while_it_runs() {
+    fn a_deleted_pod_shows_terminating_until_it_is_terminal() {
         let pod = |phase: &str, reason: &str| {
             json!({"metadata": {"name": "p", "deletionTimestamp": "2024-01-01T00:00:00Z"},
                    "status": {"phase": phase, "reason": reason}})

@@ -31,12 +31,12 @@ fn pod() -> Value {
 fn check(cases: &[(&str, Value, &[&str])]) {
     let none: Vec<String> = vec![];
     assert_eq!(create(&Pod, pod()), none);
-    // As admission gives every pod: tokens need it.
+    // Admission always sets a service account, and token volumes require one.
     let pod = with(pod(), "/spec/serviceAccountName", json!("default"));
     for (pointer, value, expected) in cases {
         let mut errors = create(&Pod, with(pod.clone(), pointer, value.clone()));
         if pointer.starts_with("/spec/volumes/0") && !expected.is_empty() {
-            // Its mount does not find a volume that has a fault.
+            // An invalid volume also causes a not-found error for its mount.
             let last = errors.pop();
             let missing = "spec.containers[0].volumeMounts[0].name: Not found: \"v\"";
             assert_eq!(last.as_deref(), Some(missing), "{pointer} = {value}");
@@ -539,7 +539,7 @@ fn updates_change_what_they_may() {
 }
 
 #[test]
-fn gates_go_and_tolerations_stay() {
+fn gates_can_be_removed_but_tolerations_cannot() {
     let mut old = with(pod(), "/spec/schedulingGates", json!([{"name": "g"}]));
     old["spec"]["tolerations"] = json!([{"key": "a", "operator": "Exists"}]);
     let none: Vec<String> = vec![];

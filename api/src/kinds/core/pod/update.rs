@@ -1,5 +1,5 @@
-//! What an update of a pod may change: images, the active deadline, more tolerations, fewer scheduling gates, and a
-//! negative grace period to one second. Everything else was decided when the pod was made.
+//! Validation of pod updates. An update may change images and the active deadline, add tolerations, remove scheduling
+//! gates, and set a negative grace period to one second. The rest of the spec is immutable.
 
 use serde_json::Value;
 
@@ -128,7 +128,7 @@ fn removed_gates(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors)
     }
 }
 
-/// The new spec with everything that may change set back.
+/// The new spec with its mutable fields reset to their old values.
 fn mask(new: &Value, old: &Value) -> Value {
     let mut masked = new.clone();
     for key in ["containers", "initContainers"] {
@@ -151,7 +151,7 @@ fn mask(new: &Value, old: &Value) -> Value {
     masked
 }
 
-/// While gates hold a pod, whoever owns them may narrow down where it can go. What was checked here is set back.
+/// A gated pod's node selector and affinity may be narrowed. Validates that, then resets those fields in `masked`.
 fn narrowed_only(masked: &mut Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
     let selector = masked.at("nodeSelector");
     let kept = |(key, value): (&str, &Value)| selector.at(key) == value;

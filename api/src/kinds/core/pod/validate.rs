@@ -1,5 +1,5 @@
-//! What a pod must look like: the fields of its spec that stand alone. Containers, volumes, affinity and the rest
-//! have a file each. The same checks hold for templates.
+//! Validation of the spec of a pod or pod template. Simple fields are checked here; containers, volumes and the rest
+//! have a submodule each.
 
 mod affinity;
 mod container;
@@ -102,7 +102,7 @@ fn active_deadline(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Refuses ids outside the range of the kernel's signed ids.
+/// Rejects ids outside the range of the kernel's signed ids.
 fn id(value: &Value, path: &Path<'_>, errors: &mut Errors) {
     if let Some(number) = value.as_i64()
         && !(0..=INT32_MAX).contains(&number)

@@ -1,4 +1,4 @@
-//! What a client is told about a pod, or a template of pods, that is taken although something in it is odd or out of use.
+//! Warnings about valid pods and pod templates that use questionable or deprecated settings.
 
 mod containers;
 mod volumes;
@@ -13,7 +13,7 @@ use crate::names::dns1123_label;
 use crate::quantity::Quantity;
 use crate::quote::quote;
 
-/// Annotations that nobody reads any more.
+/// Deprecated annotations that have no effect.
 const ANNOTATIONS: [(&str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
@@ -38,7 +38,7 @@ impl Warnings {
         self.0.push(format!("{}: {what}", path.to_field_path()));
     }
 
-    /// Of names that stand in a list more than once, by whichever field tells items apart.
+    /// Warns about list items with the same value of `key`.
     fn repeated(&mut self, items: &[Value], key: &str, path: &Path<'_>) {
         for (i, item) in items.iter().enumerate() {
             let name = item.text(key);
@@ -49,7 +49,7 @@ impl Warnings {
         }
     }
 
-    /// Of an amount of bytes with a fraction.
+    /// Warns about fractional byte quantities.
     fn fraction(&mut self, quantities: &Value, path: &Path<'_>) {
         for name in ["memory", "ephemeral-storage"] {
             let quantity = quantities.at(name);
@@ -98,7 +98,7 @@ pub fn warnings(pod: &Value, path: &Path<'_>) -> Vec<String> {
     found.0
 }
 
-/// What to tell whoever names a pod such that its host name is no DNS label.
+/// The warning for a pod name that is not a DNS label and so makes a poor hostname.
 pub(super) fn of_name(pod: &Value) -> Option<String> {
     let name = pod.at("metadata").text("name");
     let faults = dns1123_label(name);
@@ -111,7 +111,7 @@ pub(super) fn of_name(pod: &Value) -> Option<String> {
     })
 }
 
-/// Labels of nodes that are out of use, wherever they choose nodes.
+/// Warns about deprecated node labels in selectors.
 fn node_labels(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     let selector = path.child("nodeSelector");
     for (key, _) in spec.entries("nodeSelector") {
@@ -154,7 +154,7 @@ fn no_selector(holder: &Value, path: &Path<'_>, found: &mut Warnings) {
     }
 }
 
-/// Terms that choose no neighbours.
+/// Warns about terms that select no pods.
 fn neighbours(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     let affinity = path.child("affinity");
     for kind in ["podAffinity", "podAntiAffinity"] {
@@ -177,7 +177,7 @@ fn neighbours(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     }
 }
 
-/// Addresses that not everybody reads alike.
+/// Warns about ambiguous IP addresses.
 fn addresses(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     let at = path.child("dnsConfig.nameservers");
     let servers = spec.at("dnsConfig").list("nameservers");

@@ -1,7 +1,7 @@
-//! Cluster addresses of a Service and their families: filled in before anything is checked, then checked before all else.
+//! A Service's cluster IPs and IP families, which are filled in and validated before everything else.
 //!
-//! Services have IPv4 addresses, so that is the only family to allocate from. Headless ones without a selector may name
-//! both all the same: whoever makes their endpoints knows better.
+//! Only IPv4 addresses are allocated. A headless Service without a selector may still list both families, because its
+//! endpoints are managed externally.
 
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ const REQUIRE_DUAL: &str = "RequireDualStack";
 /// The family that Services get addresses of.
 const CONFIGURED: &str = FAMILIES[0];
 
-/// Whether clients are given the addresses of the pods instead of one for all.
+/// Whether the Service is headless (`clusterIP: None`).
 pub(super) fn is_headless(spec: &Value) -> bool {
     matches!(spec.list("clusterIPs"), [only] if only == "None")
 }
@@ -46,7 +46,7 @@ pub(super) fn fill(spec: &mut Value, old: Option<&Value>) {
         remove(spec, "clusterIP");
     }
     if has_no_address(spec) {
-        // Upstream gave it to all for a while, and hides it since.
+        // Upstream once defaulted this field for every type and now hides it.
         remove(spec, "internalTrafficPolicy");
         return;
     }
@@ -61,7 +61,7 @@ pub(super) fn fill(spec: &mut Value, old: Option<&Value>) {
     }
     let single = spec.text("ipFamilyPolicy") == SINGLE;
     if let Some(old) = old.filter(|_| single) {
-        // To say so is enough to give the second ones back.
+        // Switching to single-stack releases the secondary address and family.
         for key in ["clusterIPs", "ipFamilies"] {
             let list = spec.list(key);
             if list.len() > 1 && list == old.list(key) {
@@ -99,7 +99,7 @@ fn alone(spec: &mut Value) {
     set(spec, "clusterIPs", vec![ip]);
 }
 
-/// What an update left out stays; of the two fields for addresses, the one that changed counts.
+/// Carries over omitted values. Of `clusterIP` and `clusterIPs`, the one that changed wins.
 fn follow(spec: &mut Value, old: &Value) {
     if !has_no_address(spec) && !has_no_address(old) {
         for key in ["clusterIP", "clusterIPs"] {
@@ -122,7 +122,7 @@ fn follow(spec: &mut Value, old: &Value) {
     }
 }
 
-/// All that can be wrong with addresses, families and policy; `old` is the `spec` before an update.
+/// Validates cluster IPs, families and family policy. `old` is the spec before an update.
 pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
     if has_no_address(spec) {
         return;
@@ -247,7 +247,7 @@ fn validate_policy(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &
     }
 }
 
-/// Addresses and families stay, except over a change to or from a Service that has none.
+/// Cluster IPs and families are immutable, except when changing to or from a type that has none.
 pub(super) fn validate_change(new: &Value, old: &Value, errors: &mut Errors) {
     if has_no_address(new) || has_no_address(old) {
         return;
@@ -262,7 +262,7 @@ pub(super) fn validate_change(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Of lists of two lengths only the first items count: second ones may come and go.
+/// If the lengths differ, only the primary entries are compared: a secondary may be added or removed.
 fn validate_kept(
     new: &Value,
     old: &Value,

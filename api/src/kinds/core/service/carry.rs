@@ -1,4 +1,4 @@
-//! What an update of a Service keeps although the client left it out, and what goes with a change of its type.
+//! Service updates: preserves allocated values that the client omitted, and drops fields that a new type does not use.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use super::validate::{is_externally_accessible, needs_health_check};
 use super::{addresses, spec_needs_node_ports};
 use crate::kinds::value::{Get, items_at, keep, object_at, remove, same, set};
 
-/// Prepares an update: clients that apply a manifest do not know the numbers that they were given.
+/// Prepares an update. Clients that apply a manifest do not know the allocated values.
 pub(super) fn carry_over(service: &mut Value, old: &Value) {
     let old = old.at("spec");
     let Some(spec) = service.get_mut("spec") else {
@@ -42,7 +42,7 @@ fn node_ports(spec: &Value) -> impl Iterator<Item = i64> + '_ {
     ports.filter(|port| *port != 0)
 }
 
-/// Ports that lost their node port have the one of that name back, unless another has taken it.
+/// Restores omitted node ports by port name, unless another port now uses the number.
 fn keep_node_ports(spec: &mut Value, old: &Value) {
     let taken: Vec<i64> = node_ports(spec).collect();
     for port in items_at(spec, "ports").filter(|port| number(port, "nodePort") == 0) {
@@ -55,7 +55,7 @@ fn keep_node_ports(spec: &mut Value, old: &Value) {
     }
 }
 
-/// Removes what the new type has no use for, unless the client changed it: then it is refused.
+/// Removes what the new type has no use for, unless the client changed it: then it is rejected.
 fn drop_unneeded(spec: &mut Value, old: &Value) {
     let (was, is) = (old.text("type").to_owned(), spec.text("type").to_owned());
     if was != "ExternalName" && is == "ExternalName" {

@@ -47,7 +47,7 @@ fn defaults_by_type() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let cases = [
         ("/spec/ports", Value::Null, "spec.ports: Required value"),
         (
@@ -116,7 +116,7 @@ fn external_names_have_no_address() {
 }
 
 #[test]
-fn addresses_stay() {
+fn cluster_ips_are_immutable() {
     let other = with(allocated(), "/spec/clusterIPs", json!(["10.96.0.6"]));
     assert_eq!(
         update(&Service, other.clone(), allocated()),
@@ -194,7 +194,7 @@ fn families_are_those_of_the_cluster() {
 }
 
 #[test]
-fn what_only_other_types_have_goes_with_the_type() {
+fn a_type_change_drops_fields_of_the_old_type() {
     let mut old = with(allocated(), "/spec/type", json!("LoadBalancer"));
     old["spec"]["externalTrafficPolicy"] = json!("Local");
     old["spec"]["healthCheckNodePort"] = json!(30090);
@@ -220,7 +220,7 @@ fn what_only_other_types_have_goes_with_the_type() {
 }
 
 #[test]
-fn clients_hear_of_what_has_no_effect() {
+fn ignored_fields_produce_warnings() {
     let mut object = with(allocated(), "/spec/clusterIP", json!("None"));
     object["spec"]["externalIPs"] = json!(["1.2.3.4"]);
     object["spec"]["externalName"] = json!("a.b");
@@ -234,7 +234,7 @@ fn clients_hear_of_what_has_no_effect() {
 }
 
 #[test]
-fn node_ports_stay_and_go_with_the_type() {
+fn node_ports_are_kept_while_the_type_needs_them() {
     let mut old = with(allocated(), "/spec/type", json!("NodePort"));
     old["spec"]["ports"][0]["nodePort"] = json!(30080);
     old["spec"]["externalTrafficPolicy"] = json!("Cluster");

@@ -1,4 +1,4 @@
-//! What a Service must look like, and what an update may change.
+//! Validation of Services on create and update.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
-/// Longest time a client may stick to a pod: one day.
+/// The maximum session affinity timeout: one day.
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
 const IP_MODES: &[&str] = &["Proxy", "VIP"];
 const POLICIES: &[&str] = &["Cluster", "Local"];
@@ -20,7 +20,7 @@ pub(super) const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hi
 pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// Checks a new or updated service but for its addresses.
+/// Checks a new or updated service except for its addresses.
 pub(super) fn service(service: &Value, errors: &mut Errors) {
     let spec = service.at("spec");
     let path = Path::new("spec");

@@ -1,4 +1,4 @@
-//! What a client is to hear of fields of a Service that have no effect or are going.
+//! Warnings about ignored or deprecated Service fields.
 
 use serde_json::Value;
 

@@ -35,7 +35,7 @@ fn precedence_has_a_default() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of mistakes")]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&FlowSchema, schema()), none);
     let cases = [

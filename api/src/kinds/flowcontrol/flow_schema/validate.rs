@@ -1,4 +1,4 @@
-//! What a FlowSchema must look like.
+//! Validation of FlowSchemas.
 
 use serde_json::Value;
 
@@ -137,7 +137,7 @@ fn validate_account(account: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks a list that is not empty and in which `*` stands alone; tells whether it holds anything but `*`.
+/// Validates a non-empty list in which `*` must be the only entry. Returns whether it has entries other than `*`.
 fn validate_list(
     rule: &Value,
     path: &Path<'_>,

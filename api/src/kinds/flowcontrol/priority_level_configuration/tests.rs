@@ -41,7 +41,7 @@ fn defaults() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of mistakes")]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&PriorityLevelConfiguration, level()), none);
     let limited = "spec.limited";

@@ -25,7 +25,7 @@ const PATH: &str = "spec.rules[0].http.paths[0]";
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of mistakes")]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&Ingress, ingress()), none);
     let path = "/spec/rules/0/http/paths/0";
@@ -141,7 +141,7 @@ fn backends_may_be_objects() {
 }
 
 #[test]
-fn names_that_were_taken_may_stay() {
+fn existing_relaxed_names_are_tolerated() {
     let name = "/spec/rules/0/http/paths/0/backend/service/name";
     let digit = || with(ingress(), name, json!("1web"));
     let none: Vec<String> = vec![];

@@ -1,4 +1,4 @@
-//! What an Ingress must look like.
+//! Validation of Ingresses.
 
 use std::net::IpAddr;
 
@@ -41,7 +41,7 @@ pub(super) fn validate_spec(spec: &Value, relaxed: bool, errors: &mut Errors) {
     }
 }
 
-/// Refuses a new Ingress whose annotation and field name different classes.
+/// Rejects a new Ingress whose annotation and field name different classes.
 pub(super) fn validate_class_annotation(object: &Value, errors: &mut Errors) {
     let annotations = object.at("metadata").at("annotations");
     let class = object.at("spec").opt_text("ingressClassName");

@@ -37,7 +37,7 @@ fn defaults() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&NetworkPolicy, full()), none);
     let cases = [

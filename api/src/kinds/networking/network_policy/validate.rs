@@ -1,4 +1,4 @@
-//! What a NetworkPolicy must look like.
+//! Validation of NetworkPolicies.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
-/// The directions of traffic, and how each calls the other side.
+/// The traffic directions, each with its peer field.
 pub(super) const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
 const POLICY_TYPES: &[&str] = &["Ingress", "Egress"];

@@ -1,4 +1,4 @@
-//! What the scheduler and drivers note of a claim: the devices it got, who uses them, and how the devices are.
+//! Validation of a ResourceClaim's status: allocation, consumers and device statuses.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::kinds::{Errors, Path};
 const USERS_MAX: usize = 256;
 const CONDITIONS_MAX: usize = 8;
 const ADDRESSES_MAX: usize = 16;
-/// Bounds of the texts that describe an interface.
+/// Bounds of the strings that describe an interface.
 const INTERFACE_TEXTS: [(&str, usize); 2] = [("interfaceName", 256), ("hardwareAddress", 128)];
 
 /// A device: driver, pool and name.
@@ -31,7 +31,7 @@ fn results(status: &Value) -> &[Value] {
     status.at("allocation").at("devices").list("results")
 }
 
-/// Drops what belongs to features that are off, and what is said of devices that the claim has no longer.
+/// Drops fields of disabled features, and the statuses of devices that are no longer allocated.
 pub(super) fn drop_stale(new: &mut Value, old: &Value) {
     let given: BTreeSet<String> = results(new.at("status")).iter().map(id).collect();
     let before: BTreeSet<String> = results(old.at("status")).iter().map(id).collect();

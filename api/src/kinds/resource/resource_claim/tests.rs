@@ -1,4 +1,4 @@
-//! Defaults, mistakes, updates and rows, as tables.
+//! Table tests of defaults, validation, updates and printing.
 
 use serde_json::json;
 
@@ -54,7 +54,7 @@ fn defaults_and_disabled_fields() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of mistakes")]
-fn mistakes_are_named() {
+fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&ResourceClaim, one()), none);
     let path = "spec.devices.requests[0]";
@@ -133,7 +133,7 @@ fn mistakes_are_named() {
 }
 
 #[test]
-fn what_is_asked_for_stays() {
+fn the_spec_is_immutable() {
     let new = with(one(), "/spec/devices/requests/0/name", json!("tpu"));
     let found = update(&ResourceClaim, new, one());
     assert_eq!(found.len(), 1);
@@ -141,7 +141,7 @@ fn what_is_asked_for_stays() {
 }
 
 #[test]
-fn what_was_given_stays() {
+fn the_allocation_is_immutable() {
     let none: Vec<String> = vec![];
     assert_eq!(status_update(&allocated(), &one()).1, none);
     let pointer = "/status/allocation/devices/results/0/device";

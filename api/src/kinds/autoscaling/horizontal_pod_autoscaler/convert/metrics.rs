@@ -1,24 +1,23 @@
-//! The metrics and their statuses in both versions, as tables: where a field of the older version is in the newer one.
-//! Invariant: within a table the order is the order in which the older version writes its fields.
+//! Tables that map the metric specs and statuses of v1 to v2. Invariant: each table is in v1's serialization order.
 
 use serde_json::{Value, json};
 
 use crate::kinds::value::{Get, object_at, set};
 
-/// A field of a source: its older name, where it is in the newer form, and what stands for nothing.
+/// A field of a metric source: its v1 name, its v2 path, and its v1 value when absent.
 type Field = (&'static str, &'static [&'static str], Absent);
 
-/// What the older form has where the newer one says nothing.
+/// The v1 value of a field that is absent in v2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Absent {
     /// No field.
     Omitted,
-    /// An empty text.
+    /// An empty string.
     Text,
-    /// An amount of nothing.
+    /// A zero quantity.
     Zero,
-    /// The same; on the way back it means nothing when this other amount is there. Upstream takes it for an amount,
-    /// and then refuses updates of such an object through the older version.
+    /// A zero quantity, which converts back to absent if the named field is set. Upstream keeps the zero and then
+    /// rejects v1 updates of such an object.
     ZeroUnless(&'static str),
     /// A reference to an object.
     Reference,
@@ -29,7 +28,7 @@ use Absent::{Omitted, Reference, Text, Zero, ZeroUnless};
 /// The sources of metrics, or of their statuses, by key.
 pub(super) type Table = &'static [(&'static str, &'static [Field])];
 
-/// What is wanted.
+/// The fields of metric specs.
 pub(super) const METRICS: Table = &[
     (
         "object",
@@ -89,7 +88,7 @@ pub(super) const METRICS: Table = &[
     ),
 ];
 
-/// What is.
+/// The fields of metric statuses.
 pub(super) const STATUSES: Table = &[
     (
         "object",
@@ -176,7 +175,7 @@ pub(super) fn into_v1(table: Table, metric: &Value) -> Value {
     older
 }
 
-/// One metric or status in the newer form. What is not an object is left for the schema to refuse.
+/// One metric or status in the newer form. What is not an object is left for the schema to reject.
 pub(super) fn from_v1(table: Table, older: &Value) -> Value {
     let kind = older.opt("type").cloned();
     let mut metric = json!({"type": kind.unwrap_or_else(|| "".into())});
@@ -216,14 +215,14 @@ fn is_zero(quantity: &Value) -> bool {
     matches!(quantity.as_str(), None | Some("0"))
 }
 
-/// Only what is wanted has a type; what is does not.
+/// Whether the fields belong to a target, which unlike a current value has a type.
 fn is_wanted(fields: &[Field]) -> bool {
     fields
         .iter()
         .any(|(_, path, _)| path.first() == Some(&"target"))
 }
 
-/// The older form tells the type of a target only by which amounts are there.
+/// Infers a target's type, which v1 implies by the fields that are set.
 fn target_type(key: &str, source: &Value) -> Option<&'static str> {
     Some(match key {
         "object" if !source.has("averageValue") => "Value",

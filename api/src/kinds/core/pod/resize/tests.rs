@@ -1,4 +1,4 @@
-//! What a resize may change, in upstream's words, and what becomes of everything else that an update says.
+//! Tests of what a resize may change, and of what it rejects or ignores.
 
 use serde_json::{Value, json};
 
@@ -119,7 +119,7 @@ fn requests_follow_limits() {
 }
 
 #[test]
-fn the_class_stays() {
+fn a_resize_cannot_change_the_qos_class() {
     let whole =
         json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "1", "memory": "1Gi"}});
     let some = json!({"requests": {"cpu": "1"}});
@@ -187,7 +187,7 @@ fn some_pods_are_never_resized() {
 }
 
 #[test]
-fn everything_else_is_passed_over() {
+fn a_resize_ignores_other_fields() {
     let old = pod();
     let mut new = with(
         old.clone(),

@@ -1,4 +1,5 @@
-//! Faults that reviews found in updates of pods.
+//! Regression tests for pod updates: a status update could remove the mirror annotation, and added tolerations were not
+//! validated.
 
 use super::*;
 
@@ -12,7 +13,7 @@ fn status_update(new: Value, old: &Value) -> Vec<String> {
 }
 
 #[test]
-fn a_mirror_pod_became_a_plain_one_by_an_update_of_its_status() {
+fn a_status_update_cannot_remove_the_mirror_annotation() {
     let mut plain = pod();
     Pod.default(&mut plain);
     let marked = |value: &str| {
@@ -38,7 +39,7 @@ fn a_mirror_pod_became_a_plain_one_by_an_update_of_its_status() {
 }
 
 #[test]
-fn an_added_toleration_was_not_validated() {
+fn added_tolerations_are_validated() {
     let old = pod();
     let new = with(
         old.clone(),

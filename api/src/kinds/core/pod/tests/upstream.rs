@@ -1,8 +1,8 @@
-//! Answers that differed from upstream's until they were compared for pods that both accept.
+//! Regression tests for pod responses that once differed from upstream's.
 
 use super::*;
 
-/// Fields of a pod's `spec` and the paths that are complained about.
+/// Returns the paths of the validation errors for these `spec` fields.
 fn complained(fields: Value) -> Vec<String> {
     let mut pod = pod();
     for (key, value) in fields.as_object().expect("fields") {
@@ -14,7 +14,7 @@ fn complained(fields: Value) -> Vec<String> {
 }
 
 #[test]
-fn what_upstream_refuses_was_accepted() {
+fn pods_that_upstream_rejects_are_rejected() {
     let container = |key: &str, value: Value| json!([{"name": "c", "image": "i", key: value}]);
     let none = json!([]);
     let cases = [
@@ -60,7 +60,7 @@ fn what_upstream_refuses_was_accepted() {
 }
 
 #[test]
-fn what_pods_could_not_use_was_accepted() {
+fn unusable_pod_settings_are_rejected() {
     let container = |key: &str, value: Value| json!([{"name": "c", "image": "i", key: value}]);
     let cases = [
         (
@@ -107,7 +107,7 @@ fn what_pods_could_not_use_was_accepted() {
 }
 
 #[test]
-fn what_upstream_takes_was_refused() {
+fn pods_that_upstream_accepts_are_accepted() {
     let selector = json!({"matchLabels": {"a": "b"}});
     for fields in [
         json!({"topologySpreadConstraints": [
@@ -155,7 +155,7 @@ fn sources_of_volumes_are_checked_as_upstream_does() {
     assert_eq!(source(json!({"csi": {"driver": "a b"}})).len(), 1);
 }
 
-/// Who applied such a pod again was refused.
+/// Reapplying such a pod used to be rejected.
 #[test]
 fn a_negative_grace_period_is_a_second_whenever_a_pod_is_sent() {
     let sent = with(pod(), "/spec/terminationGracePeriodSeconds", json!(-1));
@@ -170,7 +170,7 @@ fn a_negative_grace_period_is_a_second_whenever_a_pod_is_sent() {
 }
 
 #[test]
-fn a_pods_own_labels_were_not_part_of_its_selectors() {
+fn match_label_keys_are_merged_into_selectors() {
     let mut pod = with(
         pod(),
         "/metadata/labels",
@@ -193,7 +193,7 @@ fn a_pods_own_labels_were_not_part_of_its_selectors() {
 }
 
 #[test]
-fn annotations_that_mean_something_were_not_read() {
+fn well_known_annotations_are_validated() {
     for (key, value) in [
         ("controller.kubernetes.io/pod-deletion-cost", "x"),
         ("seccomp.security.alpha.kubernetes.io/pod", "x"),
@@ -207,9 +207,9 @@ fn annotations_that_mean_something_were_not_read() {
     }
 }
 
-/// Clients in Python read `last_state.terminated` without looking if there is a last state.
+/// Python clients read `last_state.terminated` without checking that `last_state` exists.
 #[test]
-fn a_containers_status_had_no_last_state() {
+fn a_container_status_always_has_a_last_state() {
     let mut old = pod();
     Pod.default(&mut old);
     let mut new = old.clone();

@@ -31,7 +31,7 @@ fn node_affinity(affinity: &Value, path: &Path<'_>, errors: &mut Errors) {
     for (i, preferred) in affinity.list(PREFERRED).iter().enumerate() {
         let at = at.index(i);
         weight(preferred, &at, errors);
-        // Values that no label can have do no harm there.
+        // Preferred terms may contain invalid label values.
         validate_node_term(
             preferred.at("preference"),
             false,
@@ -79,7 +79,7 @@ fn pod_term(term: &Value, path: &Path<'_>, errors: &mut Errors) {
     for namespace in term.list("namespaces") {
         let namespace = namespace.as_str().unwrap_or("");
         let faults = names::label(namespace, false);
-        // Upstream's name for any of them.
+        // Upstream's path has no index.
         errors.invalid_each(&path.child("namespace"), namespace, faults);
     }
     let (key, at) = (term.text("topologyKey"), path.child("topologyKey"));
@@ -90,7 +90,7 @@ fn pod_term(term: &Value, path: &Path<'_>, errors: &mut Errors) {
     label_keys(term, path, errors);
 }
 
-/// Checks the keys of a pod's own labels that its selector shall (not) match; they are part of the selector by now.
+/// Validates `matchLabelKeys` and `mismatchLabelKeys`, which have already been merged into the selector.
 pub(super) fn label_keys(term: &Value, path: &Path<'_>, errors: &mut Errors) {
     for list in ["matchLabelKeys", "mismatchLabelKeys"] {
         let at = path.child(list);

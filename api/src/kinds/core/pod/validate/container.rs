@@ -1,4 +1,4 @@
-//! Containers of all three sorts: ordinary ones, init containers (sidecars among them) and ephemeral ones.
+//! Validation of app, init (including sidecar) and ephemeral containers.
 
 use serde_json::Value;
 
@@ -10,11 +10,11 @@ use crate::rules::json::is_sidecar;
 
 const PULL_POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
 const RESTART_POLICIES: &[&str] = &["Always", "Never", "OnFailure"];
-/// Of one container.
+/// The maximum number of restart rules per container.
 const MOST_RULES: usize = 20;
-/// Of one rule.
+/// The maximum number of exit codes per rule.
 const MOST_EXIT_CODES: usize = 255;
-/// Fields that make no sense for a container that somebody adds to look around.
+/// Fields that ephemeral containers must not set.
 const NOT_EPHEMERAL: &[&str] = &[
     "ports",
     "livenessProbe",
@@ -78,7 +78,7 @@ fn init(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Error
             probe::probes(container, &at, errors);
             continue;
         }
-        // It ends by itself, before anybody could probe it.
+        // A regular init container runs to completion, so it has no probes or hooks.
         for key in [
             "lifecycle",
             "livenessProbe",
@@ -200,7 +200,7 @@ fn unique_name(container: &Value, others: &[Value], path: &Path<'_>, errors: &mu
     }
 }
 
-/// KEP-5307: a container's own policy, and rules by its exit code.
+/// Validates a container's restart policy and restart rules (KEP-5307).
 fn restart_policy(container: &Value, path: &Path<'_>, errors: &mut Errors) {
     let rules = container.list("restartPolicyRules");
     let at = path.child("restartPolicy");
@@ -240,7 +240,7 @@ fn restart_policy(container: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// A pod on the host's network has no ports but the host's.
+/// With `hostNetwork`, `hostPort` must equal `containerPort`.
 fn host_network_ports(containers: &[Value], path: &Path<'_>, errors: &mut Errors) {
     for (i, container) in containers.iter().enumerate() {
         let item = path.index(i);

@@ -6,7 +6,7 @@ use crate::kinds::core::volume_source::validate_no_backsteps;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
-/// Fields of a pod that a variable may show.
+/// Pod fields that the downward API exposes as environment variables.
 const FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
@@ -18,7 +18,7 @@ const FIELDS: &[&str] = &[
     "status.podIP",
     "status.podIPs",
 ];
-/// Fields of a pod that a file may show.
+/// Pod fields that the downward API exposes as files.
 pub(super) const FILE_FIELDS: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
@@ -26,7 +26,7 @@ pub(super) const FILE_FIELDS: &[&str] = &[
     "metadata.namespace",
     "metadata.uid",
 ];
-/// Resources of a container that may be shown.
+/// Container resources that the downward API exposes.
 const RESOURCES: &[&str] = &[
     "limits.cpu",
     "limits.ephemeral-storage",
@@ -42,7 +42,7 @@ const SOURCES: &[&str] = &[
     "secretKeyRef",
     "fileKeyRef",
 ];
-/// Units in which amounts of bytes may be shown.
+/// Valid divisors for byte quantities.
 const SIZES: &[&str] = &[
     "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
 ];
@@ -224,11 +224,11 @@ pub(super) fn env_from(sources: &[Value], path: &Path<'_>, errors: &mut Errors) 
             if name.is_empty() {
                 errors.required(&at.child("name"), "");
             } else {
-                // Upstream takes a name that only a prefix could be.
+                // Upstream validates this name as a prefix, which allows a trailing dash.
                 errors.invalid_each(&at.child("name"), name, names::subdomain(name, true));
             }
         }
-        // Upstream does not say which of them it is.
+        // Upstream's path has no index.
         match given {
             0 => errors.invalid(
                 path,

@@ -1,4 +1,4 @@
-//! Names and name service of a pod.
+//! Validation of a pod's hostname and DNS settings.
 
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use crate::kinds::{Errors, Path, names};
 use crate::names::search_domain;
 
 const NAMESERVERS_MAX: usize = 3;
-/// What the kernel takes.
+/// The kernel's hostname limit.
 const HOSTNAME_BYTES_MAX: usize = 64;
 const SEARCHES_MAX: usize = 32;
 const SEARCH_CHARACTERS_MAX: usize = 2048;

@@ -1,4 +1,4 @@
-//! Probes and hooks: how a container is asked whether it is well, and what it does when it starts and stops.
+//! Validation of probes and lifecycle hooks.
 
 use serde_json::Value;
 

@@ -34,7 +34,7 @@ pub(crate) fn resources(resources: &Value, path: &Path<'_>, errors: &mut Errors)
     }
 }
 
-/// Checks what becomes of a container when its resources change.
+/// Validates `resizePolicy`.
 pub(super) fn resize_policy(
     policies: &[Value],
     pod_restart_policy: &str,
@@ -93,7 +93,7 @@ fn request_within_limit(
     }
 }
 
-/// Devices and huge pages cannot be promised twice.
+/// Extended resources and huge pages cannot be overcommitted.
 fn may_overcommit(name: &str) -> bool {
     !is_extended(name) && !name.starts_with(HUGE_PAGES)
 }
@@ -114,7 +114,7 @@ pub(crate) fn resource_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks an amount of a resource: not negative, and whole where the resource is counted.
+/// Validates a quantity: non-negative, an integer for extended resources, a multiple of the page size for huge pages.
 pub(crate) fn quantity(name: &str, raw: &Value, path: &Path<'_>, errors: &mut Errors) {
     match Quantity::from_json(raw) {
         Err(error) => errors.invalid(path, raw, error.to_string()),
@@ -197,7 +197,8 @@ pub(super) fn pod_claims(claims: &[Value], path: &Path<'_>, errors: &mut Errors)
     }
 }
 
-/// Checks what is said of the pod as a whole (KEP-2837): as much as its containers ask for, and no less than one may have.
+/// Validates pod-level resources (KEP-2837): requests must cover the containers' total, and limits each container's
+/// limit.
 pub(super) fn pod_level(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     const SUPPORTED: &[&str] = &["cpu", "hugepages-", "memory"];
     let Some(pod_level) = spec.opt("resources") else {

@@ -96,7 +96,7 @@ pub(super) fn container(context: &Value, spec: &Value, path: &Path<'_>, errors: 
     }
 }
 
-/// What the kernel takes for a path.
+/// The kernel's path length limit, in bytes.
 const APP_ARMOR_PROFILE_MAX: usize = 4095;
 const LOCAL: &str = "localhostProfile";
 const PROFILES: &[&str] = &["Localhost", "RuntimeDefault", "Unconfined"];
@@ -160,7 +160,7 @@ fn app_armor(profile: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Beginnings of the sysctls that each namespace for IPC has of its own.
+/// Prefixes of the sysctls that belong to the IPC namespace.
 const IPC: &[&str] = &["kernel.shm", "kernel.msg", "fs.mqueue."];
 
 fn sysctls(sysctls: &[Value], spec: &Value, path: &Path<'_>, errors: &mut Errors) {

@@ -1,4 +1,4 @@
-//! What only pods for one operating system may say.
+//! Validation of OS-specific pod fields.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::kinds::{Errors, Path};
 
 const WINDOWS: &str = "cannot be set for a windows pod";
 const LINUX: &str = "windows options cannot be set for a linux pod";
-/// Fields that Windows knows nothing of: of the pod, of its security context, and of those of containers.
+/// Fields that Windows pods must not set: in the spec, the pod security context and container security contexts.
 const POD: &[&str] = &["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
 const POD_CONTEXT: &[&str] = &[
     "appArmorProfile",
@@ -71,7 +71,7 @@ pub(super) fn system(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     windows_users(spec, path, errors);
 }
 
-/// Whether a field says more than its default.
+/// Whether a field has a non-default value.
 fn is_set(value: &Value) -> bool {
     !matches!(value, Value::Null | Value::Bool(false))
 }
@@ -87,7 +87,7 @@ fn windows_users(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     });
 }
 
-/// Shows the security contexts of the pod (`true`) and of its containers.
+/// Visits the security contexts of the pod (`true`) and of its containers.
 fn each_context(spec: &Value, path: &Path<'_>, look: &mut dyn FnMut(&Value, bool, &Path<'_>)) {
     look(
         spec.at("securityContext"),

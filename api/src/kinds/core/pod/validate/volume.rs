@@ -1,4 +1,4 @@
-//! Volumes of a pod, and their places in its containers.
+//! Validation of a pod's volumes and volume mounts.
 
 mod source;
 
@@ -13,7 +13,7 @@ use crate::quote::quote;
 pub(super) struct Volumes<'a>(Vec<&'a Value>);
 
 impl<'a> Volumes<'a> {
-    /// All of a list.
+    /// Wraps all volumes of a list.
     pub(super) fn of(volumes: &'a [Value]) -> Self {
         Self(volumes.iter().collect())
     }
@@ -24,7 +24,7 @@ impl<'a> Volumes<'a> {
     }
 }
 
-/// Checks the volumes and collects those without a fault: upstream does not find the others either.
+/// Validates the volumes and returns the valid ones. As upstream, mounts of the others are reported as not found.
 pub(super) fn volumes<'a>(
     volumes: &'a [Value],
     path: &Path<'_>,
@@ -52,7 +52,7 @@ pub(super) fn volumes<'a>(
     good
 }
 
-/// Checks where a container sees volumes.
+/// Validates a container's volume mounts and devices.
 pub(super) fn mounts(
     container: &Value,
     volumes: &Volumes<'_>,
@@ -72,7 +72,7 @@ pub(super) fn mounts(
             errors.invalid(&at.child("mountPath"), place, "must be unique");
         }
         not_among(mount, "mountPath", container, DEVICES, &at, errors);
-        // Which mount it is, upstream does not say of these.
+        // Upstream's paths for these errors have no index.
         sub_paths(mount, &list, &at, errors);
         propagation(mount, container, &list, errors);
         recursive_read_only(mount, &list.child("recursiveReadOnly"), errors);
@@ -80,11 +80,11 @@ pub(super) fn mounts(
     devices(container, volumes, &path.child(DEVICES.0), errors);
 }
 
-/// The two ways in which a container sees volumes, each with the field that says where.
+/// `volumeMounts` and `volumeDevices`, each with its path field.
 const MOUNTS: (&str, &str) = ("volumeMounts", "mountPath");
 const DEVICES: (&str, &str) = ("volumeDevices", "devicePath");
 
-/// What is mounted is no device, and the other way round; nor do both have one path.
+/// A volume or path cannot be used as both a mount and a device.
 fn not_among(
     place: &Value,
     field: &str,
@@ -260,7 +260,7 @@ pub(crate) fn of_pod(pod: &Value, errors: &mut Errors) {
     }
 }
 
-/// Checks a path that stays below where it starts.
+/// Validates a relative path without `..`.
 pub(super) fn local_path(text: &str, path: &Path<'_>, errors: &mut Errors) {
     if text.starts_with('/') {
         errors.invalid(path, text, "must be a relative path");

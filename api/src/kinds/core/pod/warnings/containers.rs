@@ -1,4 +1,4 @@
-//! Containers: variables and ports that hide one another, fractions of bytes, and annotations that fields took the place of.
+//! Container warnings: duplicate variables and ports, fractional bytes, and annotations replaced by fields.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_OF: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const APPARMOR_OF: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// A port and where it stands.
+/// A container port and its field path.
 struct Port<'a> {
     port: &'a Value,
     at: String,
@@ -87,7 +87,7 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Warnings) {
     }
 }
 
-/// A variable may stand twice where the second takes the first one up.
+/// A variable may be defined twice if the second definition refers to the first.
 fn variables(container: &Value, path: &Path<'_>, found: &mut Warnings) {
     let (variables, at) = (container.list("env"), path.child("env"));
     for (i, variable) in variables.iter().enumerate() {

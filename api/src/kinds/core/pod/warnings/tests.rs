@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn slips_are_told() {
+fn questionable_values_produce_warnings() {
     let pod = json!({
         "metadata": {"annotations": {"container.seccomp.security.alpha.kubernetes.io/c": "x"}},
         "spec": {
@@ -44,7 +44,7 @@ fn slips_are_told() {
         &format!("spec.hostAliases[1].ip: {address}"),
     ];
     assert_eq!(warnings(&pod, &Path::ROOT), expected);
-    // Templates have the same, where they are.
+    // Templates get the same warnings, under their own path.
     let messages = warnings(&pod, &Path::new("spec.template"));
     assert!(
         messages[0].starts_with("spec.template.spec.nodeSelector"),

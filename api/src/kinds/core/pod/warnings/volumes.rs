@@ -1,4 +1,4 @@
-//! Volumes whose drivers are gone, and files that would lie over one another.
+//! Volume warnings: removed plugins and overlapping file paths.
 
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::value::Get;
 use crate::quote::quote;
 
-/// Sources that nothing serves any more, since when.
+/// Volume sources that no longer work, with the version since when.
 const GONE: [(&str, &str); 9] = [
     (
         "photonPersistentDisk",
@@ -74,7 +74,7 @@ impl File {
         }
     }
 
-    /// Whether one is the other, or a folder on its way.
+    /// Whether the paths are equal or one is a parent directory of the other.
     fn is_over(&self, other: &Self) -> bool {
         let (a, b) = (format!("{}/", self.path), format!("{}/", other.path));
         !self.path.is_empty() && !other.path.is_empty() && (a.starts_with(&b) || b.starts_with(&a))

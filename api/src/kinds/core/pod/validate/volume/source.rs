@@ -1,5 +1,5 @@
-//! Where a volume's content comes from. Sources that this project does not run yet get the checks that need no
-//! knowledge of them: exactly one source, and its required fields.
+//! Validation of pod volume sources. Sources that the node agent does not support get only basic checks, such as
+//! required fields.
 
 use serde_json::Value;
 
@@ -14,7 +14,7 @@ use crate::quantity::Quantity;
 
 const MODE_MAX: i64 = 0o777;
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
-/// The sources in the order in which upstream looks at them, with the fields that they cannot do without.
+/// The source types in upstream's validation order, with their required fields.
 const SOURCES: &[(&str, &[&str])] = &[
     ("emptyDir", &[]),
     ("hostPath", &[]),
@@ -96,7 +96,7 @@ fn one_source(key: &str, value: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// What some sources need beyond their fields.
+/// Source-specific checks beyond required fields.
 fn special(key: &str, value: &Value, path: &Path<'_>, errors: &mut Errors) {
     match key {
         "nfs" if !value.text("path").starts_with('/') => {
