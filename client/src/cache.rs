@@ -8,6 +8,7 @@
 //! every change once and in order, and only after the store holds it; a subscriber that does not read holds the
 //! reflector back instead of filling memory.
 
+mod caches;
 mod changes;
 mod reflector;
 mod store;
@@ -19,6 +20,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use tokio::sync::watch;
 
+pub use caches::Caches;
 pub use changes::{Change, Changes};
 use store::Store;
 
@@ -186,6 +188,14 @@ impl<T: Cached> Cache<T> {
         Self {
             shared: Arc::new(shared),
         }
+    }
+
+    /// Adds an index for [`Cache::by_index`], including the objects that are already cached. All clones share it. Does
+    /// nothing if `name` exists, so one name must always go with the same function.
+    #[must_use]
+    pub fn with_index(self, name: &'static str, keys: fn(&T) -> Vec<String>) -> Self {
+        self.shared.store.write().add_index(name, Arc::new(keys));
+        self
     }
 
     /// The collection that this is a copy of.

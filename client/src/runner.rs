@@ -1,4 +1,4 @@
-//! What every reconciler shares, so that a controller is only a view and a plan.
+//! The worker loop that all controllers share: work queue, retries, leadership, metrics and traces.
 //!
 //! ```text
 //! caches ──changes──▶ keys ──▶ queue ──▶ worker: wait for own writes ─▶ view ─▶ plan ─▶ execute
@@ -6,13 +6,14 @@
 //!                                └────────── back-off, requeue_after ◀──────────────┘
 //! ```
 //!
-//! It makes no choice of its own: what is written is what the plan says. Invariant: a key is planned only when the
-//! caches hold everything that this key's earlier plans wrote, so no controller needs expectations.
+//! A [`Controller`] supplies `view` and `plan`; a [`Reconciler`] replaces them with one async step. Invariant: a key is
+//! planned only when the caches hold all writes of its earlier plans, so no controller needs to track expectations.
 
 mod action;
 mod execute;
 mod metrics;
 mod own_writes;
+mod reconciler;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,7 @@ pub use execute::{Executor, Failed};
 use metrics::ControllerMetrics;
 pub use metrics::Metrics;
 use own_writes::{OwnWrites, Watched};
+pub use reconciler::{Controller, Reconciler, Run, Step};
 
 use crate::cache::{Cache, Change};
 use crate::client::Client;
@@ -37,7 +39,7 @@ use crate::error::Error;
 use crate::events::Recorder;
 use crate::leader::Leadership;
 use crate::object::{Cached, Revision};
-use crate::queue::{Key, RetryPolicy, Taken, WorkQueue};
+use crate::queue::{RetryPolicy, Taken, WorkQueue};
 
 /// How long a key waits for its own writes to show up before it is planned regardless. Reached only when a write is
 /// outside of what the cache selects, or the watch hangs.
@@ -47,36 +49,14 @@ const RESYNC: Duration = Duration::from_secs(30 * 60);
 /// Workers of one controller unless it asks for another number.
 const WORKERS: usize = 8;
 
-/// A reconciler. `view` reads caches only; `plan` is a pure function.
-pub trait Controller: Send + Sync + 'static {
-    /// What one run is about.
-    type Key: Key;
-    /// All that a plan depends on.
-    type View: Send + Sync;
-
-    /// The name, for logs, metrics and events.
-    fn name(&self) -> &'static str;
-
-    /// Reads what the key's plan depends on.
-    fn view(&self, key: &Self::Key) -> Self::View;
-
-    /// Decides what is to be done.
-    fn plan(&self, view: &Self::View, now: Timestamp) -> Plan;
-
-    /// Decides what to record (conditions, events) when actions of the plan failed. The key is retried in any case.
-    fn after_failure(&self, _view: &Self::View, _failed: &[Failed], _now: Timestamp) -> Plan {
-        Plan::default()
-    }
-}
-
 /// Turns a cache's changes into keys, for as long as the cache lives.
 type Feed<C> =
-    dyn Fn(Arc<C>, WorkQueue<<C as Controller>::Key>) -> BoxFuture<'static, ()> + Send + Sync;
+    dyn Fn(Arc<C>, WorkQueue<<C as Reconciler>::Key>) -> BoxFuture<'static, ()> + Send + Sync;
 /// Wakes the keys of all objects of a cache.
-type WakeAll<C> = dyn Fn(&C, &WorkQueue<<C as Controller>::Key>) + Send + Sync;
+type WakeAll<C> = dyn Fn(&C, &WorkQueue<<C as Reconciler>::Key>) + Send + Sync;
 
 /// Something that wakes keys: one watched cache.
-struct Source<C: Controller> {
+struct Source<C: Reconciler> {
     synced: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
     revision: Box<dyn Fn() -> Revision + Send + Sync>,
     feed: Box<Feed<C>>,
@@ -84,7 +64,7 @@ struct Source<C: Controller> {
 }
 
 /// Runs one controller.
-pub struct Runner<C: Controller> {
+pub struct Runner<C: Reconciler> {
     controller: Arc<C>,
     queue: WorkQueue<C::Key>,
     sources: Vec<Source<C>>,
@@ -98,7 +78,7 @@ pub struct Runner<C: Controller> {
     loops: Option<Loops>,
 }
 
-impl<C: Controller> Runner<C> {
+impl<C: Reconciler> Runner<C> {
     /// A runner that watches nothing yet, always leads, and counts for itself.
     pub fn new(controller: C, client: &Client) -> Self {
         let name = controller.name();
@@ -156,6 +136,12 @@ impl<C: Controller> Runner<C> {
             }),
         });
         self
+    }
+
+    /// Delays the first reconcile until `cache` is synced. Its changes enqueue nothing.
+    #[must_use]
+    pub fn wait_for<T: Cached>(self, cache: &Cache<T>) -> Self {
+        self.watch(cache, |_, _| Vec::new())
     }
 
     /// Acts only while this process leads; keys are kept meanwhile.
@@ -252,7 +238,7 @@ impl<C: Controller> Runner<C> {
                 })
             })
             .collect();
-        runner.keep_time(&shutdown).await;
+        runner.run_timers(&shutdown).await;
         runner.queue.close();
         futures::future::join_all(workers).await;
     }
@@ -273,7 +259,7 @@ impl<C: Controller> Runner<C> {
     }
 
     /// Resyncs and refreshes gauges until shutdown.
-    async fn keep_time(&self, shutdown: &Shutdown) {
+    async fn run_timers(&self, shutdown: &Shutdown) {
         let mut gauges = tokio::time::interval(Duration::from_secs(5));
         let mut resync = tokio::time::interval(self.resync);
         resync.tick().await;
@@ -324,57 +310,80 @@ impl<C: Controller> Runner<C> {
             );
         }
         let begin = tokio::time::Instant::now();
-        let view = self.controller.view(&key);
-        let plan = self.controller.plan(&view, Timestamp::now());
-        let requeue_after = plan.requeue_after;
-        let outcome = self.executor.execute(plan, &self.leadership).await;
-        self.own_writes.add(&key, outcome.written);
-        if !outcome.failed.is_empty() {
-            let plan = self
-                .controller
-                .after_failure(&view, &outcome.failed, Timestamp::now());
-            let recorded = self.executor.execute(plan, &self.leadership).await;
-            self.own_writes.add(&key, recorded.written);
-        }
-        self.metrics.ran(begin.elapsed(), outcome.failed.len());
+        let run = Run {
+            key: &key,
+            executor: &self.executor,
+            leadership: &self.leadership,
+            own_writes: &self.own_writes,
+        };
+        let step = self.controller.step(key.clone(), &run).await;
+        let errors = match &step {
+            Ok(Step::Failed { actions, .. }) => actions.len(),
+            Ok(_) => 0,
+            Err(_) => 1,
+        };
+        self.metrics.ran(begin.elapsed(), errors);
         if !self.leadership.is_leading() {
-            // Part of the plan may not have been carried out: the key is due when we lead again.
+            // Part of the plan may have been skipped: reconcile the key again once leadership returns.
             self.queue.add(key);
         }
-        self.settle(taken, &outcome.failed, requeue_after);
+        self.finish(taken, step);
     }
 
-    /// Decides when the key comes again, and says once what went wrong.
-    fn settle(&self, taken: Taken<C::Key>, failed: &[Failed], requeue_after: Option<Duration>) {
-        let key = taken.key().clone();
-        if let Some(first) = failed.first() {
-            let retry_after = failed
-                .iter()
-                .filter_map(|failed| failed.error.retry_after())
-                .max();
-            let why = format!("{key:?}: {}: {}", first.action, first.error);
-            self.log.failed(Timestamp::now(), why);
-            let delay = taken.failed();
-            if let Some(due) = requeue_after.filter(|due| *due < delay) {
-                // What is due by time does not wait for what fails.
-                self.queue.add_after(key.clone(), due);
+    /// Records the result of a step and schedules the key's next reconcile.
+    fn finish(&self, taken: Taken<C::Key>, step: Result<Step, Error>) {
+        match step {
+            Ok(Step::Done) => taken.succeeded(),
+            Ok(Step::RequeueAfter(delay)) => taken.again_after(delay),
+            Ok(Step::Retry) => {
+                taken.failed();
             }
-            if let Some(later) = retry_after.filter(|later| *later > delay) {
-                // The server's wish is longer than our back-off: the key is woken earlier only by news.
-                self.queue.postpone(&key, later);
+            Ok(Step::Failed {
+                actions,
+                requeue_after,
+            }) => {
+                if let Some(first) = actions.first() {
+                    self.log_failure(taken.key(), &first.action, &first.error);
+                }
+                let retry_after = actions
+                    .iter()
+                    .filter_map(|failed| failed.error.retry_after())
+                    .max();
+                return self.back_off(taken, requeue_after, retry_after);
             }
-            let (name, action, error) = (self.controller.name(), &first.action, &first.error);
-            if lost_race(error) {
-                tracing::debug!(controller = name, ?key, action, %error, ?delay, "lost a race, again");
-            } else {
-                tracing::warn!(controller = name, ?key, action, %error, ?delay, "failed, again");
+            Err(error) => {
+                self.log_failure(taken.key(), "reconcile", &error);
+                return self.back_off(taken, None, error.retry_after());
             }
-            return;
         }
         self.log.succeeded(Timestamp::now());
-        match requeue_after {
-            Some(delay) => taken.again_after(delay),
-            None => taken.succeeded(),
+    }
+
+    /// Requeues a failed key with back-off, shortened by the plan's timer and extended by the server's Retry-After.
+    fn back_off(
+        &self,
+        taken: Taken<C::Key>,
+        requeue_after: Option<Duration>,
+        retry_after: Option<Duration>,
+    ) {
+        let key = taken.key().clone();
+        let delay = taken.failed();
+        if let Some(due) = requeue_after.filter(|due| *due < delay) {
+            self.queue.add_after(key.clone(), due);
+        }
+        if let Some(later) = retry_after.filter(|later| *later > delay) {
+            self.queue.postpone(&key, later);
+        }
+    }
+
+    fn log_failure(&self, key: &C::Key, action: &str, error: &Error) {
+        self.log
+            .failed(Timestamp::now(), format!("{key:?}: {action}: {error}"));
+        let (controller, retries) = (self.controller.name(), self.queue.failures(key));
+        if lost_race(error) {
+            tracing::debug!(controller, ?key, action, %error, retries, "cache was stale, will retry");
+        } else {
+            tracing::warn!(controller, ?key, action, %error, retries, "reconcile failed, will retry");
         }
     }
 }

@@ -14,12 +14,14 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use corten_api::account_token::{ACCOUNT_NAME, ACCOUNT_UID, Claims, SECRET_TYPE};
 use corten_base::jwt::Keys;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
+use corten_client::client::ListOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::{Map, json};
 
+use crate::app::Starter;
 use crate::rootca::Bundle;
 
 /// Index of Secrets by the account that they name, as `NAMESPACE/NAME`.
@@ -35,6 +37,30 @@ pub struct AccountTokens {
     pub keys: Arc<Keys>,
     /// The certificates by which the API server is trusted; without them `ca.crt` is left alone.
     pub bundle: Option<Bundle>,
+}
+
+/// Only service account token Secrets are cached in full.
+fn token_secrets(caches: &Caches) -> Cache<Secret> {
+    caches.selected(ListOptions::default().fields(&format!("type={SECRET_TYPE}")))
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let Some(keys) = starter.credentials.token_keys.clone() else {
+        tracing::info!("no service_account_private_key_file: token Secrets are not populated");
+        return;
+    };
+    let secrets = token_secrets(caches);
+    let controller = AccountTokens {
+        secrets: secrets.clone().with_index(BY_ACCOUNT, accounts_of),
+        accounts: caches.of(),
+        keys,
+        bundle: starter.credentials.root_ca.as_ref().map(|ca| ca.bundle()),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&secrets, AccountTokens::of_secret)
+        .watch(&caches.of::<ServiceAccount>(), AccountTokens::of_account);
+    starter.spawn(runner);
 }
 
 /// What one run is about.

@@ -1,11 +1,11 @@
 //! The controllers as a whole: config, then build (checks, reads files), then run until shutdown. Every replica watches
 //! and plans; only the holder of the lease acts.
 
-mod caches;
-mod start;
+mod starter;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use corten_base::admin::AdminServer;
 use corten_base::config::ConfigError;
@@ -14,14 +14,48 @@ use corten_base::pki::Authority;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
+use corten_client::cache::Caches;
 use corten_client::leader::{LeaderConfig, LeaderElector, Leadership};
 use corten_client::runner::Metrics;
 use tokio::task::JoinHandle;
 
 use crate::config::{Checked, Config};
 use crate::rootca::RootCertificates;
-use caches::Caches;
-use start::Starter;
+use starter::Credentials;
+pub(crate) use starter::Starter;
+
+/// Every controller, in alphabetical order; the order has no effect.
+const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
+    crate::accounttoken::cleaner::start,
+    crate::accounttoken::start,
+    crate::certificates::approver::start,
+    crate::certificates::cleaner::start,
+    crate::cronjob::start,
+    crate::daemonset::start,
+    crate::deployment::start,
+    crate::disruption::stale::start,
+    crate::disruption::start,
+    crate::endpoints::start,
+    crate::endpointslice::mirror::start,
+    crate::endpointslice::start,
+    crate::garbage::start,
+    crate::job::start,
+    crate::jobttl::start,
+    crate::namespace::start,
+    crate::node::eviction::start,
+    crate::node::ipam::start,
+    crate::node::lifecycle::start,
+    crate::node::podgc::start,
+    crate::node::role::start,
+    crate::protection::start,
+    crate::quota::start,
+    crate::replicaset::start,
+    crate::rootca::start,
+    crate::serviceaccount::start,
+    crate::servicecidr::start,
+    crate::signing::start,
+    crate::statefulset::start,
+];
 
 /// The lease's name; upstream's, so that tools find the holder.
 const LEASE: &str = "kube-controller-manager";
@@ -77,9 +111,7 @@ pub struct Controllers {
     config: Config,
     checked: Checked,
     client: Client,
-    root_ca: Option<RootCertificates>,
-    authority: Option<Authority>,
-    token_keys: Option<Keys>,
+    credentials: Credentials,
     admin: AdminServer,
     election: LeaderConfig,
 }
@@ -95,7 +127,7 @@ impl Controllers {
             })
         };
         let root_ca = config.root_ca_file.as_ref().map(read).transpose()?;
-        let authority = match (
+        let signing_ca = match (
             &config.cluster_signing_cert_file,
             &config.cluster_signing_key_file,
         ) {
@@ -112,9 +144,11 @@ impl Controllers {
             config,
             checked,
             client,
-            root_ca,
-            authority,
-            token_keys,
+            credentials: Credentials {
+                root_ca,
+                signing_ca: signing_ca.map(Arc::new),
+                token_keys: token_keys.map(Arc::new),
+            },
             admin: AdminServer::new("corten-controllers"),
             election: LeaderConfig::new(LEASE, &LeaderConfig::process_identity()),
         })
@@ -133,9 +167,7 @@ impl Controllers {
     }
 
     /// Runs until `shutdown`, then lets the keys in hand come to their end and gives the lease back.
-    pub async fn run(mut self, shutdown: Shutdown) -> Result<(), StartError> {
-        let (root_ca, authority) = (self.root_ca.take(), self.authority.take());
-        let token_keys = self.token_keys.take();
+    pub async fn run(self, shutdown: Shutdown) -> Result<(), StartError> {
         if let Some(addr) = self.config.bind_address {
             let bind = |source| StartError::Bind { addr, source };
             self.admin
@@ -146,24 +178,27 @@ impl Controllers {
         let metrics = Metrics::default();
         self.admin
             .with_registry(|registry| metrics.register(registry));
-        let caches = Caches::start(&self.client, &shutdown);
-        let synced = caches.clone();
         let (leadership, election) = self.elect(&shutdown);
-        self.admin
-            .readiness()
-            .check("caches", move || synced.check());
+        let caches = Caches::new(&self.client, &shutdown);
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let starter = Starter {
-            client: &self.client,
-            caches: &caches,
+        let mut starter = Starter {
+            client: self.client,
+            config: self.checked,
+            credentials: self.credentials,
+            shutdown,
             leadership,
-            metrics: &metrics,
+            metrics,
             loops: self.admin.loops(),
             host: host.trim().to_owned(),
-            shutdown: &shutdown,
+            running: Vec::new(),
         };
-        let running = starter.all(&self.checked, root_ca, authority, token_keys);
-        futures::future::join_all(running).await;
+        for start in CONTROLLERS {
+            start(&caches, &mut starter);
+        }
+        self.admin
+            .readiness()
+            .check("caches", move || caches.check_synced());
+        futures::future::join_all(starter.running).await;
         if let Some(election) = election {
             // It gives the lease back, so that the next holder need not wait for it to run out. A panic in it has
             // already ended the process.

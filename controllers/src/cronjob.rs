@@ -17,7 +17,7 @@ use std::time::Duration;
 use corten_api::cron::{self, Schedule};
 use corten_api::quote::quote;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::client::{DeleteOptions, Propagation};
 use corten_client::events::EventKind;
 use corten_client::object::controller_of;
@@ -28,7 +28,8 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
-use crate::pods::BY_CONTROLLER;
+use crate::app::Starter;
+use crate::pods::{self, BY_CONTROLLER};
 use moment::Moments;
 
 /// A run comes so much after the scheduled time, for clocks that are a little apart. Upstream's number.
@@ -42,6 +43,19 @@ pub struct CronJobs {
     pub jobs: Cache<Job>,
     /// When the schedule was last changed, by uid: times of the new one that were before are not missed.
     pub rescheduled: Mutex<HashMap<String, Timestamp>>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = CronJobs {
+        cron_jobs: caches.of(),
+        jobs: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        rescheduled: Mutex::default(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<CronJob>(), CronJobs::of_cron_job)
+        .watch(&caches.of::<Job>(), CronJobs::of_job);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Controller, Failed, Plan};
 use jiff::Timestamp;
@@ -34,9 +34,10 @@ use serde_json::json;
 
 pub use self::failures::FailedPods;
 use self::placement::{Placement, Verdict};
+use crate::app::Starter;
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
-use crate::pods::BY_CONTROLLER;
+use crate::pods::{self, BY_CONTROLLER};
 
 /// The controller over its caches.
 pub struct DaemonSets {
@@ -50,6 +51,23 @@ pub struct DaemonSets {
     pub revisions: Cache<ControllerRevision>,
     /// How long failed pods stay.
     pub failures: FailedPods,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = DaemonSets {
+        sets: caches.of(),
+        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        nodes: caches.of(),
+        revisions: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        failures: FailedPods::default(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<DaemonSet>(), DaemonSets::of_set)
+        .watch(&caches.of::<Pod>(), DaemonSets::of_pod)
+        .watch(&caches.of::<Node>(), DaemonSets::of_node)
+        .watch(&caches.of::<ControllerRevision>(), DaemonSets::of_revision);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

@@ -20,13 +20,14 @@ use std::sync::Arc;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::{controller_of, controller_reference};
 use corten_client::runner::{Action, Controller, Failed, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
 use sets::Sets;
 
@@ -38,6 +39,20 @@ pub struct Deployments {
     pub replica_sets: Cache<ReplicaSet>,
     /// All pods, indexed by [`BY_CONTROLLER`].
     pub pods: Cache<Pod>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = Deployments {
+        deployments: caches.of(),
+        replica_sets: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Deployment>(), Deployments::of_deployment)
+        .watch(&caches.of::<ReplicaSet>(), Deployments::of_set)
+        .watch(&caches.of::<Pod>(), Deployments::of_pod);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

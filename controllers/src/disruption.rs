@@ -11,14 +11,15 @@ use std::sync::Arc;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
-use crate::pods::BY_CONTROLLER;
+use crate::app::Starter;
+use crate::pods::{self, BY_CONTROLLER};
 pub use expected::Scale;
 
 /// The controller over its caches.
@@ -33,6 +34,24 @@ pub struct Disruptions {
     pub deployments: Cache<Deployment>,
     /// All StatefulSets.
     pub stateful_sets: Cache<StatefulSet>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = Disruptions {
+        budgets: caches.of(),
+        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        replica_sets: caches.of(),
+        deployments: caches.of(),
+        stateful_sets: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<PodDisruptionBudget>(), Disruptions::of_budget)
+        .watch(&caches.of::<Pod>(), Disruptions::of_pod)
+        .watch(&caches.of::<ReplicaSet>(), Disruptions::of_set)
+        .watch(&caches.of::<StatefulSet>(), Disruptions::of_stateful_set)
+        .watch(&caches.of::<Deployment>(), Disruptions::of_deployment);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

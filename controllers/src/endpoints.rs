@@ -6,12 +6,13 @@ mod subsets;
 use std::sync::Arc;
 
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::app::Starter;
 use crate::services::{self, HEADLESS_LABEL};
 
 /// Marks what this controller made, and may remove with its Service.
@@ -29,6 +30,20 @@ pub struct EndpointsController {
     pub pods: Cache<Pod>,
     /// All Endpoints.
     pub endpoints: Cache<Endpoints>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = EndpointsController {
+        services: caches.of(),
+        pods: caches.of(),
+        endpoints: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Service>(), EndpointsController::of_service)
+        .watch(&caches.of::<Pod>(), EndpointsController::of_pod)
+        .watch(&caches.of::<Endpoints>(), EndpointsController::of_endpoints);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

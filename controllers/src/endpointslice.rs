@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::controller_reference;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
@@ -21,6 +21,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::app::Starter;
 use crate::services::{self, HEADLESS_LABEL};
 use crate::{pods, truncated};
 
@@ -43,6 +44,21 @@ pub struct EndpointSlices {
     pub nodes: Cache<Node>,
     /// All slices, indexed by [`BY_SERVICE`].
     pub slices: Cache<EndpointSlice>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = EndpointSlices {
+        services: caches.of(),
+        pods: caches.of(),
+        nodes: caches.of(),
+        slices: caches.of().with_index(BY_SERVICE, service_of),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Service>(), EndpointSlices::of_service)
+        .watch(&caches.of::<Pod>(), EndpointSlices::of_pod)
+        .watch(&caches.of::<EndpointSlice>(), EndpointSlices::of_slice);
+    starter.spawn(runner);
 }
 
 /// The keys of [`BY_SERVICE`]: of our slices only.

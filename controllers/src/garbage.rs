@@ -17,17 +17,19 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_client::cache::Caches;
 use corten_client::client::{DeleteOptions, Patch, Propagation};
 use corten_client::events::{EventKind, Recorder};
+use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{Client, Error, PartialObject, Result};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-pub use graph::{BY_OWNER, Graph, Node, owners_of, strip};
+pub use graph::{BY_OWNER, Graph, Node, owners_of};
 use verdict::{Owner, Verdict};
 
-use crate::worker::{Step, Work};
+use crate::app::Starter;
 
 /// The controller's name, in logs and events.
 pub const NAME: &str = "garbage-collector-controller";
@@ -50,6 +52,26 @@ pub struct Garbage {
     absent: Mutex<HashSet<(Node, String)>>,
 }
 
+/// Objects that are checked concurrently.
+const WORKERS: usize = 16;
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let graph = Graph::new(caches);
+    let controller = Garbage::new(
+        starter.client.clone(),
+        graph.clone(),
+        starter.recorder(NAME),
+    );
+    let mut runner = starter.runner(controller).workers(WORKERS);
+    // The runner waits until all kinds are synced. Before that, every owner would look absent and cost a GET.
+    for (kind, (_, cache)) in graph.kinds.iter().enumerate() {
+        runner = runner.watch(cache, move |collector, change| {
+            collector.graph.woken(kind, change)
+        });
+    }
+    starter.spawn(runner);
+}
+
 impl Garbage {
     /// A collector over these caches.
     pub fn new(client: Client, graph: Graph, recorder: Recorder) -> Self {
@@ -62,14 +84,14 @@ impl Garbage {
     }
 }
 
-impl Work for Garbage {
+impl Reconciler for Garbage {
     type Key = Node;
 
     fn name(&self) -> &'static str {
         NAME
     }
 
-    async fn step(&self, node: Node) -> Result<Step> {
+    async fn step(&self, node: Node, _run: &Run<'_, Node>) -> Result<Step> {
         let Some(object) = self.graph.get(&node) else {
             return Ok(Step::Done);
         };
@@ -269,7 +291,7 @@ impl Garbage {
         {
             Ok(_) | Err(Error::NotFound(_)) => Ok(Step::Done),
             // It changed since the cache saw it, maybe its owners did: judge it anew.
-            Err(Error::Conflict(_)) => Ok(Step::Again),
+            Err(Error::Conflict(_)) => Ok(Step::Retry),
             Err(error) => Err(error),
         }
     }

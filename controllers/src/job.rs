@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::object::controller_of;
 use corten_client::queue::RetryPolicy;
@@ -43,7 +43,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 pub use self::backoff::Failures;
 pub(crate) use self::conditions::finished;
-use crate::pods::BY_CONTROLLER;
+use crate::app::Starter;
+use crate::pods::{self, BY_CONTROLLER};
 
 /// Keeps a pod until its end is counted.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -64,6 +65,20 @@ pub struct Jobs {
     pub pods: Cache<Pod>,
     /// When pods of Jobs failed, for the back-off.
     pub failures: Failures,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = Jobs {
+        jobs: caches.of(),
+        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        failures: Failures::default(),
+    };
+    let runner = starter
+        .runner(controller)
+        .retry(RETRY)
+        .watch(&caches.of::<Job>(), Jobs::of_job)
+        .watch(&caches.of::<Pod>(), Jobs::of_pod);
+    starter.spawn(runner);
 }
 
 /// What one run is about.

@@ -4,18 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::client::{DeleteOptions, Propagation};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 
+use crate::app::Starter;
 use crate::job::finished;
 
 /// The controller over its cache.
 pub struct JobTtl {
     /// All Jobs.
     pub jobs: Cache<Job>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = JobTtl { jobs: caches.of() };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Job>(), JobTtl::of_job);
+    starter.spawn(runner);
 }
 
 impl JobTtl {

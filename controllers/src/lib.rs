@@ -1,6 +1,6 @@
-//! Corten's controllers: pure plans over caches, run by `corten_client::runner`; three that need answers from the
-//! server are queue workers (`worker`). `app` wires them. Nothing here stores state that outlives the process. Invariant: a
-//! controller meets the others only through objects of the API.
+//! Corten's controllers, the counterpart of kube-controller-manager. Each is one module whose `start` function names the
+//! kinds it watches; `app` lists them and `corten_client::runner` runs them. See `docs/recipes/add-a-controller.md`.
+//! Invariant: controllers keep no durable state and interact only through API objects.
 
 pub mod app;
 pub mod config;
@@ -8,7 +8,6 @@ mod finalizer;
 mod history;
 mod ownership;
 mod services;
-pub mod worker;
 
 pub mod accounttoken;
 pub mod certificates;

@@ -10,14 +10,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_api::kinds;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::client::{DeleteOptions, ListOptions, Patch};
 use corten_client::queue::RetryPolicy;
+use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{Client, Error, ObjectName, PartialObject, Result, Target};
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;
 
-use crate::worker::{Step, Work};
+use crate::app::Starter;
 
 /// Stands for this controller in `spec.finalizers`.
 const FINALIZER: &str = "kubernetes";
@@ -34,6 +35,22 @@ pub struct Namespaces {
     pub client: Client,
     /// All namespaces.
     pub namespaces: Cache<Namespace>,
+}
+
+/// Namespaces that are emptied concurrently.
+const WORKERS: usize = 8;
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = Namespaces {
+        client: starter.client.clone(),
+        namespaces: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .workers(WORKERS)
+        .retry(RETRY)
+        .watch(&caches.of::<Namespace>(), |_, change| of_namespace(change));
+    starter.spawn(runner);
 }
 
 /// What a namespace still holds.
@@ -77,14 +94,14 @@ pub fn of_namespace(change: &Change<Namespace>) -> Vec<ObjectName> {
         .collect()
 }
 
-impl Work for Namespaces {
+impl Reconciler for Namespaces {
     type Key = ObjectName;
 
     fn name(&self) -> &'static str {
         "namespace-controller"
     }
 
-    async fn step(&self, key: ObjectName) -> Result<Step> {
+    async fn step(&self, key: ObjectName, _run: &Run<'_, ObjectName>) -> Result<Step> {
         let Some(namespace) = self.namespaces.get_named(&key) else {
             return Ok(Step::Done);
         };
@@ -99,7 +116,7 @@ impl Work for Namespaces {
         let content = self.empty(&key.name).await;
         self.tell(&namespace, &content).await?;
         if !content.is_empty() {
-            return Ok(Step::Again);
+            return Ok(Step::Retry);
         }
         self.finalize(&key.name).await?;
         Ok(Step::Done)

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Object;
 use corten_client::runner::{Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
+use crate::app::Starter;
 use crate::finalizer;
 
 /// The index of pods by the claims that they name; see [`claims_of`].
@@ -66,6 +67,38 @@ pub struct Claims {
     pub claims: Cache<PersistentVolumeClaim>,
     /// All pods, with the index [`BY_CLAIM`].
     pub pods: Cache<Pod>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = Claims {
+        claims: caches.of(),
+        pods: caches.of().with_index(BY_CLAIM, claims_of),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<PersistentVolumeClaim>(), Claims::of_claim)
+        .watch(&caches.of::<Pod>(), Claims::of_pod);
+    starter.spawn(runner);
+
+    let controller = Volumes {
+        volumes: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<PersistentVolume>(), Volumes::of_volume);
+    starter.spawn(runner);
+
+    let controller = Classes {
+        classes: caches.of(),
+        claims: caches.of(),
+        volumes: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<VolumeAttributesClass>(), Classes::of_class)
+        .watch(&caches.of::<PersistentVolumeClaim>(), Classes::of_claim)
+        .watch(&caches.of::<PersistentVolume>(), Classes::of_volume);
+    starter.spawn(runner);
 }
 
 impl Claims {

@@ -12,7 +12,7 @@ use corten_api::kinds::ResourceDescriptor;
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
 use corten_api::rules::quota::{self, Quantities};
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
 use corten_client::runner::{Action, Controller, Plan};
 use corten_client::{ObjectName, PartialObject};
@@ -23,6 +23,7 @@ use k8s_openapi::api::core::v1::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::app::Starter;
 use crate::garbage::Graph;
 
 /// Charges for what was never stored are found by then; upstream's takes five minutes.
@@ -40,6 +41,29 @@ pub struct Quotas {
     pub claims: Cache<PersistentVolumeClaim>,
     /// The metadata of all kinds.
     pub graph: Graph,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let graph = Graph::new(caches);
+    let controller = Quotas {
+        quotas: caches.of(),
+        pods: caches.of(),
+        services: caches.of(),
+        claims: caches.of(),
+        graph: graph.clone(),
+    };
+    let mut runner = starter
+        .runner(controller)
+        .watch(&caches.of::<ResourceQuota>(), Quotas::of_quota)
+        .watch(&caches.of::<Pod>(), Quotas::of_pod)
+        .watch(&caches.of::<Service>(), Quotas::of_service)
+        .watch(&caches.of::<PersistentVolumeClaim>(), Quotas::of_claim);
+    for (kind, cache) in graph.kinds.iter() {
+        if kind.namespaced && !is_looked_into(kind) {
+            runner = runner.watch(cache, Quotas::of_counted);
+        }
+    }
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

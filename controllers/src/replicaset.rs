@@ -9,14 +9,16 @@ use std::sync::Arc;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::object::{controller_of, controller_reference};
 use corten_client::runner::{Action, Controller, Failed, Plan};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::apps::v1::ReplicaSet;
+use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 
 pub use self::replicated::Replicated;
+use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
 
 /// At most so many pods are made or removed in one run; the rest follows in the next. Upstream's burst.
@@ -28,6 +30,23 @@ pub struct ReplicaSets<K: Replicated> {
     pub sets: Cache<K>,
     /// All pods, indexed by [`BY_CONTROLLER`].
     pub pods: Cache<Pod>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    start_for::<ReplicaSet>(caches, starter);
+    start_for::<ReplicationController>(caches, starter);
+}
+
+fn start_for<K: Replicated>(caches: &Caches, starter: &mut Starter) {
+    let controller = ReplicaSets {
+        sets: caches.of::<K>(),
+        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<K>(), ReplicaSets::of_set)
+        .watch(&caches.of::<Pod>(), ReplicaSets::of_pod);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

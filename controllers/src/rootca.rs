@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::app::Starter;
 use crate::serviceaccount::{active, of_namespace, of_namespaced};
 
 /// The ConfigMap.
@@ -33,6 +35,32 @@ pub struct RootCa {
     pub maps: Cache<ConfigMap>,
 }
 
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let Some(certificates) = starter.credentials.root_ca.clone() else {
+        tracing::info!("no root_ca_file: kube-root-ca.crt is not published");
+        return;
+    };
+    let maps = caches.named::<ConfigMap>(NAME);
+    let controller = RootCa {
+        bundle: certificates.bundle(),
+        namespaces: caches.of(),
+        maps: maps.clone(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Namespace>(), RootCa::of_namespace)
+        .watch(&maps, RootCa::of_map);
+    let (queue, namespaces) = (runner.queue(), caches.of::<Namespace>());
+    let reload = certificates.follow(starter.shutdown.clone(), move || {
+        // Every namespace has a copy of the bundle.
+        for namespace in namespaces.list() {
+            queue.add(ObjectName::of(&*namespace));
+        }
+    });
+    spawn("root-ca-file", TaskKind::Critical, reload);
+    starter.spawn(runner);
+}
+
 /// The certificates as they were last read, shared with whoever reads them anew.
 pub type Bundle = Arc<ArcSwap<String>>;
 
@@ -40,6 +68,7 @@ pub type Bundle = Arc<ArcSwap<String>>;
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// The file with the certificates.
+#[derive(Clone)]
 pub struct RootCertificates {
     path: PathBuf,
     bundle: Bundle,

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::app::Starter;
 
 /// The account.
 pub const NAME: &str = "default";
@@ -20,6 +22,18 @@ pub struct ServiceAccounts {
     pub namespaces: Cache<Namespace>,
     /// Accounts, at least those called [`NAME`].
     pub accounts: Cache<ServiceAccount>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = ServiceAccounts {
+        namespaces: caches.of(),
+        accounts: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Namespace>(), ServiceAccounts::of_namespace)
+        .watch(&caches.of::<ServiceAccount>(), ServiceAccounts::of_account);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use ipnet::IpNet;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use serde_json::json;
 
+use crate::app::Starter;
 use crate::finalizer;
 
 /// Upstream's name of it, which people see when a range will not go.
@@ -28,6 +29,18 @@ pub struct ServiceCidrs {
     pub ranges: Cache<ServiceCIDR>,
     /// All addresses.
     pub addresses: Cache<IPAddress>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = ServiceCidrs {
+        ranges: caches.of(),
+        addresses: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<ServiceCIDR>(), ServiceCidrs::of_range)
+        .watch(&caches.of::<IPAddress>(), ServiceCidrs::of_address);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

@@ -11,11 +11,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corten_base::pki::{Authority, SigningRequest, Subject};
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use serde_json::json;
+
+use crate::app::Starter;
 
 /// How long certificates are good for, when nothing else is asked; and at most. Upstream's.
 pub const VALID_FOR: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -32,6 +34,23 @@ pub struct Signing {
     pub authority: Arc<Authority>,
     /// How long certificates are good for at most.
     pub valid_for: Duration,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let Some(ca) = starter.credentials.signing_ca.clone() else {
+        tracing::info!("no cluster_signing_cert_file: certificate requests are not signed");
+        return;
+    };
+    let controller = Signing {
+        requests: caches.of(),
+        authority: ca,
+        valid_for: VALID_FOR,
+    };
+    let runner = starter.runner(controller).watch(
+        &caches.of::<CertificateSigningRequest>(),
+        Signing::of_request,
+    );
+    starter.spawn(runner);
 }
 
 impl Signing {

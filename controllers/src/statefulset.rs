@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Controller, Failed, Plan};
 use jiff::Timestamp;
@@ -31,9 +31,10 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use self::rollout::{Release, Rollout};
+use crate::app::Starter;
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
-use crate::pods::BY_CONTROLLER;
+use crate::pods::{self, BY_CONTROLLER};
 
 /// Claims by their name.
 type Claims = BTreeMap<String, Arc<PersistentVolumeClaim>>;
@@ -48,6 +49,28 @@ pub struct StatefulSets {
     pub claims: Cache<PersistentVolumeClaim>,
     /// All ControllerRevisions, indexed by [`BY_CONTROLLER`].
     pub revisions: Cache<ControllerRevision>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = StatefulSets {
+        sets: caches.of(),
+        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        claims: caches.of(),
+        revisions: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<StatefulSet>(), StatefulSets::of_set)
+        .watch(&caches.of::<Pod>(), StatefulSets::of_pod)
+        .watch(
+            &caches.of::<PersistentVolumeClaim>(),
+            StatefulSets::of_claim,
+        )
+        .watch(
+            &caches.of::<ControllerRevision>(),
+            StatefulSets::of_revision,
+        );
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

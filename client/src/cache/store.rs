@@ -68,6 +68,21 @@ impl<T: Cached> Store<T> {
         }
     }
 
+    pub(super) fn add_index(&mut self, name: &'static str, keys: IndexFn<T>) {
+        if self.indexes.iter().any(|index| index.name == name) {
+            return;
+        }
+        let mut index = Index {
+            name,
+            keys,
+            filed: HashMap::new(),
+        };
+        for object in self.iter() {
+            index.file(object);
+        }
+        self.indexes.push(index);
+    }
+
     pub(super) fn get(&self, namespace: &str, name: &str) -> Option<&Arc<T>> {
         self.objects.get(namespace)?.get(name)
     }

@@ -146,3 +146,29 @@ async fn metadata_caches_read_any_kind() {
     assert_eq!(cache.get("a", "t").expect("held").kind, "Thing");
     shutdown.trigger();
 }
+
+#[tokio::test(start_paused = true)]
+async fn caches_are_shared_by_type_and_selector_and_all_must_sync() {
+    let (client, _stop) = start(Script::new(Vec::new())).await;
+    let shutdown = Shutdown::new();
+    let caches = Caches::new(&client, &shutdown);
+    let (all, named) = (caches.of::<Pod>(), caches.named::<Pod>("one"));
+    assert!(Arc::ptr_eq(&all.shared, &caches.of::<Pod>().shared));
+    assert!(!Arc::ptr_eq(&all.shared, &named.shared));
+    all.advance(true);
+    assert_eq!(caches.check_synced().unwrap_err(), "not synced yet: pods");
+    named.advance(true);
+    assert_eq!(caches.check_synced(), Ok(()));
+    shutdown.trigger();
+}
+
+#[tokio::test]
+async fn an_added_index_covers_earlier_and_later_objects() {
+    let pod = |name: &str| -> Pod {
+        serde_json::from_value(json!({"metadata": {"name": name}})).unwrap()
+    };
+    let cache = Cache::fixed([pod("earlier")], CacheOptions::all());
+    let cache = cache.with_index("all", |_| vec!["key".to_owned()]);
+    cache.put_for_test(pod("later")).await;
+    assert_eq!(cache.by_index("all", "key").len(), 2);
+}

@@ -200,3 +200,36 @@ async fn deleting_what_is_gone_is_done() {
     let plan = Plan::of([Action::delete(&config_map("none", ""))]);
     assert!(Executor::new(client).run(plan).await.is_empty());
 }
+
+/// An async reconciler that returns prepared results, last one first.
+struct Scripted(Arc<parking_lot::Mutex<Vec<Result<Step, Error>>>>);
+
+impl Reconciler for Scripted {
+    type Key = ();
+
+    fn name(&self) -> &'static str {
+        "scripted"
+    }
+
+    async fn step(&self, (): (), _run: &Run<'_, ()>) -> Result<Step, Error> {
+        self.0.lock().pop().unwrap_or(Ok(Step::Done))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_async_step_is_retried_until_it_is_done() {
+    let (client, _stop) = start(Script::new(Vec::new())).await;
+    let error = Error::Decode {
+        what: "object".to_owned(),
+        reason: "truncated".to_owned(),
+    };
+    let results = vec![Ok(Step::Done), Ok(Step::Done), Ok(Step::Retry), Err(error)];
+    let results = Arc::new(parking_lot::Mutex::new(results));
+    let runner = Runner::new(Scripted(Arc::clone(&results)), &client);
+    runner.queue().add(());
+    let shutdown = Shutdown::new();
+    spawn("runner", TaskKind::Background, runner.run(shutdown.clone()));
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(results.lock().len(), 1, "no step follows the first Done");
+    shutdown.trigger();
+}

@@ -13,7 +13,7 @@ use corten_api::account_token::{
     self, ACCOUNT_UID, INVALID_SINCE, LAST_USED, SECRET_TYPE, TRACKED_SINCE,
 };
 use corten_api::references::{Referent, references_of};
-use corten_client::cache::Cache;
+use corten_client::cache::{Cache, Caches};
 use corten_client::client::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::{Timestamp, ToSpan as _, civil::Date};
@@ -21,6 +21,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use serde_json::json;
 
 use super::{account_of, annotation};
+use crate::app::Starter;
 
 /// Time between two looks.
 const PERIOD: Duration = Duration::from_secs(24 * 3600);
@@ -40,6 +41,27 @@ pub struct Cleaner {
     pub tracking: Cache<ConfigMap>,
     /// For how long a token must not have been used, in days.
     pub unused_days: u32,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let secrets = super::token_secrets(caches);
+    let tracking = caches.named::<ConfigMap>(account_token::TRACKING);
+    let controller = Cleaner {
+        secrets: secrets.clone(),
+        accounts: caches.of(),
+        pods: caches.of(),
+        tracking: tracking.clone(),
+        unused_days: UNUSED_DAYS,
+    };
+    let runner = starter
+        .runner(controller)
+        .workers(1)
+        .wait_for(&secrets)
+        .wait_for(&caches.of::<ServiceAccount>())
+        .wait_for(&caches.of::<Pod>())
+        .wait_for(&tracking);
+    runner.queue().add(()); // Every plan schedules the next one.
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use corten_base::pki::SigningRequest;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::queue::RetryPolicy;
+use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{Client, Error, ObjectName, Result, Target};
 use jiff::Timestamp;
 use k8s_openapi::api::authorization::v1::{
@@ -20,8 +21,8 @@ use k8s_openapi::api::certificates::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{certificate, conditions};
+use crate::app::Starter;
 use crate::signing;
-use crate::worker::{Step, Work};
 
 /// The right may be given later. Upstream's numbers.
 pub const RETRY: RetryPolicy = RetryPolicy {
@@ -37,6 +38,24 @@ pub struct Approver {
     pub client: Client,
     /// All requests.
     pub requests: Cache<CertificateSigningRequest>,
+}
+
+/// Signing requests that are reviewed concurrently.
+const WORKERS: usize = 2;
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = Approver {
+        client: starter.client.clone(),
+        requests: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .workers(WORKERS)
+        .retry(RETRY)
+        .watch(&caches.of::<CertificateSigningRequest>(), |_, change| {
+            of_request(change)
+        });
+    starter.spawn(runner);
 }
 
 /// Keys to wake for a changed request.
@@ -78,14 +97,14 @@ fn rights(spec: &CertificateSigningRequestSpec) -> Vec<(&'static str, &'static s
     }
 }
 
-impl Work for Approver {
+impl Reconciler for Approver {
     type Key = ObjectName;
 
     fn name(&self) -> &'static str {
         "certificatesigningrequest-approving-controller"
     }
 
-    async fn step(&self, key: ObjectName) -> Result<Step> {
+    async fn step(&self, key: ObjectName, _run: &Run<'_, ObjectName>) -> Result<Step> {
         let Some(request) = self.requests.get_named(&key).filter(|it| is_open(it)) else {
             return Ok(Step::Done);
         };
@@ -97,7 +116,7 @@ impl Work for Approver {
         }
         match rights.is_empty() {
             true => Ok(Step::Done),
-            false => Ok(Step::Again),
+            false => Ok(Step::Retry),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -15,6 +15,7 @@ use x509_parser::parse_x509_certificate;
 use x509_parser::pem::parse_x509_pem;
 
 use super::{certificate, conditions};
+use crate::app::Starter;
 
 /// How long a request stays that has its answer. Upstream's number.
 const ANSWERED: SignedDuration = SignedDuration::from_hours(1);
@@ -25,6 +26,17 @@ const WAITING: SignedDuration = SignedDuration::from_hours(24);
 pub struct Cleaner {
     /// All requests.
     pub requests: Cache<CertificateSigningRequest>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = Cleaner {
+        requests: caches.of(),
+    };
+    let runner = starter.runner(controller).watch(
+        &caches.of::<CertificateSigningRequest>(),
+        Cleaner::of_request,
+    );
+    starter.spawn(runner);
 }
 
 impl Cleaner {

@@ -4,7 +4,6 @@ use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pods;
 
 /// A quarter past: the last full hour is due.
 const NOW: &str = "2026-01-01T10:15:00Z";

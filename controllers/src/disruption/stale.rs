@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
+use crate::app::Starter;
 use crate::pods::{self, DISRUPTION_TARGET};
 
 /// How long after the condition a deletion may still come. Upstream's number.
@@ -24,6 +25,14 @@ const BY_NODE_AGENT: &str = "TerminationByKubelet";
 pub struct StaleDisruptions {
     /// All pods.
     pub pods: Cache<Pod>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = StaleDisruptions { pods: caches.of() };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Pod>(), StaleDisruptions::of_pod);
+    starter.spawn(runner);
 }
 
 /// When the condition of a pod is stale, if it can become so.

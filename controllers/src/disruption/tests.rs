@@ -4,7 +4,6 @@ use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pods;
 
 const NOW: &str = "2026-01-01T01:00:00Z";
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::controller_reference;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::endpoint::{Group, family_of};
 use super::{MANAGED_BY_LABEL, SERVICE_LABEL, free_name, managed_by, place};
+use crate::app::Starter;
 use crate::services;
 
 /// Us, under upstream's name.
@@ -42,6 +43,20 @@ pub struct Mirrors {
     pub endpoints: Cache<Endpoints>,
     /// All slices, indexed by [`BY_MIRRORED`].
     pub slices: Cache<EndpointSlice>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = Mirrors {
+        services: caches.of(),
+        endpoints: caches.of(),
+        slices: caches.of().with_index(BY_MIRRORED, mirrored),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Service>(), Mirrors::of_service)
+        .watch(&caches.of::<Endpoints>(), Mirrors::of_endpoints)
+        .watch(&caches.of::<EndpointSlice>(), Mirrors::of_slice);
+    starter.spawn(runner);
 }
 
 /// The keys of [`BY_MIRRORED`].

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::kinds::{self, ResourceDescriptor};
-use corten_client::cache::{Change, MetaCache};
+use corten_client::cache::{Caches, Change, MetaCache};
 use corten_client::{ObjectName, PartialObject, Revision, Target};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -46,13 +46,21 @@ pub fn owners_of(object: &PartialObject) -> Vec<String> {
         .collect()
 }
 
-/// Drops what the collector never reads.
-pub fn strip(object: &mut PartialObject) {
-    object.metadata.labels = None;
-    object.metadata.annotations = None;
-}
-
 impl Graph {
+    /// The graph over the shared metadata caches of all collected kinds.
+    pub fn new(caches: &Caches) -> Self {
+        let kinds = Self::collected().map(|kind| {
+            let target = Target::resource(kind.group, kind.version, kind.resource);
+            (
+                kind,
+                caches.metadata(&target).with_index(BY_OWNER, owners_of),
+            )
+        });
+        Self {
+            kinds: Arc::new(kinds.collect()),
+        }
+    }
+
     /// The kinds that are collected: all that are stored and can be deleted, but Events, which nobody owns and which go
     /// by themselves.
     pub fn collected() -> impl Iterator<Item = &'static ResourceDescriptor> {

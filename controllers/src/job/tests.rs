@@ -11,7 +11,6 @@ use corten_client::client::Patch;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pods;
 
 const NOW: &str = "2026-01-01T01:00:00Z";
 

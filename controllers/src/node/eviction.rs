@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 
 use super::{BY_NODE, node_of, taints};
+use crate::app::Starter;
 use crate::pods;
 pub use seen::Seen;
 
@@ -30,6 +31,19 @@ pub struct TaintEviction {
     pub pods: Cache<Pod>,
     /// Since when taints and pods are known.
     pub seen: Seen,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = TaintEviction {
+        nodes: caches.of(),
+        pods: caches.of().with_index(BY_NODE, node_of),
+        seen: Seen::default(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Node>(), TaintEviction::of_node)
+        .watch(&caches.of::<Pod>(), TaintEviction::of_pod);
+    starter.spawn(runner);
 }
 
 /// What one plan depends on.

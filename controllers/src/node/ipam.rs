@@ -9,13 +9,15 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use corten_api::kinds::addresses::meant_ipv4_range;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Controller, Plan};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
+
+use crate::app::Starter;
 
 /// The controller over its cache.
 pub struct NodeIpam {
@@ -25,6 +27,19 @@ pub struct NodeIpam {
     pub cluster: Ipv4Net,
     /// Length of a node's prefix.
     pub node_prefix: u8,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = NodeIpam {
+        nodes: caches.of(),
+        cluster: starter.config.cluster_cidr,
+        node_prefix: starter.config.node_prefix,
+    };
+    let runner = starter
+        .runner(controller)
+        .workers(1)
+        .watch(&caches.of::<Node>(), NodeIpam::of_node);
+    starter.spawn(runner);
 }
 
 impl NodeIpam {

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use corten_api::rules;
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
+use corten_client::client::ListOptions;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
@@ -26,7 +27,8 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::{BY_NODE, truth};
+use super::{BY_NODE, node_of, truth};
+use crate::app::Starter;
 pub use heartbeats::Heartbeats;
 
 /// Where nodes renew their leases.
@@ -46,6 +48,24 @@ pub struct NodeLifecycle {
     pub grace: Duration,
     /// Uids of the nodes that this process has told of, by name.
     pub known: Mutex<HashMap<String, String>>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let leases = caches.selected::<Lease>(ListOptions::namespace(LEASE_NAMESPACE));
+    // Pods are read but not watched: they are marked when their node is reconciled.
+    let controller = NodeLifecycle {
+        nodes: caches.of(),
+        leases: leases.clone(),
+        pods: caches.of().with_index(BY_NODE, node_of),
+        heartbeats: Heartbeats::default(),
+        grace: starter.config.grace,
+        known: Mutex::default(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Node>(), NodeLifecycle::of_node)
+        .watch(&leases, NodeLifecycle::of_lease);
+    starter.spawn(runner);
 }
 
 /// What there is to tell of a node that came or went.

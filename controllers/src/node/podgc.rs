@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::client::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{node_of, taints, truth};
+use crate::app::Starter;
 use crate::pods;
 
 /// Time between two looks.
@@ -38,6 +39,17 @@ pub struct PodGarbage {
     pub missing: Mutex<HashMap<String, Instant>>,
     /// Finished pods that may stay.
     pub terminated_max: usize,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = PodGarbage::new(caches.of(), caches.of());
+    let runner = starter
+        .runner(controller)
+        .workers(1)
+        .watch(&caches.of::<Node>(), PodGarbage::of_node)
+        .wait_for(&caches.of::<Pod>());
+    runner.queue().add(()); // Every plan schedules the next one.
+    starter.spawn(runner);
 }
 
 /// A pod and why it goes, unless it only counts as finished.

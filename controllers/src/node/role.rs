@@ -6,11 +6,13 @@
 use std::sync::Arc;
 
 use corten_client::ObjectName;
-use corten_client::cache::{Cache, Change};
+use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node};
 use serde_json::json;
+
+use crate::app::Starter;
 
 /// Hosts of the control plane have it, without a value.
 pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -21,6 +23,18 @@ pub struct NodeRoles {
     pub nodes: Cache<Node>,
     /// Endpoints, at least `default/kubernetes`.
     pub endpoints: Cache<Endpoints>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = NodeRoles {
+        nodes: caches.of(),
+        endpoints: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Node>(), NodeRoles::of_node)
+        .watch(&caches.of::<Endpoints>(), NodeRoles::of_endpoints);
+    starter.spawn(runner);
 }
 
 /// The API servers.

@@ -1,8 +1,6 @@
 //! Plans of a ReplicaSet: how many, which ones, adoption and release, status.
 
 use corten_client::cache::CacheOptions;
-use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::ReplicationController;
 use serde_json::{Value, json};
 
 use super::*;

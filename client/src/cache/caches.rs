@@ -1,0 +1,96 @@
+//! The shared caches of a process, looked up by type, like client-go's informer factory. A cache starts on first use.
+//! Invariant: there is one watch per type, resource and selector, however many controllers read it.
+
+use std::any::{Any, TypeId};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use corten_base::shutdown::Shutdown;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{Cache, CacheOptions, MetaCache, Progress};
+use crate::client::{Client, ListOptions};
+use crate::object::{Cached, Object, PartialObject, Target};
+
+/// A cheap handle; clones share the caches.
+#[derive(Clone)]
+pub struct Caches {
+    client: Client,
+    shutdown: Shutdown,
+    started: Arc<Mutex<HashMap<CacheKey, Entry>>>,
+}
+
+type CacheKey = (TypeId, Target, ListOptions);
+
+struct Entry {
+    /// A `Cache<T>` of the type in the key.
+    cache: Box<dyn Any + Send>,
+    progress: watch::Receiver<Progress>,
+}
+
+impl Caches {
+    /// An empty set whose caches will watch through `client` until `shutdown`.
+    pub fn new(client: &Client, shutdown: &Shutdown) -> Self {
+        Self {
+            client: client.clone(),
+            shutdown: shutdown.clone(),
+            started: Arc::default(),
+        }
+    }
+
+    /// All objects of a kind.
+    pub fn of<K: Object>(&self) -> Cache<K> {
+        self.selected(ListOptions::default())
+    }
+
+    /// The objects of a kind that match `select`.
+    pub fn selected<K: Object>(&self, select: ListOptions) -> Cache<K> {
+        self.get_or_start(Target::of::<K>(), CacheOptions::all().select(select))
+    }
+
+    /// The objects of a kind that have this name, in any namespace.
+    pub fn named<K: Object>(&self, name: &str) -> Cache<K> {
+        self.selected(ListOptions::default().fields(&format!("metadata.name={name}")))
+    }
+
+    /// The metadata of all objects of any resource. Labels and annotations are dropped to save memory.
+    pub fn metadata(&self, target: &Target) -> MetaCache {
+        let options = CacheOptions::all().strip(|object: &mut PartialObject| {
+            object.metadata.labels = None;
+            object.metadata.annotations = None;
+        });
+        self.get_or_start(target.collection(), options)
+    }
+
+    /// A readiness check over all started caches. The error names the resources that are not synced.
+    pub fn check_synced(&self) -> Result<(), String> {
+        let started = self.started.lock();
+        let pending: BTreeSet<&str> = started
+            .iter()
+            .filter(|(_, entry)| !entry.progress.borrow().synced)
+            .map(|((_, target, _), _)| target.resource.as_str())
+            .collect();
+        if pending.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "not synced yet: {}",
+            Vec::from_iter(pending).join(", ")
+        ))
+    }
+
+    fn get_or_start<T: Cached>(&self, target: Target, options: CacheOptions<T>) -> Cache<T> {
+        let key = (TypeId::of::<T>(), target.clone(), options.select.clone());
+        let mut started = self.started.lock();
+        let entry = started.entry(key).or_insert_with(|| {
+            let cache = Cache::start_target(&self.client, target, options, &self.shutdown);
+            Entry {
+                progress: cache.shared.progress.subscribe(),
+                cache: Box::new(cache),
+            }
+        });
+        let cache = entry.cache.downcast_ref::<Cache<T>>();
+        cache.expect("the key includes the type").clone()
+    }
+}

@@ -1,0 +1,110 @@
+//! The two ways to write a controller: [`Controller`], a pure plan over caches, and [`Reconciler`], an async step.
+//! Every `Controller` is a `Reconciler`, so the runner has one worker loop for both.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::own_writes::OwnWrites;
+use super::{Executor, Failed, Plan};
+use crate::error::Result;
+use crate::leader::Leadership;
+use crate::queue::Key;
+
+/// A controller that decides from caches alone. Prefer it to [`Reconciler`]: its tests need no API server.
+pub trait Controller: Send + Sync + 'static {
+    /// The work queue's key, usually an [`ObjectName`](crate::ObjectName).
+    type Key: Key;
+    /// The inputs of `plan`.
+    type View: Send + Sync;
+
+    /// The name in logs, metrics and events. It is also the field manager of the controller's writes.
+    fn name(&self) -> &'static str;
+
+    /// Reads the inputs for `key` from the caches.
+    fn view(&self, key: &Self::Key) -> Self::View;
+
+    /// Returns the writes that move the cluster toward the desired state. Must not do IO.
+    fn plan(&self, view: &Self::View, now: Timestamp) -> Plan;
+
+    /// Returns the conditions and events to record when actions of the plan failed. The key is retried in any case.
+    fn after_failure(&self, _view: &Self::View, _failed: &[Failed], _now: Timestamp) -> Plan {
+        Plan::default()
+    }
+}
+
+/// A controller whose decisions depend on API responses, such as a live LIST or a SubjectAccessReview.
+pub trait Reconciler: Send + Sync + 'static {
+    /// The work queue's key.
+    type Key: Key;
+
+    /// The name in logs, metrics and events.
+    fn name(&self) -> &'static str;
+
+    /// Reconciles `key` once. An error is logged and retried with back-off. Only writes made through `run` are awaited
+    /// in the caches before the key's next step, so direct client calls must be safe to repeat.
+    fn step(
+        &self,
+        key: Self::Key,
+        run: &Run<'_, Self::Key>,
+    ) -> impl Future<Output = Result<Step>> + Send;
+}
+
+/// The result of one step. Whatever it is, a watched change enqueues the key again at once.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Nothing is left to do. Resets the key's back-off.
+    Done,
+    /// Like `Done`, but reconcile again after this delay.
+    RequeueAfter(Duration),
+    /// Waiting for something that no watch reports: poll with back-off. Not counted as an error.
+    Retry,
+    /// A plan failed in part or in whole: retry with back-off.
+    Failed {
+        /// The failed actions; the first is logged.
+        actions: Vec<Failed>,
+        /// The plan's own timer, which back-off does not delay.
+        requeue_after: Option<Duration>,
+    },
+}
+
+/// Executes plans on behalf of the key that is being reconciled.
+pub struct Run<'a, K> {
+    pub(super) key: &'a K,
+    pub(super) executor: &'a Executor,
+    pub(super) leadership: &'a Leadership,
+    pub(super) own_writes: &'a OwnWrites<K>,
+}
+
+impl<K: Key> Run<'_, K> {
+    /// Executes the plan's actions for as long as this process leads, and returns those that failed.
+    pub async fn execute(&self, plan: Plan) -> Vec<Failed> {
+        let outcome = self.executor.execute(plan, self.leadership).await;
+        self.own_writes.add(self.key, outcome.written);
+        outcome.failed
+    }
+}
+
+impl<C: Controller> Reconciler for C {
+    type Key = <C as Controller>::Key;
+
+    fn name(&self) -> &'static str {
+        Controller::name(self)
+    }
+
+    async fn step(&self, key: Self::Key, run: &Run<'_, Self::Key>) -> Result<Step> {
+        let view = self.view(&key);
+        let plan = self.plan(&view, Timestamp::now());
+        let requeue_after = plan.requeue_after;
+        let failed = run.execute(plan).await;
+        if failed.is_empty() {
+            return Ok(requeue_after.map_or(Step::Done, Step::RequeueAfter));
+        }
+        run.execute(self.after_failure(&view, &failed, Timestamp::now()))
+            .await;
+        Ok(Step::Failed {
+            actions: failed,
+            requeue_after,
+        })
+    }
+}

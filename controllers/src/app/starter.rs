@@ -1,0 +1,64 @@
+//! What a controller's `start` function receives besides the caches: configuration, credentials and a prepared runner.
+
+use std::sync::Arc;
+
+use corten_base::admin::Loops;
+use corten_base::jwt::Keys;
+use corten_base::pki::Authority;
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_client::Client;
+use corten_client::events::Recorder;
+use corten_client::leader::Leadership;
+use corten_client::runner::{Metrics, Reconciler, Runner};
+use tokio::task::JoinHandle;
+
+use crate::config::Checked;
+use crate::rootca::RootCertificates;
+
+/// Connects controllers to the process's leader election, metrics, events and shutdown.
+pub(crate) struct Starter {
+    pub(crate) client: Client,
+    pub(crate) config: Checked,
+    pub(crate) credentials: Credentials,
+    pub(crate) shutdown: Shutdown,
+    pub(super) leadership: Leadership,
+    pub(super) metrics: Metrics,
+    pub(super) loops: Loops,
+    /// The host name that events report.
+    pub(super) host: String,
+    /// One task per controller; they exit after shutdown.
+    pub(super) running: Vec<JoinHandle<()>>,
+}
+
+/// Certificates and keys from the configured files. A controller that needs a missing one does not start.
+pub(crate) struct Credentials {
+    pub(crate) root_ca: Option<RootCertificates>,
+    pub(crate) signing_ca: Option<Arc<Authority>>,
+    pub(crate) token_keys: Option<Arc<Keys>>,
+}
+
+impl Starter {
+    /// A runner for `controller`. Add its watches, then pass it to [`Starter::spawn`].
+    #[must_use]
+    pub(crate) fn runner<C: Reconciler>(&self, controller: C) -> Runner<C> {
+        let recorder = self.recorder(controller.name());
+        Runner::new(controller, &self.client)
+            .leader(self.leadership.clone())
+            .metrics(&self.metrics)
+            .loops(&self.loops)
+            .recorder(recorder)
+    }
+
+    /// Runs `runner` until shutdown.
+    pub(crate) fn spawn<C: Reconciler>(&mut self, runner: Runner<C>) {
+        let run = runner.run(self.shutdown.clone());
+        self.running
+            .push(spawn("controller", TaskKind::Critical, run));
+    }
+
+    /// A recorder whose events have `name` as their source. Plans do not need one: they use `Action::event`.
+    pub(crate) fn recorder(&self, name: &str) -> Recorder {
+        Recorder::start(&self.client, name, &self.host, &self.shutdown)
+    }
+}
