@@ -1,105 +1,113 @@
-//! The gRPC health check (`grpc.health.v1.Health/Check`), spoken directly over HTTP/2: one request of one field and one
-//! answer of one field do not need generated code.
+//! gRPC probes: one `grpc.health.v1.Health/Check` call on a new plaintext connection. The caller applies the timeout.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use corten_base::tasks::{self, TaskKind};
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::TcpStream;
+use std::error::Error;
 
-/// `SERVING` of the protocol.
-const SERVING: u64 = 1;
+use corten_proto::grpc::health::HealthCheckRequest;
+use corten_proto::grpc::health::health_check_response::ServingStatus;
+use corten_proto::grpc::health::health_client::HealthClient;
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
 
-/// Ok when the service says that it serves.
+const UNIMPLEMENTED: &str =
+    "error: this server does not implement the grpc health protocol (grpc.health.v1.Health)";
+
+/// Succeeds if `service` reports `SERVING`. The error is the message for the pod's event.
 pub(super) async fn health(host: &str, port: u16, service: &str) -> Result<(), String> {
-    let fail = |error: &dyn std::fmt::Display| {
-        format!("error: failed to connect service \"{host}:{port}\": {error}")
+    let channel = connect(host, port).await.map_err(|error| {
+        let cause = root_cause(&error);
+        format!("error: failed to connect service \"{host}:{port}\": {cause}")
+    })?;
+    let request = HealthCheckRequest {
+        service: service.to_owned(),
     };
-    let tcp = TcpStream::connect((host, port))
-        .await
-        .map_err(|error| fail(&error))?;
-    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(tcp))
-        .await
-        .map_err(|error| fail(&error))?;
-    let driver = tasks::spawn("probe-grpc", TaskKind::Connection, async move {
-        let _ = connection.await;
-    });
-    let authority = if host.contains(':') {
-        format!("[{host}]:{port}")
+    let response = HealthClient::new(channel).check(request).await;
+    match response.map(|response| response.into_inner().status) {
+        Ok(status) if status == i32::from(ServingStatus::Serving) => Ok(()),
+        Ok(status) => Err(format!(
+            "service unhealthy (responded with status {status})"
+        )),
+        Err(error) if error.code() == Code::Unimplemented => Err(UNIMPLEMENTED.to_owned()),
+        Err(error) => {
+            let (code, message) = (i32::from(error.code()), error.message());
+            Err(format!("rpc error: code = {code} desc = {message}"))
+        }
+    }
+}
+
+async fn connect(host: &str, port: u16) -> Result<Channel, tonic::transport::Error> {
+    let uri = if host.contains(':') {
+        format!("http://[{host}]:{port}")
     } else {
-        format!("{host}:{port}")
+        format!("http://{host}:{port}")
     };
-    let request = http::Request::post(format!("http://{authority}/grpc.health.v1.Health/Check"))
-        .header("content-type", "application/grpc")
-        .header("te", "trailers")
-        .header("user-agent", "kube-probe/1.35")
-        .body(Full::new(encode(service)))
-        .map_err(|error| fail(&error))?;
-    let answer = async {
-        let response = sender.send_request(request).await?;
-        let headers = response.headers().clone();
-        let body = response.into_body().collect().await?;
-        let trailers = body.trailers().cloned().unwrap_or(headers);
-        Ok::<_, hyper::Error>((trailers, body.to_bytes()))
-    }
-    .await;
-    driver.abort();
-    let (trailers, body) = answer.map_err(|error| fail(&error))?;
-    let status = trailers
-        .get("grpc-status")
-        .and_then(|v| v.to_str().ok())
-        .unwrap_or("0");
-    match status {
-        "0" if decode(&body) == Some(SERVING) => Ok(()),
-        "0" => Err(format!("service unhealthy (responded with status {})", decode(&body).unwrap_or(0))),
-        "12" => Err("error: this server does not implement the grpc health protocol (grpc.health.v1.Health)".to_owned()),
-        code => {
-            let text = trailers.get("grpc-message").and_then(|v| v.to_str().ok()).unwrap_or("");
-            Err(format!("rpc error: code = {code} desc = {text}"))
-        }
-    }
+    let endpoint = Endpoint::from_shared(uri)?.user_agent("kube-probe/1.35")?;
+    endpoint.connect().await
 }
 
-/// One uncompressed message: field 1, a string.
-fn encode(service: &str) -> Bytes {
-    let mut message = BytesMut::new();
-    if !service.is_empty() {
-        message.put_u8(0x0a);
-        let mut length = service.len();
-        while length >= 0x80 {
-            message.put_u8(u8::try_from(length & 0x7f).unwrap_or(0) | 0x80);
-            length >>= 7;
-        }
-        message.put_u8(u8::try_from(length).unwrap_or(0));
-        message.put_slice(service.as_bytes());
+/// tonic's own message is only "transport error"; the operating system's error is at the end of the chain.
+fn root_cause(mut error: &dyn Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
     }
-    let mut frame = BytesMut::with_capacity(message.len() + 5);
-    frame.put_u8(0);
-    frame.put_u32(u32::try_from(message.len()).unwrap_or(0));
-    frame.put(message);
-    frame.freeze()
-}
-
-/// Field 1 of the answer, an enum below 128; absent means UNKNOWN.
-fn decode(frame: &[u8]) -> Option<u64> {
-    let message = frame.get(5..)?;
-    match message {
-        [] => Some(0),
-        [0x08, value, ..] => Some(u64::from(*value)),
-        _ => None,
-    }
+    error.to_string()
 }
 
 #[cfg(test)]
 mod tests {
+    use corten_base::tasks::{TaskKind, spawn};
+    use corten_proto::grpc::health::HealthCheckResponse;
+    use corten_proto::grpc::health::health_server::{Health, HealthServer};
+    use tokio::net::TcpListener;
+    use tokio_stream::wrappers::TcpListenerStream;
+    use tonic::transport::Server;
+    use tonic::{Request, Response, Status};
+
     use super::*;
 
-    #[test]
-    fn wire() {
-        assert_eq!(&encode("ab")[..], &[0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
-        assert_eq!(&encode("")[..], &[0, 0, 0, 0, 0]);
-        assert_eq!(decode(&[0, 0, 0, 0, 2, 8, 1]), Some(SERVING));
-        assert_eq!(decode(&[0, 0, 0, 0, 0]), Some(0));
+    /// Chooses its response by the requested service name.
+    struct Workload;
+
+    #[tonic::async_trait]
+    impl Health for Workload {
+        type WatchStream = tokio_stream::Empty<Result<HealthCheckResponse, Status>>;
+
+        async fn check(
+            &self,
+            request: Request<HealthCheckRequest>,
+        ) -> Result<Response<HealthCheckResponse>, Status> {
+            let status = match request.get_ref().service.as_str() {
+                "" => ServingStatus::Serving.into(),
+                "down" => ServingStatus::NotServing.into(),
+                "old" => return Err(Status::unimplemented("")),
+                _ => return Err(Status::not_found("no such service")),
+            };
+            Ok(Response::new(HealthCheckResponse { status }))
+        }
+
+        async fn watch(
+            &self,
+            _: Request<HealthCheckRequest>,
+        ) -> Result<Response<Self::WatchStream>, Status> {
+            Ok(Response::new(tokio_stream::empty()))
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_serving_service_passes_the_probe() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let server = Server::builder()
+            .add_service(HealthServer::new(Workload))
+            .serve_with_incoming(TcpListenerStream::new(listener));
+        spawn("workload", TaskKind::Background, server);
+        assert_eq!(health("127.0.0.1", port, "").await, Ok(()));
+        for (service, message) in [
+            ("down", "service unhealthy (responded with status 2)"),
+            ("old", UNIMPLEMENTED),
+            ("other", "rpc error: code = 5 desc = no such service"),
+        ] {
+            let error = health("127.0.0.1", port, service).await.unwrap_err();
+            assert_eq!(error, message);
+        }
     }
 }
