@@ -124,14 +124,14 @@ impl Recorder {
         }
         let mut hasher = DefaultHasher::new();
         (&regarding.namespace, &regarding.name, &regarding.uid).hash(&mut hasher);
-        let lane = usize::try_from(hasher.finish() % self.writers.len() as u64).unwrap_or(0);
+        let shard = usize::try_from(hasher.finish() % self.writers.len() as u64).unwrap_or(0);
         let occurrence = Occurrence {
             regarding,
             kind,
             reason: reason.to_owned(),
             message: message.into(),
         };
-        if self.writers[lane].try_send(occurrence).is_err() {
+        if self.writers[shard].try_send(occurrence).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::outage::Outage;
 
 /// How long giving the lease back may take at shutdown.
-const RELEASE_LIMIT: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Which lease, and how fast.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,11 +148,11 @@ impl LeaderElector {
                 Ok(true) if shutdown.is_triggered() => return None,
                 Ok(true) => return Some(begin),
                 Ok(false) => outage.over(),
-                Err(error) if !outage.is_news(&error) => {
-                    tracing::debug!(lease = %self.config.name, %error, "cannot take part in the election");
+                Err(error) if !outage.should_warn(&error) => {
+                    tracing::debug!(lease = %self.config.name, %error, "cannot acquire the leader lease");
                 }
                 Err(error) => {
-                    tracing::warn!(lease = %self.config.name, %error, "cannot take part in the election")
+                    tracing::warn!(lease = %self.config.name, %error, "cannot acquire the leader lease")
                 }
             }
             // A spread of a fifth keeps replicas from colliding for ever.
@@ -176,7 +176,7 @@ impl LeaderElector {
             result = &mut attempt => return Some(result),
             () = shutdown.wait() => {}
         }
-        tokio::time::timeout(RELEASE_LIMIT, attempt).await.ok()
+        tokio::time::timeout(RELEASE_TIMEOUT, attempt).await.ok()
     }
 
     /// Renews until that fails for too long (true) or shutdown (false).
@@ -193,7 +193,7 @@ impl LeaderElector {
                 Ok(Ok(true)) => renewed = begin,
                 Ok(Ok(false)) => return true,
                 Ok(Err(error)) if Instant::now() < deadline => {
-                    tracing::warn!(lease = %self.config.name, %error, "cannot renew, trying on");
+                    tracing::warn!(lease = %self.config.name, %error, "cannot renew the leader lease, will retry");
                 }
                 Ok(Err(_)) | Err(_) => return true,
             }
@@ -265,12 +265,14 @@ impl LeaderElector {
         let now = micros(Timestamp::now());
         spec.renew_time = Some(now.clone());
         spec.acquire_time = Some(now);
-        match tokio::time::timeout(RELEASE_LIMIT, self.client.update(&lease)).await {
-            Ok(Ok(_)) => tracing::info!(lease = %self.config.name, "gave the lease back"),
+        match tokio::time::timeout(RELEASE_TIMEOUT, self.client.update(&lease)).await {
+            Ok(Ok(_)) => tracing::info!(lease = %self.config.name, "released the leader lease"),
             Ok(Err(error)) => {
-                tracing::info!(lease = %self.config.name, %error, "could not give the lease back")
+                tracing::info!(lease = %self.config.name, %error, "cannot release the leader lease")
             }
-            Err(_) => tracing::info!(lease = %self.config.name, "no time to give the lease back"),
+            Err(_) => {
+                tracing::info!(lease = %self.config.name, "timed out releasing the leader lease")
+            }
         }
     }
 }

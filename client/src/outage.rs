@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::error::Error;
 
 /// Longer than a server needs to start, or another to take over.
-const QUIET_FOR: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Since when something fails.
 #[derive(Debug, Default)]
@@ -25,9 +25,9 @@ impl Outage {
     }
 
     /// It failed; whether a person should hear of it.
-    pub(crate) fn is_news(&mut self, error: &Error) -> bool {
+    pub(crate) fn should_warn(&mut self, error: &Error) -> bool {
         let since = *self.since.get_or_insert_with(Instant::now);
-        !error.is_retryable() || since.elapsed() >= QUIET_FOR
+        !error.is_retryable() || since.elapsed() >= WARN_AFTER
     }
 }
 
@@ -39,11 +39,11 @@ mod tests {
     async fn a_short_outage_is_no_news_and_a_long_one_is() {
         let away = Error::Unavailable(Box::default());
         let mut outage = Outage::default();
-        assert!(!outage.is_news(&away));
-        tokio::time::advance(QUIET_FOR).await;
-        assert!(outage.is_news(&away));
+        assert!(!outage.should_warn(&away));
+        tokio::time::advance(WARN_AFTER).await;
+        assert!(outage.should_warn(&away));
         outage.over();
-        assert!(!outage.is_news(&away));
-        assert!(outage.is_news(&Error::Forbidden(Box::default())));
+        assert!(!outage.should_warn(&away));
+        assert!(outage.should_warn(&Error::Forbidden(Box::default())));
     }
 }

@@ -49,9 +49,9 @@ impl RetryPolicy {
 struct State<K> {
     ready: VecDeque<(K, Instant)>,
     waiting_ready: HashSet<K>,
-    in_hand: HashSet<K>,
+    processing: HashSet<K>,
     /// Added while in hand.
-    again: HashSet<K>,
+    dirty: HashSet<K>,
     /// Delayed keys in order of time, and where to find each.
     delayed: BTreeSet<(Instant, K)>,
     due: HashMap<K, Instant>,
@@ -86,7 +86,7 @@ impl<K: Key> Default for WorkQueue<K> {
 
 /// A key taken from a queue; handing it back (or dropping it) lets it be taken again.
 #[derive(Debug)]
-pub struct Taken<K: Key> {
+pub struct ActiveKey<K: Key> {
     queue: WorkQueue<K>,
     key: K,
     queued: Duration,
@@ -98,7 +98,7 @@ impl<K: Key> Debug for WorkQueue<K> {
     }
 }
 
-impl<K: Key> Taken<K> {
+impl<K: Key> ActiveKey<K> {
     /// The key.
     pub fn key(&self) -> &K {
         &self.key
@@ -120,15 +120,15 @@ impl<K: Key> Taken<K> {
     }
 
     /// Done, and comes again after this time. Forgets the key's failures.
-    pub fn again_after(self, delay: Duration) {
+    pub fn requeue_after(self, delay: Duration) {
         self.queue.forget(&self.key);
         self.queue.add_after(self.key.clone(), delay);
     }
 }
 
-impl<K: Key> Drop for Taken<K> {
+impl<K: Key> Drop for ActiveKey<K> {
     fn drop(&mut self) {
-        self.queue.hand_back(&self.key);
+        self.queue.release(&self.key);
     }
 }
 
@@ -138,8 +138,8 @@ impl<K: Key> WorkQueue<K> {
         let state = State {
             ready: VecDeque::new(),
             waiting_ready: HashSet::new(),
-            in_hand: HashSet::new(),
-            again: HashSet::new(),
+            processing: HashSet::new(),
+            dirty: HashSet::new(),
             delayed: BTreeSet::new(),
             due: HashMap::new(),
             failures: BTreeMap::new(),
@@ -236,8 +236,8 @@ impl<K: Key> WorkQueue<K> {
     }
 
     /// Keys that are in hand now.
-    pub fn in_hand(&self) -> usize {
-        self.inner.state.lock().in_hand.len()
+    pub fn processing(&self) -> usize {
+        self.inner.state.lock().processing.len()
     }
 
     /// Ends the queue: [`WorkQueue::take`] returns `None` from now on.
@@ -248,7 +248,7 @@ impl<K: Key> WorkQueue<K> {
     }
 
     /// Takes the next ready key; `None` once the queue is closed. Cancel-safe.
-    pub async fn take(&self) -> Option<Taken<K>> {
+    pub async fn take(&self) -> Option<ActiveKey<K>> {
         loop {
             let changed = self.inner.changed.notified();
             let next_due = {
@@ -265,7 +265,7 @@ impl<K: Key> WorkQueue<K> {
                         self.inner.changed.notify_one();
                     }
                     let queued = now.saturating_duration_since(since);
-                    return Some(Taken {
+                    return Some(ActiveKey {
                         queue: self.clone(),
                         key,
                         queued,
@@ -282,10 +282,10 @@ impl<K: Key> WorkQueue<K> {
         }
     }
 
-    fn hand_back(&self, key: &K) {
+    fn release(&self, key: &K) {
         let mut state = self.inner.state.lock();
-        state.in_hand.remove(key);
-        if state.again.remove(key) {
+        state.processing.remove(key);
+        if state.dirty.remove(key) {
             state.make_ready(key.clone(), Instant::now());
         }
         drop(state);
@@ -298,8 +298,8 @@ impl<K: Key> State<K> {
         if let Some(due) = self.due.remove(&key) {
             self.delayed.remove(&(due, key.clone()));
         }
-        if self.in_hand.contains(&key) {
-            self.again.insert(key);
+        if self.processing.contains(&key) {
+            self.dirty.insert(key);
         } else if self.waiting_ready.insert(key.clone()) {
             self.ready.push_back((key, now));
         }
@@ -321,7 +321,7 @@ impl<K: Key> State<K> {
     fn pop(&mut self) -> Option<(K, Instant)> {
         let (key, since) = self.ready.pop_front()?;
         self.waiting_ready.remove(&key);
-        self.in_hand.insert(key.clone());
+        self.processing.insert(key.clone());
         Some((key, since))
     }
 }

@@ -39,11 +39,11 @@ use crate::error::Error;
 use crate::events::Recorder;
 use crate::leader::Leadership;
 use crate::object::{Cached, Revision};
-use crate::queue::{RetryPolicy, Taken, WorkQueue};
+use crate::queue::{ActiveKey, RetryPolicy, WorkQueue};
 
 /// How long a key waits for its own writes to show up before it is planned regardless. Reached only when a write is
 /// outside of what the cache selects, or the watch hangs.
-const OWN_WRITES_LIMIT: Duration = Duration::from_secs(10);
+const OWN_WRITES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Every key is looked at again this often: a net under lost wake-ups, not a mechanism.
 const RESYNC: Duration = Duration::from_secs(30 * 60);
 /// Workers of one controller unless it asks for another number.
@@ -53,14 +53,14 @@ const WORKERS: usize = 8;
 type Feed<C> =
     dyn Fn(Arc<C>, WorkQueue<<C as Reconciler>::Key>) -> BoxFuture<'static, ()> + Send + Sync;
 /// Wakes the keys of all objects of a cache.
-type WakeAll<C> = dyn Fn(&C, &WorkQueue<<C as Reconciler>::Key>) + Send + Sync;
+type EnqueueAll<C> = dyn Fn(&C, &WorkQueue<<C as Reconciler>::Key>) + Send + Sync;
 
 /// Something that wakes keys: one watched cache.
 struct Source<C: Reconciler> {
     synced: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
     revision: Box<dyn Fn() -> Revision + Send + Sync>,
     feed: Box<Feed<C>>,
-    wake_all: Box<WakeAll<C>>,
+    enqueue_all: Box<EnqueueAll<C>>,
 }
 
 /// Runs one controller.
@@ -127,7 +127,7 @@ impl<C: Reconciler> Runner<C> {
                     }
                 })
             }),
-            wake_all: Box::new(move |controller, queue| {
+            enqueue_all: Box::new(move |controller, queue| {
                 for object in for_all.list() {
                     for key in keys_of_all(controller, &Change::Added(object)) {
                         queue.add(key);
@@ -252,7 +252,7 @@ impl<C: Reconciler> Runner<C> {
         };
         LoopReport {
             queued: self.queue.len(),
-            running: self.queue.in_hand(),
+            running: self.queue.processing(),
             note: format!("{leads}, caches at {}", revision.unwrap_or_default()),
             ..self.log.report()
         }
@@ -272,7 +272,7 @@ impl<C: Reconciler> Runner<C> {
                 }
                 _ = resync.tick() => {
                     for source in &self.sources {
-                        (source.wake_all)(&self.controller, &self.queue);
+                        (source.enqueue_all)(&self.controller, &self.queue);
                     }
                 }
             }
@@ -299,14 +299,14 @@ impl<C: Reconciler> Runner<C> {
         }
     }
 
-    async fn reconcile(&self, taken: Taken<C::Key>) {
+    async fn reconcile(&self, taken: ActiveKey<C::Key>) {
         let key = taken.key().clone();
-        if !self.own_writes.settled(&key, OWN_WRITES_LIMIT).await {
+        if !self.own_writes.settled(&key, OWN_WRITES_TIMEOUT).await {
             self.metrics.stale();
             tracing::debug!(
                 controller = self.controller.name(),
                 ?key,
-                "own writes not seen in time"
+                "timed out waiting for own writes to reach the cache"
             );
         }
         let begin = tokio::time::Instant::now();
@@ -331,10 +331,10 @@ impl<C: Reconciler> Runner<C> {
     }
 
     /// Records the result of a step and schedules the key's next reconcile.
-    fn finish(&self, taken: Taken<C::Key>, step: Result<Step, Error>) {
+    fn finish(&self, taken: ActiveKey<C::Key>, step: Result<Step, Error>) {
         match step {
             Ok(Step::Done) => taken.succeeded(),
-            Ok(Step::RequeueAfter(delay)) => taken.again_after(delay),
+            Ok(Step::RequeueAfter(delay)) => taken.requeue_after(delay),
             Ok(Step::Retry) => {
                 taken.failed();
             }
@@ -362,7 +362,7 @@ impl<C: Reconciler> Runner<C> {
     /// Requeues a failed key with back-off, shortened by the plan's timer and extended by the server's Retry-After.
     fn back_off(
         &self,
-        taken: Taken<C::Key>,
+        taken: ActiveKey<C::Key>,
         requeue_after: Option<Duration>,
         retry_after: Option<Duration>,
     ) {
@@ -380,7 +380,7 @@ impl<C: Reconciler> Runner<C> {
         self.log
             .failed(Timestamp::now(), format!("{key:?}: {action}: {error}"));
         let (controller, retries) = (self.controller.name(), self.queue.failures(key));
-        if lost_race(error) {
+        if is_stale_cache_error(error) {
             tracing::debug!(controller, ?key, action, %error, retries, "cache was stale, will retry");
         } else {
             tracing::warn!(controller, ?key, action, %error, retries, "reconcile failed, will retry");
@@ -389,7 +389,7 @@ impl<C: Reconciler> Runner<C> {
 }
 
 /// Failures that a look at newer state cures.
-fn lost_race(error: &Error) -> bool {
+fn is_stale_cache_error(error: &Error) -> bool {
     matches!(
         error,
         Error::Conflict(_) | Error::AlreadyExists(_) | Error::NotFound(_)

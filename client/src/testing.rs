@@ -117,7 +117,7 @@ impl Script {
     }
 
     /// From now on an object is created at once, and the answer follows this much later.
-    pub(crate) fn answer_late(&self, slowness: Duration) {
+    pub(crate) fn delay_responses(&self, slowness: Duration) {
         self.state.lock().slowness = slowness;
     }
 

@@ -19,7 +19,7 @@ use corten_client::leader::{LeaderConfig, LeaderElector, Leadership};
 use corten_client::runner::Metrics;
 use tokio::task::JoinHandle;
 
-use crate::config::{Checked, Config};
+use crate::config::{Config, ValidatedConfig};
 use crate::rootca::RootCertificates;
 use starter::Credentials;
 pub(crate) use starter::Starter;
@@ -78,7 +78,7 @@ pub enum StartError {
         source: std::io::Error,
     },
     /// The authority that signs certificates could not be read.
-    #[error("cannot read the signing authority")]
+    #[error("cannot read the signing CA")]
     Authority(#[from] corten_base::pki::PkiError),
     /// The key for service accounts could not be read.
     #[error("cannot read the service-account key {path}")]
@@ -109,7 +109,7 @@ pub enum StartError {
 /// Built controllers.
 pub struct Controllers {
     config: Config,
-    checked: Checked,
+    checked: ValidatedConfig,
     client: Client,
     credentials: Credentials,
     admin: AdminServer,

@@ -48,7 +48,7 @@ pub struct Config {
 
 /// The configuration with its defaults, checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Checked {
+pub struct ValidatedConfig {
     /// Addresses of all pods.
     pub cluster_cidr: Ipv4Net,
     /// Length of the prefix of a node's part.
@@ -82,7 +82,7 @@ impl Config {
     }
 
     /// Fills in defaults and reports all faults at once.
-    pub fn check(&self) -> Result<Checked, ConfigError> {
+    pub fn check(&self) -> Result<ValidatedConfig, ConfigError> {
         let mut faults = Vec::new();
         let default = Ipv4Net::new([10, 244, 0, 0].into(), 16).expect("16 is a prefix length");
         let cluster_cidr = self.cluster_cidr.unwrap_or(default);
@@ -111,7 +111,7 @@ impl Config {
         if !faults.is_empty() {
             return Err(ConfigError::Invalid(faults));
         }
-        Ok(Checked {
+        Ok(ValidatedConfig {
             cluster_cidr,
             node_prefix,
             grace: Duration::from_secs(seconds),

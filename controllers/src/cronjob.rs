@@ -30,10 +30,10 @@ use parking_lot::Mutex;
 
 use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
-use moment::Moments;
+use moment::ScheduleWindow;
 
 /// A run comes so much after the scheduled time, for clocks that are a little apart. Upstream's number.
-const LATER: Duration = Duration::from_millis(100);
+const CLOCK_SKEW: Duration = Duration::from_millis(100);
 
 /// The controller over its caches.
 pub struct CronJobs {
@@ -148,7 +148,7 @@ impl Controller for CronJobs {
             plan: Plan::nothing(),
             events: Vec::new(),
         };
-        let old = history::superfluous(spec, &view.jobs);
+        let old = history::excess_objects(spec, &view.jobs);
         run.follow_jobs();
         let start = run.start();
         run.write_status();
@@ -156,7 +156,7 @@ impl Controller for CronJobs {
         if let Some(job) = start {
             let name = job.metadata.name.as_deref().unwrap_or_default();
             run.plan.push(Action::create(&job));
-            run.tell(
+            run.record_event(
                 EventKind::Normal,
                 "SuccessfulCreate",
                 format!("Created job {name}"),
@@ -175,7 +175,7 @@ impl Controller for CronJobs {
         let Some(cron_job) = &view.cron_job else {
             return Plan::nothing();
         };
-        let told = failed.iter().filter_map(|failure| {
+        let reported = failed.iter().filter_map(|failure| {
             let error = &failure.error;
             let (reason, what) = match failure.tried {
                 // A Job that the cache did not show yet is found by the next run, and in a namespace that goes there is
@@ -192,7 +192,7 @@ impl Controller for CronJobs {
             let kind = EventKind::Warning;
             Some(Action::event(&**cron_job, kind, reason, message))
         });
-        Plan::of(told)
+        Plan::of(reported)
     }
 }
 
@@ -210,7 +210,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn tell(&mut self, kind: EventKind, reason: &str, message: impl Into<String>) {
+    fn record_event(&mut self, kind: EventKind, reason: &str, message: impl Into<String>) {
         let event = Action::event(self.cron_job, kind, reason, message);
         self.events.push(event);
     }
@@ -220,7 +220,7 @@ impl Run<'_> {
     }
 
     fn warn(&mut self, reason: &str, message: impl Into<String>) {
-        self.tell(EventKind::Warning, reason, message);
+        self.record_event(EventKind::Warning, reason, message);
     }
 
     fn delete(&mut self, job: &Job) {
@@ -228,7 +228,7 @@ impl Run<'_> {
         let message = format!("Deleted job {name}");
         let options = DeleteOptions::default().propagation(Propagation::Background);
         self.plan.push(Action::delete_with(job, options));
-        self.tell(EventKind::Normal, "SuccessfulDelete", message);
+        self.record_event(EventKind::Normal, "SuccessfulDelete", message);
     }
 
     /// The schedule and its time zone, if both can be understood. Says so if not.
@@ -272,7 +272,7 @@ impl Run<'_> {
             return None;
         }
         let (schedule, zone) = self.schedule()?;
-        let moments = Moments {
+        let moments = ScheduleWindow {
             schedule: &schedule,
             zone: &zone,
             since: self.since(),
@@ -288,7 +288,7 @@ impl Run<'_> {
         };
         if let Some(next) = moments.next() {
             let wait = Duration::try_from(next.duration_since(self.now)).unwrap_or_default();
-            self.plan.requeue(wait + LATER);
+            self.plan.requeue(wait + CLOCK_SKEW);
         }
         let due = due?;
         if due.many_missed {
@@ -332,7 +332,7 @@ impl Run<'_> {
             .is_some_and(|all| !all.is_empty());
         match self.spec.concurrency_policy.as_deref() {
             Some("Forbid") if running => {
-                self.tell(
+                self.record_event(
                     EventKind::Normal,
                     "JobAlreadyActive",
                     "Not starting job because prior execution is running and concurrency policy is Forbid",

@@ -123,7 +123,7 @@ fn selects_all(set: &DaemonSet) -> bool {
 }
 
 /// What a plan knows of the world: the pods by the node that they are for, and where pods belong.
-struct World<'a> {
+struct Snapshot<'a> {
     set: &'a DaemonSet,
     /// Every node, by name.
     verdicts: BTreeMap<&'a str, Verdict>,
@@ -135,7 +135,7 @@ struct World<'a> {
     now: Timestamp,
 }
 
-impl World<'_> {
+impl Snapshot<'_> {
     fn is_available(&self, pod: &Pod) -> bool {
         rules::pod::is_available(pod, min_ready_seconds(self.set), self.now)
     }
@@ -151,7 +151,7 @@ impl World<'_> {
     /// Nodes that ought to have a pod.
     fn wanted(&self) -> impl Iterator<Item = &str> {
         let all = self.verdicts.iter();
-        all.filter(|(_, verdict)| **verdict == Verdict::Runs)
+        all.filter(|(_, verdict)| **verdict == Verdict::ShouldRun)
             .map(|(name, _)| *name)
     }
 }
@@ -169,12 +169,12 @@ impl DaemonSets {
 
     /// Keys to wake for a changed pod: its manager before and after, or whoever might adopt it.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        ownership::woken(&self.sets, change, matches)
+        ownership::affected_keys(&self.sets, change, matches)
     }
 
     /// Keys to wake for a changed revision.
     pub fn of_revision(&self, change: &Change<ControllerRevision>) -> Vec<ObjectName> {
-        history::woken(&self.sets, change)
+        history::affected_keys(&self.sets, change)
     }
 
     /// Keys to wake for a node that comes, goes, or suits other sets than before.
@@ -190,7 +190,7 @@ impl DaemonSets {
         }
         let concerned = |set: &Arc<DaemonSet>| {
             let placement = Placement::of(set);
-            old.is_none_or(|old| placement.judge(old) != placement.judge(node))
+            old.is_none_or(|old| placement.evaluate(old) != placement.evaluate(node))
         };
         let sets = self.sets.list();
         let concerned = sets.iter().filter(|set| concerned(set));
@@ -259,23 +259,23 @@ impl Controller for DaemonSets {
         }
         let nodes = view.nodes.iter();
         let placement = Placement::of(set);
-        let world = World {
+        let snapshot = Snapshot {
             set,
             verdicts: nodes
-                .map(|node| (placement::name(node), placement.judge(node)))
+                .map(|node| (placement::name(node), placement.evaluate(node)))
                 .collect(),
             by_node: by_node(&mine),
             hash: hash_of(&current),
             waits: &view.waits,
             now,
         };
-        if !manage::manage(&world, &mut plan) {
-            rolling::roll(&world, &mut plan);
+        if !manage::manage(&snapshot, &mut plan) {
+            rolling::roll(&snapshot, &mut plan);
         }
         plan.begin_group();
         prune(set, &history, &current, &mine, &mut plan);
         plan.begin_group();
-        status::update(&world, &mut plan);
+        status::update(&snapshot, &mut plan);
         plan
     }
 

@@ -114,7 +114,7 @@ impl Controller for EndpointsController {
             .as_ref()
             .map(|endpoints| (**endpoints).clone())
             .unwrap_or_default();
-        dress(service, &mut wanted.metadata);
+        set_metadata(service, &mut wanted.metadata);
         let annotations = wanted.metadata.annotations.get_or_insert_default();
         if found.truncated {
             annotations.insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
@@ -148,7 +148,7 @@ fn is_ours(endpoints: &Endpoints) -> bool {
         .is_some_and(|by| by == MANAGED_BY)
 }
 
-fn dress(service: &Service, meta: &mut ObjectMeta) {
+fn set_metadata(service: &Service, meta: &mut ObjectMeta) {
     meta.name.clone_from(&service.metadata.name);
     meta.namespace.clone_from(&service.metadata.namespace);
     let mut labels = service.metadata.labels.clone().unwrap_or_default();

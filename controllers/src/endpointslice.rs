@@ -186,7 +186,7 @@ impl Controller for EndpointSlices {
                 .slices
                 .iter()
                 .find(|old| old.metadata.name == slice.metadata.name);
-            dress(service, &mut slice.metadata);
+            set_metadata(service, &mut slice.metadata);
             if before.is_none_or(|before| **before != slice) {
                 plan.push(Action::update(&slice));
             }
@@ -200,7 +200,7 @@ impl Controller for EndpointSlices {
             .collect();
         for mut slice in placed.creates {
             slice.metadata.name = Some(free_name(&service.metadata, &mut taken));
-            dress(service, &mut slice.metadata);
+            set_metadata(service, &mut slice.metadata);
             plan.push(Action::create(&slice));
         }
         plan
@@ -230,7 +230,7 @@ fn free_name(meta: &ObjectMeta, taken: &mut Vec<String>) -> String {
 }
 
 /// Labels and owner: the Service's own labels, and ours over them.
-fn dress(service: &Service, meta: &mut ObjectMeta) {
+fn set_metadata(service: &Service, meta: &mut ObjectMeta) {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS_LABEL);
     if services::is_headless(service) {

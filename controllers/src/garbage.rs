@@ -41,10 +41,10 @@ pub(crate) const ORPHAN: &str = "orphan";
 /// Owners, by place and uid, that the server said are gone. Bounded: beyond it the memory starts anew, at the price of some GETs.
 const ABSENT_MAX: usize = 16_384;
 /// How long the caches may need to show dependents that were made before their owner was deleted.
-const CATCH_UP: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The collector.
-pub struct Garbage {
+pub struct GarbageCollector {
     client: Client,
     graph: Graph,
     recorder: Recorder,
@@ -57,7 +57,7 @@ const WORKERS: usize = 16;
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let graph = Graph::new(caches);
-    let controller = Garbage::new(
+    let controller = GarbageCollector::new(
         starter.client.clone(),
         graph.clone(),
         starter.recorder(NAME),
@@ -66,13 +66,13 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     // The runner waits until all kinds are synced. Before that, every owner would look absent and cost a GET.
     for (kind, (_, cache)) in graph.kinds.iter().enumerate() {
         runner = runner.watch(cache, move |collector, change| {
-            collector.graph.woken(kind, change)
+            collector.graph.affected_keys(kind, change)
         });
     }
     starter.spawn(runner);
 }
 
-impl Garbage {
+impl GarbageCollector {
     /// A collector over these caches.
     pub fn new(client: Client, graph: Graph, recorder: Recorder) -> Self {
         Self {
@@ -84,7 +84,7 @@ impl Garbage {
     }
 }
 
-impl Reconciler for Garbage {
+impl Reconciler for GarbageCollector {
     type Key = Node;
 
     fn name(&self) -> &'static str {
@@ -108,7 +108,7 @@ impl Reconciler for Garbage {
     }
 }
 
-impl Garbage {
+impl GarbageCollector {
     /// An object that is not being deleted: do its owners still hold it?
     async fn dependent(&self, node: &Node, object: &PartialObject) -> Result<Step> {
         let references = object.metadata.owner_references.clone().unwrap_or_default();
@@ -116,14 +116,14 @@ impl Garbage {
         for reference in &references {
             owners.push(self.owner(node, reference).await?);
             if self.graph.is_elsewhere(node, reference) {
-                self.tell_of_namespace(node, object, reference);
+                self.warn_invalid_namespace(node, object, reference);
             }
         }
         let dependents = self.graph.dependents(object);
         match verdict::of(&object.metadata, &owners, !dependents.is_empty()) {
             Verdict::Keep => Ok(Step::Done),
             Verdict::KeepOnly(kept) => {
-                tracing::debug!(%node, "drops references to absent owners");
+                tracing::debug!(%node, "removing dangling owner references");
                 self.patch_owners(node, &object.metadata, &kept, true)
                     .await?;
                 Ok(Step::Done)
@@ -138,7 +138,7 @@ impl Garbage {
     }
 
     /// Why an object goes although its owner is there; or, outside of all namespaces, stays when its owner goes.
-    fn tell_of_namespace(&self, node: &Node, object: &PartialObject, owner: &OwnerReference) {
+    fn warn_invalid_namespace(&self, node: &Node, object: &PartialObject, owner: &OwnerReference) {
         let namespace = &node.name.namespace;
         let (version, kind, name, uid) = (&owner.api_version, &owner.kind, &owner.name, &owner.uid);
         let message = format!(
@@ -190,7 +190,9 @@ impl Garbage {
 
     /// Foreground: the dependents are woken by this owner's deletion and go; it goes when none is left that blocks it.
     async fn foreground(&self, node: &Node, object: &PartialObject) -> Result<Step> {
-        self.graph.catch_up(&object.metadata, CATCH_UP).await;
+        self.graph
+            .catch_up(&object.metadata, CATCH_UP_TIMEOUT)
+            .await;
         let dependents = self.graph.dependents(object);
         let blocks = |dependent: &(Node, Arc<PartialObject>)| {
             let mut references = dependent.1.metadata.owner_references.iter().flatten();
@@ -207,7 +209,9 @@ impl Garbage {
 
     /// Orphan: the dependents lose this owner, then it may go.
     async fn orphan(&self, node: &Node, object: &PartialObject) -> Result<Step> {
-        self.graph.catch_up(&object.metadata, CATCH_UP).await;
+        self.graph
+            .catch_up(&object.metadata, CATCH_UP_TIMEOUT)
+            .await;
         for (dependent, held) in self.graph.dependents(object) {
             let all = held.metadata.owner_references.iter().flatten();
             let kept: Vec<OwnerReference> = all
@@ -238,7 +242,7 @@ impl Garbage {
             self.graph.node_of(object),
             verdict::unblocked(&object.metadata),
         ) {
-            tracing::debug!(%own, "unblocks a cycle of owners");
+            tracing::debug!(%own, "breaking an ownership cycle");
             self.patch_owners(&own, &object.metadata, &references, false)
                 .await?;
         }
@@ -277,7 +281,7 @@ impl Garbage {
         meta: &ObjectMeta,
         propagation: Propagation,
     ) -> Result<Step> {
-        tracing::debug!(%node, ?propagation, "deletes, its owners are gone");
+        tracing::debug!(%node, ?propagation, "deleting an object whose owners are gone");
         let options = DeleteOptions {
             uid: meta.uid.clone(),
             resource_version: meta.resource_version.clone(),

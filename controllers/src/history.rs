@@ -78,11 +78,11 @@ impl Revisions {
 }
 
 /// Keys to wake for a changed revision.
-pub(crate) fn woken<K: Versioned>(
+pub(crate) fn affected_keys<K: Versioned>(
     owners: &Cache<K>,
     change: &Change<ControllerRevision>,
 ) -> Vec<ObjectName> {
-    ownership::woken(owners, change, fits)
+    ownership::affected_keys(owners, change, fits)
 }
 
 /// The revisions of one owner, by number.

@@ -91,12 +91,12 @@ pub enum Key {
 }
 
 /// What one plan depends on.
-pub struct View(Seen);
+pub struct View(Inputs);
 
-enum Seen {
+enum Inputs {
     Nothing,
-    Job(sync::Seen),
-    Orphan(orphan::Seen),
+    Job(sync::Inputs),
+    Orphan(orphan::Inputs),
 }
 
 impl Jobs {
@@ -195,29 +195,29 @@ impl Controller for Jobs {
                 .jobs
                 .get_named(name)
                 .filter(|job| is_ours(job))
-                .map(|job| Seen::Job(sync::Seen::of(self, job))),
+                .map(|job| Inputs::Job(sync::Inputs::of(self, job))),
             Key::Orphan(name) => self
                 .pods
                 .get_named(name)
                 .filter(|pod| has_finalizer(pod))
-                .and_then(|pod| orphan::seen(self, &pod).map(Seen::Orphan)),
+                .and_then(|pod| orphan::seen(self, &pod).map(Inputs::Orphan)),
         };
-        View(seen.unwrap_or(Seen::Nothing))
+        View(seen.unwrap_or(Inputs::Nothing))
     }
 
     fn plan(&self, view: &View, now: Timestamp) -> Plan {
         match &view.0 {
-            Seen::Nothing => Plan::nothing(),
-            Seen::Job(seen) => sync::plan(seen, now),
-            Seen::Orphan(seen) => orphan::plan(seen),
+            Inputs::Nothing => Plan::nothing(),
+            Inputs::Job(seen) => sync::plan(seen, now),
+            Inputs::Orphan(seen) => orphan::plan(seen),
         }
     }
 
     fn after_failure(&self, view: &View, failed: &[Failed], _now: Timestamp) -> Plan {
-        let Seen::Job(seen) = &view.0 else {
+        let Inputs::Job(seen) = &view.0 else {
             return Plan::nothing();
         };
-        let told = failed.iter().filter_map(|failure| {
+        let reported = failed.iter().filter_map(|failure| {
             let (reason, doing) = match failure.tried {
                 // In a namespace that goes there is nothing to tell.
                 Action::Create { .. } if !failure.error.has_cause("NamespaceTerminating") => {
@@ -230,7 +230,7 @@ impl Controller for Jobs {
             let job = &*seen.job;
             Some(Action::event(job, EventKind::Warning, reason, message))
         });
-        Plan::of(told)
+        Plan::of(reported)
     }
 }
 

@@ -114,7 +114,7 @@ impl Reconciler for Namespaces {
             return Ok(Step::Done);
         }
         let content = self.empty(&key.name).await;
-        self.tell(&namespace, &content).await?;
+        self.update_conditions(&namespace, &content).await?;
         if !content.is_empty() {
             return Ok(Step::Retry);
         }
@@ -185,7 +185,7 @@ impl Namespaces {
     }
 
     /// Writes the conditions, if they changed.
-    async fn tell(&self, namespace: &Namespace, content: &Content) -> Result<()> {
+    async fn update_conditions(&self, namespace: &Namespace, content: &Content) -> Result<()> {
         let old = namespace
             .status
             .as_ref()

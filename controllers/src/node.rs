@@ -36,7 +36,7 @@ pub(crate) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondit
 }
 
 /// The status of a condition, "Unknown" while there is none.
-pub(crate) fn truth<'a>(node: &'a Node, kind: &str) -> &'a str {
+pub(crate) fn condition_status<'a>(node: &'a Node, kind: &str) -> &'a str {
     condition(node, kind).map_or("Unknown", |condition| condition.status.as_str())
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn keep<K: Object, T: Object>(
 }
 
 /// Keys to wake for a changed object: its managers before and after, or whoever might adopt it.
-pub(crate) fn woken<K: Object, T: Object>(
+pub(crate) fn affected_keys<K: Object, T: Object>(
     owners: &Cache<K>,
     change: &Change<T>,
     fits: impl Fn(&K, &T) -> bool,

@@ -54,9 +54,9 @@ fn plan<K: Object>(view: Option<&View<K>>, name: &str) -> Plan {
         return Plan::nothing();
     };
     let going = object.metadata().deletion_timestamp.is_some();
-    match (going, finalizer::is_on(&**object, name)) {
-        (true, true) if !used => Plan::of([finalizer::take_off(&**object, name)]),
-        (false, false) => Plan::of([finalizer::put_on(&**object, name)]),
+    match (going, finalizer::contains(&**object, name)) {
+        (true, true) if !used => Plan::of([finalizer::remove(&**object, name)]),
+        (false, false) => Plan::of([finalizer::add(&**object, name)]),
         _ => Plan::nothing(),
     }
 }

@@ -59,7 +59,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .watch(&caches.of::<Service>(), Quotas::of_service)
         .watch(&caches.of::<PersistentVolumeClaim>(), Quotas::of_claim);
     for (kind, cache) in graph.kinds.iter() {
-        if kind.namespaced && !is_looked_into(kind) {
+        if kind.namespaced && !needs_full_object(kind) {
             runner = runner.watch(cache, Quotas::of_counted);
         }
     }
@@ -82,7 +82,7 @@ fn value(object: &impl Serialize) -> Value {
 }
 
 /// Whether objects of a kind are looked into; of all others only the number is known.
-pub(crate) fn is_looked_into(kind: &ResourceDescriptor) -> bool {
+pub(crate) fn needs_full_object(kind: &ResourceDescriptor) -> bool {
     kind.group.is_empty()
         && matches!(
             kind.resource,
@@ -91,7 +91,7 @@ pub(crate) fn is_looked_into(kind: &ResourceDescriptor) -> bool {
 }
 
 /// Whether a pod that goes on uses another amount, or is another quota's, than before.
-fn has_moved(old: &Pod, new: &Pod) -> bool {
+fn usage_changed(old: &Pod, new: &Pod) -> bool {
     let has_deadline = |pod: &Pod| {
         let spec = pod.spec.as_ref();
         spec.is_some_and(|spec| spec.active_deadline_seconds.is_some())
@@ -141,7 +141,7 @@ impl Quotas {
                 .is_some_and(|old| !rules::pod::is_terminal(old));
         let moved = change
             .old()
-            .is_some_and(|old| has_moved(old, change.object()));
+            .is_some_and(|old| usage_changed(old, change.object()));
         if ended || moved || change.is_removed() {
             self.in_namespace_of(&**change.object())
         } else {
@@ -189,7 +189,7 @@ impl Quotas {
     fn counts(&self, namespace: &str, hard: &Quantities) -> BTreeMap<String, i64> {
         let mut counts = BTreeMap::new();
         let kinds = self.graph.kinds.iter();
-        for (kind, cache) in kinds.filter(|(kind, _)| !is_looked_into(kind)) {
+        for (kind, cache) in kinds.filter(|(kind, _)| !needs_full_object(kind)) {
             let names = quota::counted(kind.group, kind.resource).into_iter();
             let names: Vec<String> = names.filter(|name| hard.contains_key(name)).collect();
             if names.is_empty() {
@@ -400,10 +400,10 @@ mod tests {
             serde_json::from_value(pod).expect("a pod")
         };
         let before = pod(Value::Null, "1");
-        assert!(!has_moved(&before, &before));
-        assert!(has_moved(&before, &pod(json!(3000), "1")));
-        assert!(has_moved(&before, &pod(Value::Null, "500m")));
+        assert!(!usage_changed(&before, &before));
+        assert!(usage_changed(&before, &pod(json!(3000), "1")));
+        assert!(usage_changed(&before, &pod(Value::Null, "500m")));
         let unsized_yet = Pod::default();
-        assert!(!has_moved(&unsized_yet, &before));
+        assert!(!usage_changed(&unsized_yet, &before));
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 pub type Bundle = Arc<ArcSwap<String>>;
 
 /// How soon a changed file is seen.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The file with the certificates.
 #[derive(Clone)]
@@ -95,16 +95,16 @@ impl RootCertificates {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
             }
-            if self.look() {
+            if self.reload() {
                 changed();
             }
         }
     }
 
     /// Takes over a changed file; whether there was one.
-    fn look(&self) -> bool {
+    fn reload(&self) -> bool {
         match std::fs::read_to_string(&self.path) {
             Ok(text) if text == **self.bundle.load() => false,
             Ok(text) if text.contains("-----BEGIN CERTIFICATE-----") => {
@@ -113,7 +113,7 @@ impl RootCertificates {
                 true
             }
             Ok(_) => {
-                tracing::warn!(path = %self.path.display(), "the file of root certificates holds none, keeping the old ones");
+                tracing::warn!(path = %self.path.display(), "the root CA file has no certificate, keeping the previous bundle");
                 false
             }
             Err(error) => {
@@ -221,17 +221,17 @@ mod tests {
     #[test]
     fn a_changed_file_is_seen_and_a_broken_one_is_not() {
         const PEM: &str = "-----BEGIN CERTIFICATE-----\n";
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("ca.crt");
         std::fs::write(&path, format!("{PEM}old")).expect("written");
         let certificates = RootCertificates::read(&path).expect("read");
-        assert!(!certificates.look());
+        assert!(!certificates.reload());
         std::fs::write(&path, format!("{PEM}new")).expect("written");
-        assert!(certificates.look() && !certificates.look());
+        assert!(certificates.reload() && !certificates.reload());
         std::fs::write(&path, "").expect("written");
-        assert!(!certificates.look());
+        assert!(!certificates.reload());
         std::fs::remove_file(&path).expect("removed");
-        assert!(!certificates.look());
+        assert!(!certificates.reload());
         assert_eq!(**certificates.bundle().load(), format!("{PEM}new"));
     }
 

@@ -163,10 +163,10 @@ impl Controller for ServiceCidrs {
         let Some(View { range, needed }) = view else {
             return plan;
         };
-        let guarded = finalizer::is_on(&**range, FINALIZER);
+        let guarded = finalizer::contains(&**range, FINALIZER);
         let Some(going) = &range.metadata.deletion_timestamp else {
             if !guarded {
-                plan.push(finalizer::put_on(&**range, FINALIZER));
+                plan.push(finalizer::add(&**range, FINALIZER));
             }
             let words = ["True", "", "Kubernetes Service CIDR is ready"];
             ready(&mut plan, range, now, words);
@@ -179,7 +179,7 @@ impl Controller for ServiceCidrs {
         }
         match Duration::try_from(GRACE - now.duration_since(going.0)) {
             Ok(left) if !left.is_zero() => plan.requeue(left),
-            _ if guarded => plan.push(finalizer::take_off(&**range, FINALIZER)),
+            _ if guarded => plan.push(finalizer::remove(&**range, FINALIZER)),
             _ => {}
         }
         plan

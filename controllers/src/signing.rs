@@ -31,7 +31,7 @@ pub struct Signing {
     /// All requests.
     pub requests: Cache<CertificateSigningRequest>,
     /// Who signs.
-    pub authority: Arc<Authority>,
+    pub ca: Arc<Authority>,
     /// How long certificates are good for at most.
     pub valid_for: Duration,
 }
@@ -43,7 +43,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     };
     let controller = Signing {
         requests: caches.of(),
-        authority: ca,
+        ca,
         valid_for: VALID_FOR,
     };
     let runner = starter.runner(controller).watch(
@@ -86,7 +86,7 @@ impl Controller for Signing {
             .and_then(|parsed| {
                 signer.check(&parsed.subject(), &usages)?;
                 let valid_for = self.valid_for(request.spec.expiration_seconds);
-                let signed = self.authority.sign(parsed, &usages, valid_for);
+                let signed = self.ca.sign(parsed, &usages, valid_for);
                 signed.map_err(|error| error.to_string())
             });
         let status = match signed {

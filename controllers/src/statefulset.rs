@@ -30,7 +30,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-use self::rollout::{Release, Rollout};
+use self::rollout::{PodRevision, Rollout};
 use crate::app::Starter;
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
@@ -145,12 +145,12 @@ impl StatefulSets {
 
     /// Keys to wake for a changed pod: its manager before and after, or whoever might adopt it.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        ownership::woken(&self.sets, change, matches)
+        ownership::affected_keys(&self.sets, change, matches)
     }
 
     /// Keys to wake for a changed revision.
     pub fn of_revision(&self, change: &Change<ControllerRevision>) -> Vec<ObjectName> {
-        history::woken(&self.sets, change)
+        history::affected_keys(&self.sets, change)
     }
 
     /// Keys to wake for a changed claim: the sets whose pods use it, by its name.
@@ -219,12 +219,14 @@ impl Controller for StatefulSets {
             history.current(set, &mut plan)
         };
         let Some(update) = update else { return plan };
-        let told = set
+        let reported = set
             .status
             .as_ref()
             .and_then(|s| s.current_revision.as_deref());
-        let current = told.and_then(|name| history.find(name)).unwrap_or(&update);
-        let (current, update) = (Release::of(current, set), Release::of(&update, set));
+        let current = reported
+            .and_then(|name| history.find(name))
+            .unwrap_or(&update);
+        let (current, update) = (PodRevision::of(current, set), PodRevision::of(&update, set));
         let mut replaced = 0;
         if !deleting {
             let claims = &view.claims;
@@ -250,7 +252,10 @@ impl Controller for StatefulSets {
             return Plan::of([counted]);
         }
         let mut plan = Plan::nothing();
-        for (reason, message) in failed.iter().flat_map(|failure| told(set, failure)) {
+        for (reason, message) in failed
+            .iter()
+            .flat_map(|failure| failure_events(set, failure))
+        {
             plan.push(Action::event(set, EventKind::Warning, reason, message));
         }
         plan
@@ -279,7 +284,7 @@ fn prune(
 }
 
 /// The events that tell of a failed write: reason and message.
-fn told(set: &StatefulSet, failure: &Failed) -> Vec<(&'static str, String)> {
+fn failure_events(set: &StatefulSet, failure: &Failed) -> Vec<(&'static str, String)> {
     let (name, error) = (name_of(set), &failure.error);
     let pod_event = |verb: &str, pod: &str, why: &str| {
         format!("{verb} Pod {pod} in StatefulSet {name} failed error: {why}")

@@ -21,13 +21,13 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use self::admission::{Gate, Refusal};
+use self::admission::{Admission, Rejection};
 use self::allocation::Allocator;
-use self::preemption::Lack;
+use self::preemption::Shortfall;
 use crate::config::Config;
 use crate::context::NodeContext;
 use crate::eviction::Evictor;
-use crate::node::NodeKeeper;
+use crate::node::NodeReporter;
 use crate::pod::Event;
 use crate::pod::resize::Allocation;
 use crate::server::AgentServer;
@@ -45,10 +45,10 @@ pub struct Agent {
     context: Arc<NodeContext>,
     workers: Workers,
     pods: Cache<Pod>,
-    keeper: NodeKeeper,
+    keeper: NodeReporter,
     evictor: Evictor,
     node: watch::Receiver<Option<Arc<Node>>>,
-    routes: Option<crate::network::RouteKeeper>,
+    routes: Option<crate::network::RouteReconciler>,
     collector: Option<Arc<crate::images::Collector>>,
     server: AgentServer,
     admin: AdminServer,
@@ -79,7 +79,7 @@ impl Agent {
             Err("the pods of this node are not known yet".to_owned()),
         );
         let allocator = adopt_all(&context, &workers);
-        let gate = Gate::new(&context, &keeper, &node);
+        let gate = Admission::new(&context, &keeper, &node);
         tasks::spawn("node", TaskKind::Critical, keeper.run(shutdown.clone()));
         tasks::spawn(
             "pressure",
@@ -106,7 +106,7 @@ impl Agent {
         let stop = shutdown.clone();
         tasks::spawn("agent-server", TaskKind::Critical, async move {
             if let Err(error) = server.run(stop).await {
-                tracing::error!(%error, "the server ended");
+                tracing::error!(%error, "the HTTPS server stopped");
             }
         });
         serve_admin(admin, config.admin_listen, shutdown.clone());
@@ -116,10 +116,10 @@ impl Agent {
         tokio::select! {
             biased;
             () = shutdown.wait() => {}
-            () = following => tracing::error!("the cache of pods ended"),
+            () = following => tracing::error!("the pod cache stopped"),
         }
         caches.trigger();
-        tracing::info!("node agent stops; containers run on");
+        tracing::info!("node agent is stopping; containers keep running");
     }
 }
 
@@ -128,7 +128,7 @@ fn serve_admin(admin: AdminServer, address: SocketAddr, stop: Shutdown) {
     if address.port() != 0 {
         tasks::spawn("admin", TaskKind::Background, async move {
             if let Err(error) = admin.serve(address, None, stop).await {
-                tracing::error!(%error, "the admin server ended");
+                tracing::error!(%error, "the admin server stopped");
             }
         });
     }
@@ -142,8 +142,8 @@ fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
             Some(pod) => {
                 let uid = PodRef::of(&pod).uid;
                 let recorded = Arc::new(pod);
-                let promised = worker::read_allocation(&dir).unwrap_or_default();
-                let pod = promised.onto(&recorded);
+                let allocated = worker::read_allocation(&dir).unwrap_or_default();
+                let pod = allocated.onto(&recorded);
                 allocator.hold(&recorded, Allocation::of(&pod));
                 let handle = worker::start(context.clone(), pod, None);
                 workers.write().insert(uid, handle);
@@ -162,7 +162,7 @@ fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
 
 /// Feeds the workers with what the API says.
 async fn follow_pods(
-    gate: &Gate,
+    gate: &Admission,
     workers: &Workers,
     mut allocator: Allocator,
     pods: &Cache<Pod>,
@@ -178,7 +178,7 @@ async fn follow_pods(
         .map(|(_, worker)| worker.clone())
         .collect();
     for orphan in orphans {
-        tracing::info!(pod = %orphan.pod_ref, "the pod was deleted while the agent was away");
+        tracing::info!(pod = %orphan.pod_ref, "the pod was deleted while the agent was down");
         allocator.forget(&orphan.pod_ref.uid);
         orphan.send(Event::Removed).await;
     }
@@ -215,7 +215,7 @@ async fn follow_pods(
     }
 }
 
-async fn update(gate: &Gate, workers: &Workers, allocator: &mut Allocator, pod: Arc<Pod>) {
+async fn update(gate: &Admission, workers: &Workers, allocator: &mut Allocator, pod: Arc<Pod>) {
     let reference = PodRef::of(&pod);
     // A worker hears what it may have before it hears what its pod asks for.
     allocator.note(&pod);
@@ -232,8 +232,10 @@ async fn update(gate: &Gate, workers: &Workers, allocator: &mut Allocator, pod: 
         None
     } else {
         match gate.admit(allocator, &pod).await {
-            Ok(lacks) if lacks.is_empty() => None,
-            Ok(lacks) => make_room(workers, allocator, &pod, &lacks).await.err(),
+            Ok(shortfalls) if shortfalls.is_empty() => None,
+            Ok(shortfalls) => preempt_for(workers, allocator, &pod, &shortfalls)
+                .await
+                .err(),
             Err(refusal) => Some(refusal),
         }
     };
@@ -254,22 +256,22 @@ async fn update(gate: &Gate, workers: &Workers, allocator: &mut Allocator, pod: 
 }
 
 /// Ends lesser pods for one that must run here. It does not wait for their end: what they were promised is free from now on.
-async fn make_room(
+async fn preempt_for(
     workers: &Workers,
     allocator: &Allocator,
     pod: &Pod,
-    lacks: &[Lack],
-) -> Result<(), Refusal> {
+    shortfalls: &[Shortfall],
+) -> Result<(), Rejection> {
     let others = allocator.others(&PodRef::of(pod).uid);
     let pods: Vec<&Pod> = others.iter().map(|other| &**other).collect();
-    let Some(victims) = preemption::victims(pod, &pods, lacks) else {
-        let lacks: Vec<String> = lacks.iter().map(ToString::to_string).collect();
-        return Err(Refusal::new(
+    let Some(victims) = preemption::victims(pod, &pods, shortfalls) else {
+        let shortfalls: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
+        return Err(Rejection::new(
             "UnexpectedAdmissionError",
             &format!(
                 "Unexpected error while attempting to recover from admission failure: preemption: error finding a set of \
                  pods to preempt: no set of running pods found to reclaim resources: {}",
-                lacks.join("; ")
+                shortfalls.join("; ")
             ),
         ));
     };

@@ -23,21 +23,21 @@ use crate::pod::types::Severity;
 use crate::traits::{ObjectSource, PodRef, SourceError};
 
 /// How old a ConfigMap or Secret may be when a container starts or a volume is refreshed.
-const FRESH: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 /// Objects held at most.
-const HELD: usize = 1024;
+const CACHE_ENTRIES_MAX: usize = 1024;
 
 /// Objects read lately, by namespace and name.
-type Held<K> = Mutex<HashMap<(String, String), (Instant, Arc<K>)>>;
+type ObjectCache<K> = Mutex<HashMap<(String, String), (Instant, Arc<K>)>>;
 
 /// The API over the cluster client.
 pub struct ClusterApi {
     client: Client,
     recorder: Recorder,
     services: Cache<Service>,
-    config_maps: Held<ConfigMap>,
-    secrets: Held<Secret>,
-    runtime_classes: Held<RuntimeClass>,
+    config_maps: ObjectCache<ConfigMap>,
+    secrets: ObjectCache<Secret>,
+    runtime_classes: ObjectCache<RuntimeClass>,
 }
 
 impl ClusterApi {
@@ -54,13 +54,17 @@ impl ClusterApi {
 
     async fn read<K: Object>(
         &self,
-        held: &Held<K>,
+        held: &ObjectCache<K>,
         kind: &'static str,
         namespace: &str,
         name: &str,
     ) -> Result<Arc<K>, SourceError> {
         let key = (namespace.to_owned(), name.to_owned());
-        if let Some((_, object)) = held.lock().get(&key).filter(|(at, _)| at.elapsed() < FRESH) {
+        if let Some((_, object)) = held
+            .lock()
+            .get(&key)
+            .filter(|(at, _)| at.elapsed() < CACHE_TTL)
+        {
             return Ok(object.clone());
         }
         let object = self
@@ -80,8 +84,8 @@ impl ClusterApi {
             })?;
         let object = Arc::new(object);
         let mut held = held.lock();
-        if held.len() >= HELD {
-            held.retain(|_, (at, _)| at.elapsed() < FRESH);
+        if held.len() >= CACHE_ENTRIES_MAX {
+            held.retain(|_, (at, _)| at.elapsed() < CACHE_TTL);
         }
         held.insert(key, (Instant::now(), object.clone()));
         Ok(object)
@@ -89,7 +93,7 @@ impl ClusterApi {
 }
 
 /// Conditions that are only there while they hold.
-const PASSING: [&str; 2] = [PENDING, IN_PROGRESS];
+const TRANSIENT_CONDITIONS: [&str; 2] = [PENDING, IN_PROGRESS];
 
 /// A list patch that replaces instead of merging, where merging would keep entries that are gone.
 fn replace_list(status: &mut Value, field: &str) {
@@ -115,7 +119,7 @@ fn status_patch(pod: &Pod, status: &PodStatus) -> Result<Value, serde_json::Erro
             }
         }
         clear_condition_texts(fields);
-        remove_passing(fields);
+        remove_transient_conditions(fields);
     }
     Ok(json!({"metadata": {"uid": pod.metadata.uid}, "status": wanted}))
 }
@@ -135,10 +139,10 @@ fn clear_condition_texts(status: &mut serde_json::Map<String, Value>) {
 }
 
 /// Takes out the conditions that no longer hold. Always said, since the object at hand may be older than our last write.
-fn remove_passing(status: &mut serde_json::Map<String, Value>) {
+fn remove_transient_conditions(status: &mut serde_json::Map<String, Value>) {
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     let Some(conditions) = conditions else { return };
-    for name in PASSING {
+    for name in TRANSIENT_CONDITIONS {
         if !conditions.iter().any(|condition| condition["type"] == name) {
             conditions.push(json!({"$patch": "delete", "type": name}));
         }

@@ -197,7 +197,7 @@ async fn http_hook(
     timeout: Duration,
 ) -> Result<Option<String>, String> {
     let request = http_request(target, get, "kube-lifecycle")?;
-    let in_plain_text = http_within(timeout, &request, http::tell(&request)).await?;
+    let in_plain_text = http_within(timeout, &request, http::send_hook(&request)).await?;
     Ok(in_plain_text.then(|| {
         format!(
             "request to HTTPS lifecycle hook {} got HTTP response, retry with HTTP succeeded",

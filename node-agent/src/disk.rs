@@ -12,12 +12,12 @@ use crate::traits::PodRef;
 
 /// Bytes as the file system has set them aside, and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct DiskUsage {
     pub bytes: i64,
     pub inodes: i64,
 }
 
-impl std::ops::Add for Taken {
+impl std::ops::Add for DiskUsage {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
@@ -28,7 +28,7 @@ impl std::ops::Add for Taken {
     }
 }
 
-impl std::iter::Sum for Taken {
+impl std::iter::Sum for DiskUsage {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), std::ops::Add::add)
     }
@@ -38,16 +38,16 @@ impl std::iter::Sum for Taken {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ContainerDisk {
     /// Written over the image by its latest run.
-    pub root: Taken,
+    pub root: DiskUsage,
     /// The logs of all its runs that are kept.
-    pub logs: Taken,
+    pub logs: DiskUsage,
 }
 
 /// What one pod has taken. Volumes in memory are counted as memory, not here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodDisk {
     pub containers: BTreeMap<String, ContainerDisk>,
-    pub volumes: BTreeMap<String, Taken>,
+    pub volumes: BTreeMap<String, DiskUsage>,
 }
 
 impl PodDisk {
@@ -80,7 +80,7 @@ impl PodDisk {
         }
     }
 
-    pub fn total(&self) -> Taken {
+    pub fn total(&self) -> DiskUsage {
         let containers = self.containers.values().map(|disk| disk.root + disk.logs);
         containers.chain(self.volumes.values().copied()).sum()
     }
@@ -95,9 +95,9 @@ fn newest(runs: &Path) -> Option<std::path::PathBuf> {
 
 /// Everything below a directory and itself, without other file systems. Links are not followed, and a file with several
 /// names counts once. What vanishes meanwhile counts as nothing.
-pub fn below(directory: &Path) -> Taken {
+pub fn below(directory: &Path) -> DiskUsage {
     let Ok(top) = directory.symlink_metadata() else {
-        return Taken::default();
+        return DiskUsage::default();
     };
     let mut total = of(&top);
     let mut seen: HashSet<u64> = HashSet::new();
@@ -121,8 +121,8 @@ pub fn below(directory: &Path) -> Taken {
     total
 }
 
-fn of(meta: &std::fs::Metadata) -> Taken {
-    Taken {
+fn of(meta: &std::fs::Metadata) -> DiskUsage {
+    DiskUsage {
         // Blocks of 512 bytes, whatever the file system's are.
         bytes: i64::try_from(meta.blocks().saturating_mul(512)).unwrap_or(i64::MAX),
         inodes: 1,
@@ -137,7 +137,7 @@ mod tests {
     fn only_what_takes_room_counts_and_only_once() {
         let dir = tempfile::tempdir().expect("temp dir");
         let root = dir.path().join("root");
-        std::fs::create_dir_all(root.join("a/b")).expect("folders");
+        std::fs::create_dir_all(root.join("a/b")).expect("directories");
         let empty = below(&root);
         assert_eq!(empty.inodes, 3);
         let file = root.join("a/file");
@@ -153,6 +153,6 @@ mod tests {
         assert_eq!(taken.inodes, 6);
         let written = taken.bytes - empty.bytes;
         assert!((1 << 20..2 << 20).contains(&written), "{written}");
-        assert_eq!(below(&dir.path().join("absent")), Taken::default());
+        assert_eq!(below(&dir.path().join("absent")), DiskUsage::default());
     }
 }

@@ -67,7 +67,7 @@ impl Evictor {
                 changed
             });
             if Instant::now() >= measure_at {
-                let took = self.hold_to_limits().await;
+                let took = self.enforce_storage_limits().await;
                 measure_at = Instant::now() + took * DISK_SHARE;
             }
             // What a pod that is on its way out has counts as given back: one at a time.
@@ -77,7 +77,7 @@ impl Evictor {
             if leaving.is_none()
                 && let Some(resource) = observed.first_short(&self.limits)
             {
-                leaving = self.relieve(resource).await;
+                leaving = self.reclaim(resource).await;
             }
             tokio::select! {
                 biased;
@@ -103,7 +103,7 @@ impl Evictor {
     }
 
     /// Ends every pod that has taken more of the disk than it may; returns how long it took to find them.
-    async fn hold_to_limits(&self) -> Duration {
+    async fn enforce_storage_limits(&self) -> Duration {
         let begun = Instant::now();
         for (worker, pod) in self.running() {
             if !limits::has_any(&pod) || is_critical(&pod) {
@@ -124,12 +124,12 @@ impl Evictor {
     }
 
     /// Gets some of a resource back, from the node itself if that will do.
-    async fn relieve(&self, resource: Resource) -> Option<WorkerHandle> {
+    async fn reclaim(&self, resource: Resource) -> Option<WorkerHandle> {
         if matches!(resource, Resource::Disk | Resource::Inodes)
             && let Some(images) = self.images.clone()
         {
             let freed = tokio::task::spawn_blocking(move || images.free_all()).await;
-            tracing::info!(?freed, "the disk is short: unused images were removed");
+            tracing::info!(?freed, "disk pressure: removed unused images");
             if self.observe().first_short(&self.limits) != Some(resource) {
                 return None;
             }
@@ -144,7 +144,7 @@ impl Evictor {
         let Some(at) = victim(&pods) else {
             tracing::warn!(
                 resource = name,
-                "the node is short, and runs no pod that may be ended"
+                "the node is under pressure but has no evictable pod"
             );
             return None;
         };

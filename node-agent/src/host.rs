@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use crate::cgroup::Cgroups;
 use crate::cgroup::ContainerStats;
-use crate::pressure::Share;
+use crate::pressure::Availability;
 use crate::spec::capabilities::CapabilityMask;
 use crate::spec::generate::{Device, HostFacts};
 
@@ -125,10 +125,10 @@ pub fn booted_at() -> Timestamp {
 }
 
 /// Space and inodes of the file system that holds a path.
-pub fn disk_and_inodes(path: &Path) -> (Share, Share) {
+pub fn disk_and_inodes(path: &Path) -> (Availability, Availability) {
     let share = |all: u64, left: u64, size: u64| {
         let count = |n: u64| i64::try_from(n.saturating_mul(size)).unwrap_or(i64::MAX);
-        Share {
+        Availability {
             all: count(all),
             left: count(left),
         }
@@ -145,14 +145,14 @@ pub fn disk_and_inodes(path: &Path) -> (Share, Share) {
 }
 
 /// Process ids: as many as the tighter of the kernel's two limits allows, less the threads that exist.
-pub fn process_ids() -> Share {
+pub fn process_ids() -> Availability {
     let limit = |path: &str| read(path).trim().parse::<i64>().unwrap_or(i64::MAX);
     let all = limit("/proc/sys/kernel/pid_max").min(limit("/proc/sys/kernel/threads-max"));
     // The fourth field is running/existing.
     let load = read("/proc/loadavg");
     let existing = load.split_whitespace().nth(3);
     let existing = existing.and_then(|text| text.split_once('/')?.1.parse::<i64>().ok());
-    Share {
+    Availability {
         all,
         left: all.saturating_sub(existing.unwrap_or(0)),
     }

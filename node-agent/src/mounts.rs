@@ -29,7 +29,7 @@ pub fn is_point(path: &Path) -> bool {
 
 /// How mounts made below a path travel.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Travel {
+pub struct MountPropagation {
     /// The mount that the path is on.
     pub point: PathBuf,
     /// To and from others of its group.
@@ -39,22 +39,22 @@ pub struct Travel {
 }
 
 /// What the mount does that `path` is on.
-pub fn travel(path: &Path) -> std::io::Result<Travel> {
+pub fn propagation_of(path: &Path) -> std::io::Result<MountPropagation> {
     let path = path.canonicalize()?;
     let text = std::fs::read_to_string("/proc/self/mountinfo")?;
-    travel_in(&text, &path)
+    propagation_in(&text, &path)
         .ok_or_else(|| std::io::Error::other(format!("{} is on no mount", path.display())))
 }
 
 /// Of mounts stacked on one point the last counts.
-fn travel_in(mountinfo: &str, path: &Path) -> Option<Travel> {
+fn propagation_in(mountinfo: &str, path: &Path) -> Option<MountPropagation> {
     let mounts = mountinfo.lines().filter_map(|line| {
         let (head, _) = line.split_once(" - ")?;
         let mut fields = head.split(' ');
         let point = unescape(fields.nth(4)?);
         let tags: Vec<&str> = fields.skip(1).collect();
         let has = |tag: &str| tags.iter().any(|known| known.starts_with(tag));
-        path.starts_with(&point).then(|| Travel {
+        path.starts_with(&point).then(|| MountPropagation {
             shared: has("shared:"),
             slave: has("master:"),
             point,
@@ -98,7 +98,7 @@ mod tests {
                     31 30 0:26 / /data/a\\040b rw master:3 - tmpfs none rw\n\
                     32 31 0:27 / /data/a\\040b rw shared:4 master:3 - tmpfs none rw\n";
         let of = |path: &str| {
-            let found = travel_in(text, Path::new(path)).expect("a mount");
+            let found = propagation_in(text, Path::new(path)).expect("a mount");
             (found.point.display().to_string(), found.shared, found.slave)
         };
         assert_eq!(of("/etc"), ("/".to_owned(), false, false));

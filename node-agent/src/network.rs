@@ -30,7 +30,7 @@ use crate::traits::{NetworkError, NetworkRequest, PodIps, PodNetwork};
 use hostports::{HostPort, host_ports};
 use ipam::{Lease, Pool};
 
-pub use routes::{Overlay, Peer, RouteKeeper};
+pub use routes::{Overlay, Peer, RouteReconciler};
 
 /// What the pod network needs to know of its host.
 #[derive(Clone, Debug)]

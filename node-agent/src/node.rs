@@ -27,7 +27,7 @@ const CHECK: Duration = Duration::from_secs(10);
 const REPORT: Duration = Duration::from_secs(300);
 
 /// What the Node object is made of.
-pub struct NodeKeeper {
+pub struct NodeReporter {
     pub client: Client,
     pub name: String,
     pub labels: std::collections::BTreeMap<String, String>,
@@ -49,7 +49,7 @@ pub struct NodeKeeper {
     pub seen: watch::Sender<Option<Arc<Node>>>,
 }
 
-impl NodeKeeper {
+impl NodeReporter {
     /// Shows the node as it will be registered, until the API has told more.
     pub fn introduce(&self) {
         self.seen.send_replace(Some(Arc::new(object::node(self))));
@@ -102,7 +102,7 @@ impl NodeKeeper {
             // Others write to the object, too: operators give it resources, controllers a pod CIDR.
             match self.client.get::<Node>("", &self.name).await {
                 Ok(node) => drop(self.seen.send_replace(Some(Arc::new(node)))),
-                Err(error) => tracing::debug!(%error, "the node was not read"),
+                Err(error) => tracing::debug!(%error, "cannot read the Node"),
             }
             let shown = self.seen.borrow().clone();
             let old = shown
@@ -111,7 +111,7 @@ impl NodeKeeper {
                 .unwrap_or_default();
             let status = object::status(self, &old, &images, now);
             let due = object::is_contradicted(&old, &status)
-                || object::amounts_differ(&old, &status)
+                || object::resources_differ(&old, &status)
                 || written.as_ref().is_none_or(|(last, at)| {
                     at.elapsed() >= REPORT || object::differs(last, &status)
                 });

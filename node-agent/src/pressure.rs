@@ -24,12 +24,12 @@ pub struct Limits {
 
 /// All of something, and what is left of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Share {
+pub struct Availability {
     pub all: i64,
     pub left: i64,
 }
 
-impl Share {
+impl Availability {
     /// Whether less than this many percent are left. What cannot be counted is never short.
     fn is_short(self, percent: i64) -> bool {
         self.all > 0 && self.left.saturating_mul(100) < self.all.saturating_mul(percent)
@@ -41,9 +41,9 @@ impl Share {
 pub struct Observed {
     /// What the host could still give, or what pods have left of their allocatable memory, whichever is less.
     pub memory_available: i64,
-    pub disk: Share,
-    pub inodes: Share,
-    pub pids: Share,
+    pub disk: Availability,
+    pub inodes: Availability,
+    pub pids: Availability,
 }
 
 impl Observed {
@@ -93,7 +93,7 @@ impl Resource {
 impl Observed {
     /// How much of a resource there is, and how much there should be at least.
     pub fn share_of(&self, resource: Resource, limits: &Limits) -> (i64, i64) {
-        let part = |share: Share, percent: i64| (share.left, share.all / 100 * percent);
+        let part = |share: Availability, percent: i64| (share.left, share.all / 100 * percent);
         match resource {
             Resource::Memory => (self.memory_available, limits.memory_bytes),
             Resource::Disk => part(self.disk, limits.disk_percent),
@@ -179,8 +179,8 @@ mod tests {
         hold: Duration::from_secs(300),
     };
 
-    fn share(all: i64, left: i64) -> Share {
-        Share { all, left }
+    fn share(all: i64, left: i64) -> Availability {
+        Availability { all, left }
     }
 
     #[test]

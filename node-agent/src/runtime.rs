@@ -193,13 +193,13 @@ impl OciRuntime {
     }
 
     /// Ends what a vanished supervisor left behind and writes the record it owed.
-    async fn bury(&self, container: &Container) -> Result<ExitRecord, RuntimeError> {
+    async fn clean_up_lost(&self, container: &Container) -> Result<ExitRecord, RuntimeError> {
         if let Some(exit) = container.dir.exit() {
             return Ok(exit);
         }
         tracing::warn!(
             container = container.id,
-            "the supervisor is gone; ending its container"
+            "the supervisor is gone; killing its container"
         );
         if let Ok(spec) = container.dir.spec() {
             self.runtime_call(&spec, &["delete", "--force", &container.id])
@@ -275,7 +275,7 @@ impl ContainerRuntime for OciRuntime {
             return Ok(StartOutcome::Ended(exit));
         }
         let log = std::fs::read_to_string(dir.path("supervisor.log")).unwrap_or_default();
-        let cause = log.lines().last().unwrap_or("it said nothing").to_owned();
+        let cause = log.lines().last().unwrap_or("no output").to_owned();
         Err(RuntimeError::Failed(format!(
             "the container's supervisor failed: {cause}"
         )))
@@ -297,7 +297,7 @@ impl ContainerRuntime for OciRuntime {
         }
         if container.dir.started().is_some() {
             return self
-                .bury(container)
+                .clean_up_lost(container)
                 .await
                 .map(|exit| Some(StartOutcome::Ended(exit)));
         }
@@ -314,7 +314,7 @@ impl ContainerRuntime for OciRuntime {
                 return Ok(exit);
             }
             if !container.dir.is_supervised() {
-                return self.bury(container).await;
+                return self.clean_up_lost(container).await;
             }
             // The socket closed but the supervisor lives: it is about to write its record.
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -325,9 +325,9 @@ impl ContainerRuntime for OciRuntime {
         if container.dir.exit().is_some() {
             return Ok(());
         }
-        let told = session::signal(&container.dir, signal).await.is_ok();
+        let delivered = session::signal(&container.dir, signal).await.is_ok();
         // A supervisor that hangs takes the message and does nothing: the last word goes to the process itself, too.
-        if told && signal != nix::sys::signal::Signal::SIGKILL as i32 {
+        if delivered && signal != nix::sys::signal::Signal::SIGKILL as i32 {
             return Ok(());
         }
         if let Some(started) = container.dir.started() {
@@ -369,7 +369,7 @@ impl ContainerRuntime for OciRuntime {
             self.signal(container, 9).await?;
             let _ = tokio::time::timeout(Duration::from_secs(10), self.wait(container)).await;
         } else if container.dir.started().is_some() {
-            self.bury(container).await?;
+            self.clean_up_lost(container).await?;
         }
         // The supervisor's last clean-up steps come after its exit record.
         for _ in 0..100 {

@@ -40,9 +40,9 @@ use crate::traits::PodAccess;
 /// Connections at once: each exec or port-forward holds one, the API server is the only client.
 const CONNECTIONS: usize = 1_024;
 /// Connections at once of those who have not shown that they may ask for anything; they get health and refusals.
-const STRANGERS: usize = 32;
+const UNAUTHORIZED_CONNECTIONS_MAX: usize = 32;
 /// How long one of those lasts, whatever it does.
-const STRANGER_LIFE: Duration = Duration::from_secs(10);
+const UNAUTHORIZED_LIFETIME: Duration = Duration::from_secs(10);
 /// A peer that has begun a request must have sent its head by then.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Who may ask: the API server's client certificate, or an administrator.
@@ -83,10 +83,10 @@ impl AgentServer {
         let mut listener = TlsListener::start(self.listener, self.tls, shutdown)?;
         let slots = Arc::new(Semaphore::new(CONNECTIONS));
         // Apart, so that nobody can keep the API server out by opening connections.
-        let strangers = Arc::new(Semaphore::new(STRANGERS));
+        let unauthorized = Arc::new(Semaphore::new(UNAUTHORIZED_CONNECTIONS_MAX));
         while let Some((stream, peer)) = listener.next().await {
             let allowed = is_allowed(&stream);
-            let pool = if allowed { &slots } else { &strangers };
+            let pool = if allowed { &slots } else { &unauthorized };
             let Ok(slot) = Arc::clone(pool).try_acquire_owned() else {
                 tracing::warn!(%peer, allowed, "too many connections; refusing one");
                 continue;
@@ -99,11 +99,11 @@ impl AgentServer {
             spawn("agent-connection", TaskKind::Connection, async move {
                 if allowed {
                     serve(stream, router).await;
-                } else if tokio::time::timeout(STRANGER_LIFE, serve(stream, router))
+                } else if tokio::time::timeout(UNAUTHORIZED_LIFETIME, serve(stream, router))
                     .await
                     .is_err()
                 {
-                    tracing::debug!(%peer, "a connection without credentials was cut");
+                    tracing::debug!(%peer, "closed an unauthorized connection");
                 }
                 drop(slot);
             });

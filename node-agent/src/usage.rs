@@ -11,7 +11,7 @@ use crate::cgroup::ContainerStats;
 use crate::context::NodeContext;
 use crate::disk::PodDisk;
 use crate::host;
-use crate::pressure::Share;
+use crate::pressure::Availability;
 use crate::traits::{PodRef, PodView};
 use crate::worker::container_of;
 
@@ -20,7 +20,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 
 /// One control group.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Used {
+pub struct CgroupUsage {
     pub stats: ContainerStats,
     /// Billionths of a CPU, on average since somebody asked before; None for the first who asks.
     pub nano_cores: Option<u64>,
@@ -32,7 +32,7 @@ pub struct Used {
 pub struct ContainerUsage {
     pub name: String,
     pub started_at: Timestamp,
-    pub used: Used,
+    pub used: CgroupUsage,
 }
 
 /// Counters of the pod's interface.
@@ -49,7 +49,7 @@ pub struct Traffic {
 pub struct PodUsage {
     pub pod_ref: PodRef,
     pub started_at: Timestamp,
-    pub used: Used,
+    pub used: CgroupUsage,
     pub containers: Vec<ContainerUsage>,
     /// None for pods on the host's network.
     pub traffic: Option<Traffic>,
@@ -62,11 +62,11 @@ pub struct NodeUsage {
     pub node: String,
     pub at: Timestamp,
     pub booted_at: Timestamp,
-    pub used: Used,
+    pub used: CgroupUsage,
     pub pods: Vec<PodUsage>,
-    pub disk: Share,
-    pub inodes: Share,
-    pub process_ids: Share,
+    pub disk: Availability,
+    pub inodes: Availability,
+    pub process_ids: Availability,
 }
 
 /// Remembers what was used before, by control group.
@@ -116,7 +116,7 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], disk: bool) 
     let used = |group: &str| {
         let stats = context.cgroups.stats(group);
         let limit = context.cgroups.limits(group).memory_bytes;
-        Used {
+        CgroupUsage {
             stats,
             nano_cores: rates.of(group, stats.cpu_usage_nanos, now),
             memory_limit_bytes: limit.and_then(|bytes| u64::try_from(bytes).ok()),
@@ -160,7 +160,7 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], disk: bool) 
         node: context.node_name.clone(),
         at: Timestamp::now(),
         booted_at: host::booted_at(),
-        used: Used {
+        used: CgroupUsage {
             stats: whole,
             nano_cores: rates.of("", whole.cpu_usage_nanos, now),
             memory_limit_bytes: u64::try_from(host::memory_bytes()).ok(),

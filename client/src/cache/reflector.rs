@@ -69,7 +69,7 @@ impl<T: Cached> Reflector<T> {
                     tracing::info!(target = %self.cache.target(), "revision is gone, listing again");
                     self.resume = None;
                 }
-                Err(error) if !outage.is_news(&error) => {
+                Err(error) if !outage.should_warn(&error) => {
                     tracing::debug!(target = %self.cache.target(), %error, "watch failed, resuming");
                 }
                 Err(error) => {
@@ -168,7 +168,7 @@ impl<T: Cached> Reflector<T> {
         match decode::<T>(json, || target.to_string()) {
             Ok(object) => Some(object),
             Err(error) => {
-                tracing::error!(%target, %error, "object left out of the cache");
+                tracing::error!(%target, %error, "cannot decode object, skipping it");
                 None
             }
         }

@@ -11,26 +11,26 @@ use crate::object::{Cached, ObjectName, Revision};
 struct Index<T> {
     name: &'static str,
     keys: IndexFn<T>,
-    filed: HashMap<String, BTreeMap<ObjectName, Arc<T>>>,
+    entries: HashMap<String, BTreeMap<ObjectName, Arc<T>>>,
 }
 
 impl<T: Cached> Index<T> {
-    fn file(&mut self, object: &Arc<T>) {
+    fn insert(&mut self, object: &Arc<T>) {
         for key in (self.keys)(object) {
-            self.filed
+            self.entries
                 .entry(key)
                 .or_default()
                 .insert(ObjectName::of(&**object), Arc::clone(object));
         }
     }
 
-    fn unfile(&mut self, object: &T) {
+    fn remove(&mut self, object: &T) {
         let name = ObjectName::of(object);
         for key in (self.keys)(object) {
-            if let Some(filed) = self.filed.get_mut(&key) {
-                filed.remove(&name);
-                if filed.is_empty() {
-                    self.filed.remove(&key);
+            if let Some(entries) = self.entries.get_mut(&key) {
+                entries.remove(&name);
+                if entries.is_empty() {
+                    self.entries.remove(&key);
                 }
             }
         }
@@ -55,7 +55,7 @@ impl<T: Cached> Store<T> {
             .map(|(name, keys)| Index {
                 name,
                 keys,
-                filed: HashMap::new(),
+                entries: HashMap::new(),
             })
             .collect();
         Self {
@@ -75,10 +75,10 @@ impl<T: Cached> Store<T> {
         let mut index = Index {
             name,
             keys,
-            filed: HashMap::new(),
+            entries: HashMap::new(),
         };
         for object in self.iter() {
-            index.file(object);
+            index.insert(object);
         }
         self.indexes.push(index);
     }
@@ -105,9 +105,9 @@ impl<T: Cached> Store<T> {
             .find(|candidate| candidate.name == index)
             .unwrap_or_else(|| panic!("index {index} is not registered"));
         index
-            .filed
+            .entries
             .get(key)
-            .map(|filed| filed.values().cloned().collect())
+            .map(|entries| entries.values().cloned().collect())
             .unwrap_or_default()
     }
 
@@ -145,9 +145,9 @@ impl<T: Cached> Store<T> {
             .insert(name.name, Arc::clone(&object));
         for index in &mut self.indexes {
             if let Some(old) = &old {
-                index.unfile(old);
+                index.remove(old);
             }
-            index.file(&object);
+            index.insert(&object);
         }
         let Some(old) = old else {
             self.count += 1;
@@ -172,7 +172,7 @@ impl<T: Cached> Store<T> {
         if let Some(last) = &last {
             self.advance(Revision::of(last.meta()));
         }
-        let Some(held) = self
+        let Some(cached) = self
             .objects
             .get_mut(namespace)
             .and_then(|objects| objects.remove(name))
@@ -184,14 +184,14 @@ impl<T: Cached> Store<T> {
         }
         self.count -= 1;
         for index in &mut self.indexes {
-            index.unfile(&held);
+            index.remove(&cached);
         }
         let gone = match last {
-            Some(mut last) if last.meta().uid == held.meta().uid => {
+            Some(mut last) if last.meta().uid == cached.meta().uid => {
                 last.meta_mut().managed_fields = None;
                 Arc::new(last)
             }
-            _ => held,
+            _ => cached,
         };
         self.subscribers.delivery(vec![Change::Deleted(gone)])
     }

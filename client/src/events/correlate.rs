@@ -18,9 +18,9 @@ const SIMILAR_WINDOW: Duration = Duration::from_secs(600);
 const SPAM_BURST: f64 = 25.0;
 const SPAM_REFILL: Duration = Duration::from_secs(300);
 /// Entries per map; when full, the older half is forgotten.
-const MEMORY: usize = 4_096;
+const ENTRIES_MAX: usize = 4_096;
 /// How long the server keeps an Event: a repeat after that is a new one.
-const KEPT: Duration = Duration::from_secs(3_600);
+const EVENT_TTL: Duration = Duration::from_secs(3_600);
 
 /// What becomes of an occurrence.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) enum Decision {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct About {
+struct InvolvedObject {
     namespace: Option<String>,
     kind: Option<String>,
     name: Option<String>,
@@ -47,7 +47,7 @@ struct About {
     field_path: Option<String>,
 }
 
-impl About {
+impl InvolvedObject {
     fn of(occurrence: &Occurrence) -> Self {
         let regarding = &occurrence.regarding;
         Self {
@@ -60,15 +60,15 @@ impl About {
     }
 }
 
-type Similar = (About, EventKind, String);
-type Same = (About, EventKind, String, String);
+type AggregateKey = (InvolvedObject, EventKind, String);
+type EventKey = (InvolvedObject, EventKind, String, String);
 
-struct Texts {
+struct RecentMessages {
     seen: HashSet<String>,
     last: Instant,
 }
 
-struct Known {
+struct RecordedEvent {
     name: String,
     first: Timestamp,
     count: i32,
@@ -78,9 +78,9 @@ struct Known {
 /// The memory of one writer.
 #[derive(Default)]
 pub(super) struct Correlator {
-    similar: HashMap<Similar, Texts>,
-    known: HashMap<Same, Known>,
-    buckets: HashMap<About, TokenBucket>,
+    similar: HashMap<AggregateKey, RecentMessages>,
+    known: HashMap<EventKey, RecordedEvent>,
+    buckets: HashMap<InvolvedObject, TokenBucket>,
 }
 
 impl Correlator {
@@ -90,7 +90,7 @@ impl Correlator {
         wall: Timestamp,
         now: Instant,
     ) -> Decision {
-        let about = About::of(occurrence);
+        let about = InvolvedObject::of(occurrence);
         if !self.has_token(&about, now) {
             return Decision::Spam;
         }
@@ -101,9 +101,9 @@ impl Correlator {
             occurrence.reason.clone(),
             text_key(&message),
         );
-        make_room(&mut self.known, |known| known.last);
+        evict_oldest(&mut self.known, |known| known.last);
         if let Some(known) = self.known.get_mut(&same)
-            && now.saturating_duration_since(known.last) < KEPT
+            && now.saturating_duration_since(known.last) < EVENT_TTL
         {
             known.count = known.count.saturating_add(1);
             known.last = now;
@@ -117,7 +117,7 @@ impl Correlator {
         }
         let object = occurrence.regarding.name.as_deref().unwrap_or("unknown");
         let name = format!("{object}.{:x}", wall.as_nanosecond());
-        let known = Known {
+        let known = RecordedEvent {
             name: name.clone(),
             first: wall,
             count: 1,
@@ -130,7 +130,7 @@ impl Correlator {
     /// The Event was not stored: the next like it is a new one.
     pub(super) fn forget(&mut self, occurrence: &Occurrence) {
         let same = (
-            About::of(occurrence),
+            InvolvedObject::of(occurrence),
             occurrence.kind,
             occurrence.reason.clone(),
             occurrence.message.clone(),
@@ -139,10 +139,10 @@ impl Correlator {
     }
 
     /// The text as told, or the common one if there were too many different ones.
-    fn message(&mut self, occurrence: &Occurrence, about: &About, now: Instant) -> String {
-        make_room(&mut self.similar, |texts| texts.last);
+    fn message(&mut self, occurrence: &Occurrence, about: &InvolvedObject, now: Instant) -> String {
+        evict_oldest(&mut self.similar, |texts| texts.last);
         let key = (about.clone(), occurrence.kind, occurrence.reason.clone());
-        let texts = self.similar.entry(key).or_insert_with(|| Texts {
+        let texts = self.similar.entry(key).or_insert_with(|| RecentMessages {
             seen: HashSet::new(),
             last: now,
         });
@@ -159,8 +159,8 @@ impl Correlator {
         format!("{COMBINED}{}", occurrence.message)
     }
 
-    fn has_token(&mut self, about: &About, now: Instant) -> bool {
-        make_room(&mut self.buckets, TokenBucket::last);
+    fn has_token(&mut self, about: &InvolvedObject, now: Instant) -> bool {
+        evict_oldest(&mut self.buckets, TokenBucket::last);
         let full = || TokenBucket::new(SPAM_BURST, 1.0 / SPAM_REFILL.as_secs_f64(), now);
         let bucket = self.buckets.entry(about.clone()).or_insert_with(full);
         bucket.take(now)
@@ -180,8 +180,8 @@ fn text_key(message: &str) -> String {
 }
 
 /// Forgets the older half of a full map.
-fn make_room<K: Clone + Eq + Hash, V>(map: &mut HashMap<K, V>, last: impl Fn(&V) -> Instant) {
-    if map.len() < MEMORY {
+fn evict_oldest<K: Clone + Eq + Hash, V>(map: &mut HashMap<K, V>, last: impl Fn(&V) -> Instant) {
+    if map.len() < ENTRIES_MAX {
         return;
     }
     let mut times: Vec<Instant> = map.values().map(&last).collect();

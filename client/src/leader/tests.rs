@@ -46,7 +46,7 @@ async fn one_leads_and_hands_over_at_shutdown() {
 async fn a_lease_got_during_shutdown_was_never_given_back() {
     let script = Script::new(Vec::new());
     let (client, _stop) = start(script.clone()).await;
-    script.answer_late(Duration::from_secs(1));
+    script.delay_responses(Duration::from_secs(1));
     let (first, stop_first) = enter(&script, "a", &client);
     let called = async || {
         while !script.calls().iter().any(|call| call.starts_with("create")) {

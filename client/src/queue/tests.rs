@@ -4,7 +4,7 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn next(queue: &WorkQueue<u32>) -> Option<Taken<u32>> {
+async fn next(queue: &WorkQueue<u32>) -> Option<ActiveKey<u32>> {
     tokio::time::timeout(Duration::from_millis(1), queue.take())
         .await
         .ok()
@@ -92,7 +92,10 @@ async fn a_failure_while_added_again_is_not_delayed() {
     let taken = queue.take().await.expect("open");
     queue.add(1);
     taken.failed();
-    next(&queue).await.expect("news beats back-off").succeeded();
+    next(&queue)
+        .await
+        .expect("an add cancels back-off")
+        .succeeded();
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,7 +116,7 @@ async fn a_dropped_key_is_free_again() {
     let queue = WorkQueue::default();
     queue.add(1);
     drop(queue.take().await);
-    assert_eq!(queue.in_hand(), 0);
+    assert_eq!(queue.processing(), 0);
     queue.add(1);
     next(&queue).await.expect("free").succeeded();
 }

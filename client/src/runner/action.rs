@@ -260,7 +260,7 @@ impl Action {
     }
 
     /// Whether `self` and `next` may run side by side.
-    pub(super) fn goes_with(&self, next: &Self) -> bool {
+    pub(super) fn batches_with(&self, next: &Self) -> bool {
         let same = |a: &Target, b: &Target| {
             (&a.group, &a.resource, &a.subresource) == (&b.group, &b.resource, &b.subresource)
         };

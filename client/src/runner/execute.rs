@@ -21,7 +21,7 @@ const BATCH_FIRST: usize = 4;
 const BATCH_LAST: usize = 64;
 
 /// Groups carried out side by side.
-const GROUPS_AT_ONCE: usize = 16;
+const CONCURRENT_GROUPS_MAX: usize = 16;
 /// After so many failures no further group is begun: then it is not about single objects.
 const GROUP_FAILURES_MAX: usize = 32;
 
@@ -76,12 +76,13 @@ impl Executor {
         let (shared, groups) = plan.split();
         self.in_order(shared, leadership, &mut outcome).await;
         if outcome.failed.is_empty() && !groups.is_empty() {
-            self.side_by_side(groups, leadership, &mut outcome).await;
+            self.run_concurrently(groups, leadership, &mut outcome)
+                .await;
         }
         outcome
     }
 
-    async fn side_by_side(
+    async fn run_concurrently(
         &self,
         groups: Vec<Vec<Action>>,
         leadership: &Leadership,
@@ -97,7 +98,7 @@ impl Executor {
             }
             own
         });
-        let mut runs = futures::stream::iter(runs).buffered(GROUPS_AT_ONCE);
+        let mut runs = futures::stream::iter(runs).buffered(CONCURRENT_GROUPS_MAX);
         while let Some(own) = runs.next().await {
             outcome.written.extend(own.written);
             outcome.failed.extend(own.failed);
@@ -108,7 +109,7 @@ impl Executor {
         let mut rest = actions.into_iter().peekable();
         while let Some(first) = rest.next() {
             let mut batch = vec![first];
-            while let Some(next) = rest.next_if(|next| batch[0].goes_with(next)) {
+            while let Some(next) = rest.next_if(|next| batch[0].batches_with(next)) {
                 batch.push(next);
             }
             self.batch(batch, leadership, outcome).await;

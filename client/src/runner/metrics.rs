@@ -42,26 +42,34 @@ fn latency() -> Histogram {
 impl Metrics {
     /// Registers under the names that upstream's work queues have, where they mean the same.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("workqueue_depth", "Keys ready", self.depth.clone());
+        registry.register(
+            "workqueue_depth",
+            "Number of keys waiting in the work queue",
+            self.depth.clone(),
+        );
         registry.register(
             "workqueue_queue_duration_seconds",
-            "Time that keys were ready before being taken",
+            "Seconds that a key waited in the work queue",
             self.queue_seconds.clone(),
         );
         registry.register(
             "workqueue_work_duration_seconds",
-            "Time that a run took",
+            "Duration of one reconcile in seconds",
             self.work_seconds.clone(),
         );
-        registry.register("corten_controller_runs", "Runs", self.runs.clone());
+        registry.register(
+            "corten_controller_runs",
+            "Number of reconciles",
+            self.runs.clone(),
+        );
         registry.register(
             "corten_controller_errors",
-            "Actions that failed",
+            "Number of failed actions and steps",
             self.errors.clone(),
         );
         registry.register(
             "corten_controller_stale_runs",
-            "Runs begun although own writes were not seen",
+            "Reconciles started before the caches held the key's earlier writes",
             self.stale.clone(),
         );
     }

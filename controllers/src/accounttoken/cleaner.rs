@@ -236,17 +236,17 @@ mod tests {
     fn tokens_without_use_for_a_year_are_marked_and_a_year_later_deleted() {
         const NOW: &str = "2026-06-01T00:00:00Z";
         let containers = json!({"containers": []});
-        let said = |labels: Value| plan(&cleaner(&labels, &["s"], containers.clone()), NOW);
-        assert_eq!(said(json!({})), ["patch secrets a/s"]);
+        let actions_for = |labels: Value| plan(&cleaner(&labels, &["s"], containers.clone()), NOW);
+        assert_eq!(actions_for(json!({})), ["patch secrets a/s"]);
         assert_eq!(
-            said(json!({LAST_USED: "2025-01-01"})),
+            actions_for(json!({LAST_USED: "2025-01-01"})),
             ["patch secrets a/s"]
         );
-        assert!(said(json!({LAST_USED: "2026-01-01"})).is_empty());
-        assert!(said(json!({LAST_USED: "nonsense"})).is_empty());
-        assert!(said(json!({INVALID_SINCE: "2026-01-01"})).is_empty());
+        assert!(actions_for(json!({LAST_USED: "2026-01-01"})).is_empty());
+        assert!(actions_for(json!({LAST_USED: "nonsense"})).is_empty());
+        assert!(actions_for(json!({INVALID_SINCE: "2026-01-01"})).is_empty());
         assert_eq!(
-            said(json!({INVALID_SINCE: "2025-01-01"})),
+            actions_for(json!({INVALID_SINCE: "2025-01-01"})),
             ["delete secrets a/s"]
         );
     }

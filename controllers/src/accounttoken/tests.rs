@@ -109,18 +109,18 @@ fn only_what_is_missing_is_written() {
 
 #[test]
 fn a_secret_goes_when_its_account_is_not_there_or_was_made_anew() {
-    let words = |uid: &str, accounts: &[Value]| {
+    let summarize = |uid: &str, accounts: &[Value]| {
         let controller = controller(&[secret(uid, json!({}))], accounts);
         let actions = plan(&controller, &of_secret());
         actions.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     // The server has the last word: the account may be newer than the cache.
     assert_eq!(
-        words("", &[]),
+        summarize("", &[]),
         ["expect no serviceaccounts ci/robot", "delete secrets ci/s"]
     );
     assert_eq!(
-        words("old", &[account("new")]),
+        summarize("old", &[account("new")]),
         [
             "expect no serviceaccounts ci/robot with uid old",
             "delete secrets ci/s"
@@ -146,11 +146,11 @@ fn a_deleted_secret_is_taken_off_the_list_of_its_account() {
 #[test]
 fn a_changed_account_wakes_the_secrets_that_name_it() {
     let controller = controller(&[secret("", json!({}))], &[]);
-    let woken = |name: &str| {
+    let affected_keys = |name: &str| {
         let account = json!({"metadata": {"name": name, "namespace": "ci"}});
         let account = serde_json::from_value(account).expect("an account");
         controller.of_account(&Change::Deleted(Arc::new(account)))
     };
-    assert_eq!(woken("robot"), [of_secret()]);
-    assert!(woken("other").is_empty());
+    assert_eq!(affected_keys("robot"), [of_secret()]);
+    assert!(affected_keys("other").is_empty());
 }

@@ -13,13 +13,13 @@ use corten_client::leader::Leadership;
 use corten_client::runner::{Metrics, Reconciler, Runner};
 use tokio::task::JoinHandle;
 
-use crate::config::Checked;
+use crate::config::ValidatedConfig;
 use crate::rootca::RootCertificates;
 
 /// Connects controllers to the process's leader election, metrics, events and shutdown.
 pub(crate) struct Starter {
     pub(crate) client: Client,
-    pub(crate) config: Checked,
+    pub(crate) config: ValidatedConfig,
     pub(crate) credentials: Credentials,
     pub(crate) shutdown: Shutdown,
     pub(super) leadership: Leadership,

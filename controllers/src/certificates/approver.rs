@@ -68,14 +68,14 @@ pub fn of_request(change: &Change<CertificateSigningRequest>) -> Vec<ObjectName>
 
 /// Whether the request is one of those looked at here, and has no answer yet.
 fn is_open(request: &CertificateSigningRequest) -> bool {
-    let answered = conditions(request)
+    let decided = conditions(request)
         .iter()
         .any(|condition| matches!(condition.type_.as_str(), "Approved" | "Denied"));
-    request.spec.signer_name == SIGNER && !answered && certificate(request).is_none()
+    request.spec.signer_name == SIGNER && !decided && certificate(request).is_none()
 }
 
 /// The rights that are enough, and what is said when one is there. None for what is no kubelet's request.
-fn rights(spec: &CertificateSigningRequestSpec) -> Vec<(&'static str, &'static str)> {
+fn permissions(spec: &CertificateSigningRequestSpec) -> Vec<(&'static str, &'static str)> {
     let Ok(request) = SigningRequest::parse(&String::from_utf8_lossy(&spec.request.0)) else {
         return Vec::new();
     };
@@ -108,13 +108,13 @@ impl Reconciler for Approver {
         let Some(request) = self.requests.get_named(&key).filter(|it| is_open(it)) else {
             return Ok(Step::Done);
         };
-        let rights = rights(&request.spec);
-        for (right, message) in &rights {
-            if self.may(&request.spec, right).await? {
+        let permissions = permissions(&request.spec);
+        for (permission, message) in &permissions {
+            if self.is_authorized(&request.spec, permission).await? {
                 return self.approve(&request, message).await;
             }
         }
-        match rights.is_empty() {
+        match permissions.is_empty() {
             true => Ok(Step::Done),
             false => Ok(Step::Retry),
         }
@@ -122,12 +122,16 @@ impl Reconciler for Approver {
 }
 
 impl Approver {
-    async fn may(&self, spec: &CertificateSigningRequestSpec, right: &str) -> Result<bool> {
+    async fn is_authorized(
+        &self,
+        spec: &CertificateSigningRequestSpec,
+        permission: &str,
+    ) -> Result<bool> {
         let attributes = ResourceAttributes {
             group: Some("certificates.k8s.io".to_owned()),
             version: Some("*".to_owned()),
             resource: Some("certificatesigningrequests".to_owned()),
-            subresource: Some(right.to_owned()),
+            subresource: Some(permission.to_owned()),
             verb: Some("create".to_owned()),
             ..ResourceAttributes::default()
         };
@@ -142,8 +146,8 @@ impl Approver {
             },
             ..SubjectAccessReview::default()
         };
-        let answer = self.client.create(&review).await?;
-        Ok(answer.status.is_some_and(|status| status.allowed))
+        let response = self.client.create(&review).await?;
+        Ok(response.status.is_some_and(|status| status.allowed))
     }
 
     async fn approve(&self, request: &CertificateSigningRequest, message: &str) -> Result<Step> {
@@ -235,7 +239,10 @@ mod tests {
             ),
         ];
         for (at, (spec, expected)) in cases.into_iter().enumerate() {
-            let found: Vec<&str> = rights(&spec).into_iter().map(|(right, _)| right).collect();
+            let found: Vec<&str> = permissions(&spec)
+                .into_iter()
+                .map(|(permission, _)| permission)
+                .collect();
             assert_eq!(found, expected, "case {at}");
         }
     }

@@ -18,9 +18,9 @@ use super::{certificate, conditions};
 use crate::app::Starter;
 
 /// How long a request stays that has its answer. Upstream's number.
-const ANSWERED: SignedDuration = SignedDuration::from_hours(1);
+const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// How long a request waits for its answer. Upstream's number.
-const WAITING: SignedDuration = SignedDuration::from_hours(24);
+const PENDING_TTL: SignedDuration = SignedDuration::from_hours(24);
 
 /// The controller over its cache.
 pub struct Cleaner {
@@ -51,16 +51,19 @@ fn due(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let after = |since: Option<&Time>, wait| since?.0.checked_add(wait).ok();
     let conditions = conditions(request);
     if conditions.is_empty() {
-        return after(request.metadata.creation_timestamp.as_ref(), WAITING);
+        return after(request.metadata.creation_timestamp.as_ref(), PENDING_TTL);
     }
     let issued = certificate(request);
     let due = conditions.iter().filter_map(|condition| {
         let since = condition.last_update_time.as_ref();
         match condition.type_.as_str() {
-            "Denied" | "Failed" => after(since, ANSWERED),
+            "Denied" | "Failed" => after(since, DECIDED_TTL),
             "Approved" => match issued {
-                None => after(since, WAITING),
-                Some(issued) => after(since, ANSWERED).into_iter().chain(ends(issued)).min(),
+                None => after(since, PENDING_TTL),
+                Some(issued) => after(since, DECIDED_TTL)
+                    .into_iter()
+                    .chain(not_after(issued))
+                    .min(),
             },
             _ => None,
         }
@@ -69,7 +72,7 @@ fn due(request: &CertificateSigningRequest) -> Option<Timestamp> {
 }
 
 /// When a certificate is over.
-fn ends(pem: &[u8]) -> Option<Timestamp> {
+fn not_after(pem: &[u8]) -> Option<Timestamp> {
     let (_, block) = parse_x509_pem(pem).ok()?;
     let (_, certificate) = parse_x509_certificate(&block.contents).ok()?;
     Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
@@ -132,9 +135,9 @@ mod tests {
         plan.requeue_after.map(|after| after.as_secs())
     }
 
-    fn certificate(ends: i32) -> String {
+    fn certificate(not_after: i32) -> String {
         let mut params = rcgen::CertificateParams::default();
-        params.not_after = rcgen::date_time_ymd(ends, 1, 1);
+        params.not_after = rcgen::date_time_ymd(not_after, 1, 1);
         let key = rcgen::KeyPair::generate().expect("key");
         let certificate = params.self_signed(&key).expect("certificate");
         STANDARD.encode(certificate.pem())
@@ -142,48 +145,48 @@ mod tests {
 
     #[test]
     fn requests_go_when_they_are_old() {
-        let said = |kind: &str| json!([{"type": kind, "status": "True", "lastUpdateTime": "2026-01-01T01:00:00Z"}]);
+        let condition_of = |kind: &str| json!([{"type": kind, "status": "True", "lastUpdateTime": "2026-01-01T01:00:00Z"}]);
         let (late, valid, over) = (json!({}), certificate(2030), certificate(2025));
         let cases = [
             (late.clone(), "2026-01-01T23:59:50Z", Some(10)),
             (late, "2026-01-02T00:00:01Z", None),
             (
-                json!({"conditions": said("Denied")}),
+                json!({"conditions": condition_of("Denied")}),
                 "2026-01-01T01:59:00Z",
                 Some(60),
             ),
             (
-                json!({"conditions": said("Denied")}),
+                json!({"conditions": condition_of("Denied")}),
                 "2026-01-01T02:00:01Z",
                 None,
             ),
             (
-                json!({"conditions": said("Failed")}),
+                json!({"conditions": condition_of("Failed")}),
                 "2026-01-01T02:00:01Z",
                 None,
             ),
             (
-                json!({"conditions": said("Approved")}),
+                json!({"conditions": condition_of("Approved")}),
                 "2026-01-02T00:59:00Z",
                 Some(60),
             ),
             (
-                json!({"conditions": said("Approved")}),
+                json!({"conditions": condition_of("Approved")}),
                 "2026-01-02T01:00:01Z",
                 None,
             ),
             (
-                json!({"conditions": said("Approved"), "certificate": valid}),
+                json!({"conditions": condition_of("Approved"), "certificate": valid}),
                 "2026-01-01T01:30:00Z",
                 Some(1800),
             ),
             (
-                json!({"conditions": said("Approved"), "certificate": valid}),
+                json!({"conditions": condition_of("Approved"), "certificate": valid}),
                 "2026-01-01T02:00:01Z",
                 None,
             ),
             (
-                json!({"conditions": said("Approved"), "certificate": over}),
+                json!({"conditions": condition_of("Approved"), "certificate": over}),
                 "2026-01-01T01:30:00Z",
                 None,
             ),

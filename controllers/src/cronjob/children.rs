@@ -19,18 +19,18 @@ impl Run<'_> {
                         let how = &condition.type_;
                         let message = format!("Saw completed job: {name}, condition: {how}");
                         self.forget(job);
-                        self.tell(EventKind::Normal, "SawCompletedJob", message);
+                        self.record_event(EventKind::Normal, "SawCompletedJob", message);
                     }
                     if condition.type_ == "Complete" {
-                        self.note_success(job);
+                        self.record_success(job);
                     }
                 }
                 None if !known => self.find(job),
                 None => {}
             }
-            self.note_schedule(job);
+            self.record_schedule(job);
         }
-        self.miss();
+        self.drop_missing_jobs();
     }
 
     fn is_active(&self, job: &Job) -> bool {
@@ -58,7 +58,7 @@ impl Run<'_> {
         self.warn("UnexpectedJob", message);
     }
 
-    fn note_success(&mut self, job: &Job) {
+    fn record_success(&mut self, job: &Job) {
         let status = job.status.as_ref();
         let completed = status.and_then(|status| status.completion_time.clone());
         // `None` is before all times.
@@ -66,14 +66,14 @@ impl Run<'_> {
         *last = last.take().max(completed);
     }
 
-    fn note_schedule(&mut self, job: &Job) {
+    fn record_schedule(&mut self, job: &Job) {
         let time = job::scheduled(self.cron_job, job).map(Time);
         let last = &mut self.status.last_schedule_time;
         *last = last.take().max(time);
     }
 
     /// Jobs that the status has and that are gone.
-    fn miss(&mut self) {
+    fn drop_missing_jobs(&mut self) {
         let active = self.status.active.take().unwrap_or_default();
         let there =
             |uid: &Option<String>| self.view.jobs.iter().any(|job| job.metadata.uid == *uid);
@@ -82,7 +82,7 @@ impl Run<'_> {
         for job in missing {
             let name = job.name.unwrap_or_default();
             let message = format!("Active job went missing: {name}");
-            self.tell(EventKind::Normal, "MissingJob", message);
+            self.record_event(EventKind::Normal, "MissingJob", message);
         }
     }
 }

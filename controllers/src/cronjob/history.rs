@@ -6,7 +6,7 @@ use k8s_openapi::api::batch::v1::{CronJobSpec, Job};
 
 use crate::job::finished;
 
-pub(super) fn superfluous<'a>(spec: &CronJobSpec, jobs: &'a [Arc<Job>]) -> Vec<&'a Job> {
+pub(super) fn excess_objects<'a>(spec: &CronJobSpec, jobs: &'a [Arc<Job>]) -> Vec<&'a Job> {
     let limits = [
         ("Complete", spec.successful_jobs_history_limit),
         ("Failed", spec.failed_jobs_history_limit),

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 const MISSED_MAX: i64 = 100;
 
 /// A schedule seen from a point in time.
-pub(super) struct Moments<'a> {
+pub(super) struct ScheduleWindow<'a> {
     pub(super) schedule: &'a Schedule,
     pub(super) zone: &'a TimeZone,
     /// From when on times count.
@@ -27,31 +27,31 @@ pub(super) struct Due {
 /// The schedule fits no day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("time difference between two schedules is less than 1 second")]
-pub(super) struct NeverError;
+pub(super) struct NoScheduledTime;
 
 pub(super) fn seconds(time: Timestamp, seconds: i64) -> Result<Timestamp, jiff::Error> {
     time.checked_add(SignedDuration::from_secs(seconds))
 }
 
-impl Moments<'_> {
+impl ScheduleWindow<'_> {
     fn after(&self, time: Timestamp) -> Option<Timestamp> {
         self.schedule.next_after(time, self.zone)
     }
 
     /// The last time up to now, of those that count and may still be served.
-    pub(super) fn due(&self, deadline: Option<i64>) -> Result<Option<Due>, NeverError> {
+    pub(super) fn due(&self, deadline: Option<i64>) -> Result<Option<Due>, NoScheduledTime> {
         let oldest = deadline.and_then(|max| seconds(self.now, max.checked_neg()?).ok());
         let since = oldest.map_or(self.since, |oldest| oldest.max(self.since));
         self.last_since(since)
     }
 
-    fn last_since(&self, since: Timestamp) -> Result<Option<Due>, NeverError> {
-        let first = self.after(since).ok_or(NeverError)?;
+    fn last_since(&self, since: Timestamp) -> Result<Option<Due>, NoScheduledTime> {
+        let first = self.after(since).ok_or(NoScheduledTime)?;
         if self.now < first {
             return Ok(None);
         }
         let due = |at, many_missed| Some(Due { at, many_missed });
-        let second = self.after(first).ok_or(NeverError)?;
+        let second = self.after(first).ok_or(NoScheduledTime)?;
         if self.now < second {
             return Ok(due(first, false));
         }
@@ -90,7 +90,7 @@ impl Moments<'_> {
             Ok(Some(due)) => due.at,
             // Nothing came yet: periods count from here, also those of `@every`.
             Ok(None) if self.after(self.since).is_some_and(|first| self.now < first) => self.since,
-            Ok(None) | Err(NeverError) => self.now,
+            Ok(None) | Err(NoScheduledTime) => self.now,
         };
         self.after(from)
     }
@@ -185,7 +185,7 @@ mod tests {
         ];
         for (schedule, since, now, deadline, due, next) in cases {
             let parsed = Schedule::parse(schedule).expect("schedule");
-            let moments = Moments {
+            let moments = ScheduleWindow {
                 schedule: &parsed,
                 zone: &TimeZone::UTC,
                 since: at(since),
@@ -202,7 +202,7 @@ mod tests {
         let every_minute = Schedule::parse("* * * * *").expect("schedule");
         let never = Schedule::parse("59 23 31 2 *").expect("schedule");
         let zone = TimeZone::UTC;
-        let moments = |schedule, now| Moments {
+        let moments = |schedule, now| ScheduleWindow {
             schedule,
             zone: &zone,
             since: at("01T00:00:00"),
@@ -214,7 +214,10 @@ mod tests {
         };
         assert!(!many("01T01:40:00"));
         assert!(many("01T01:41:00"));
-        assert_eq!(moments(&never, "02T00:00:00").due(None), Err(NeverError));
+        assert_eq!(
+            moments(&never, "02T00:00:00").due(None),
+            Err(NoScheduledTime)
+        );
         assert_eq!(moments(&never, "02T00:00:00").next(), None);
     }
 }

@@ -66,7 +66,7 @@ fn plan_at(now: &str, cron_job: CronJob, jobs: Vec<Job>) -> Plan {
     controller.plan(&view, now.parse().expect("time"))
 }
 
-fn words(plan: &Plan) -> Vec<String> {
+fn summarize(plan: &Plan) -> Vec<String> {
     let word = |action: &Action| match action {
         Action::Create { object, .. } => format!("create {}", object["metadata"]["name"]),
         Action::Update { .. } => "status".to_owned(),
@@ -98,7 +98,10 @@ fn message(plan: &Plan, wanted: &str) -> String {
 fn a_job_is_made_and_then_written_down() {
     let plan = plan_at(NOW, cron_job(json!({}), json!({})), vec![]);
     let create = format!("create \"c-{TEN}\"");
-    assert_eq!(words(&plan), [create.as_str(), "event SuccessfulCreate"]);
+    assert_eq!(
+        summarize(&plan),
+        [create.as_str(), "event SuccessfulCreate"]
+    );
     let Action::Create { object, .. } = &plan.actions[0] else {
         panic!("{plan:?}");
     };
@@ -116,7 +119,7 @@ fn a_job_is_made_and_then_written_down() {
         cron_job(json!({}), json!({})),
         vec![job(10, "", json!({}))],
     );
-    assert_eq!(words(&second), ["status"]);
+    assert_eq!(summarize(&second), ["status"]);
     assert_eq!(status(&second)["lastScheduleTime"], "2026-01-01T10:00:00Z");
     assert_eq!(status(&second)["active"][0]["uid"], "j10");
     assert_eq!(status(&second)["active"][0]["kind"], "Job");
@@ -199,7 +202,7 @@ fn jobs_start_only_when_they_may() {
     ];
     for (spec, status, jobs, expected) in cases {
         let plan = plan_at(NOW, cron_job(spec.clone(), status), jobs);
-        assert_eq!(words(&plan), expected, "{spec}");
+        assert_eq!(summarize(&plan), expected, "{spec}");
     }
     let mut gone = cron_job(json!({}), json!({}));
     gone.metadata.deletion_timestamp = Some(serde_json::from_value(json!(NOW)).expect("time"));
@@ -208,20 +211,20 @@ fn jobs_start_only_when_they_may() {
 
 #[test]
 fn faults_are_told_in_upstreams_words() {
-    let told = |spec: Value, reason: &str| {
+    let reported = |spec: Value, reason: &str| {
         message(&plan_at(NOW, cron_job(spec, json!({})), vec![]), reason)
     };
     let zone = "invalid timeZone: \"Europe/Nowhere\": unknown time zone Europe/Nowhere";
     assert_eq!(
-        told(json!({"timeZone": "Europe/Nowhere"}), "UnknownTimeZone"),
+        reported(json!({"timeZone": "Europe/Nowhere"}), "UnknownTimeZone"),
         zone
     );
     let never = "invalid schedule: 0 0 31 2 * : time difference between two schedules is less than 1 second";
     assert_eq!(
-        told(json!({"schedule": "0 0 31 2 *"}), "InvalidSchedule"),
+        reported(json!({"schedule": "0 0 31 2 *"}), "InvalidSchedule"),
         never
     );
-    let odd = told(json!({"schedule": "x"}), "UnparseableSchedule");
+    let odd = reported(json!({"schedule": "x"}), "UnparseableSchedule");
     assert_eq!(
         odd,
         "unparseable schedule: \"x\" : expected exactly 5 fields, found 1: [x]"
@@ -237,8 +240,8 @@ fn late_and_many_missed_times_are_told() {
         cron_job(minutely, json!({})),
         vec![],
     );
-    assert_eq!(words(&many)[0], "event TooManyMissedTimes");
-    assert!(words(&many)[1].starts_with("create"));
+    assert_eq!(summarize(&many)[0], "event TooManyMissedTimes");
+    assert!(summarize(&many)[1].starts_with("create"));
 }
 
 #[test]
@@ -268,7 +271,7 @@ fn jobs_that_end_or_vanish_leave_the_status() {
         ],
     );
     assert_eq!(
-        words(&ended),
+        summarize(&ended),
         ["status", "event SawCompletedJob", "event SawCompletedJob"]
     );
     assert_eq!(status(&ended)["active"].as_array().map(Vec::len), Some(1));
@@ -276,7 +279,7 @@ fn jobs_that_end_or_vanish_leave_the_status() {
     let expected = format!("Saw completed job: c-{}, condition: Failed", TEN - 120);
     assert_eq!(message(&ended, "SawCompletedJob"), expected);
     let missing = plan_at(NOW, cron_job(spec(), state(&[10])), vec![]);
-    assert_eq!(words(&missing), ["status", "event MissingJob"]);
+    assert_eq!(summarize(&missing), ["status", "event MissingJob"]);
     assert_eq!(status(&missing)["active"], Value::Null);
     assert_eq!(
         message(&missing, "MissingJob"),
@@ -287,7 +290,7 @@ fn jobs_that_end_or_vanish_leave_the_status() {
         cron_job(spec(), state(&[])),
         vec![job(10, "", json!({"name": "by-hand"}))],
     );
-    assert_eq!(words(&strange), ["event UnexpectedJob"]);
+    assert_eq!(summarize(&strange), ["event UnexpectedJob"]);
     // One that is replaced is not taken back.
     let going = json!({"deletionTimestamp": NOW});
     let replaced = plan_at(NOW, cron_job(spec(), state(&[])), vec![job(10, "", going)]);
@@ -306,7 +309,7 @@ fn the_history_has_limits() {
         job(9, "Complete", json!({})),
     ];
     let plan = plan_at(NOW, cron_job(spec, state.clone()), jobs.clone());
-    let mut deleted = words(&plan);
+    let mut deleted = summarize(&plan);
     deleted.retain(|word| word.starts_with("delete"));
     let expected = [180, 120, 240].map(|minutes| format!("delete c-{}", TEN - minutes));
     assert_eq!(deleted, expected);

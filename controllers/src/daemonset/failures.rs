@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use super::pod;
 
 /// Between the first failure and the second.
-const FIRST: Duration = Duration::from_secs(1);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(1);
 /// Never longer.
-const LAST: Duration = Duration::from_secs(15 * 60);
+const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
 /// A node that was quiet for so long begins anew.
-const QUIET: Duration = Duration::from_secs(2 * 15 * 60);
+const BACKOFF_RESET: Duration = Duration::from_secs(2 * 15 * 60);
 
 /// Of one template on one node.
 #[derive(Clone, Copy, Debug)]
@@ -28,22 +28,22 @@ struct Failure {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Place {
+struct BackoffKey {
     owner: String,
     hash: String,
     node: String,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    places: HashMap<Place, Failure>,
+struct BackoffState {
+    backoffs: HashMap<BackoffKey, Failure>,
     /// When each failed pod may be replaced, by uid.
     pods: HashMap<String, Instant>,
 }
 
 /// The last failures, by owner, template and node. In memory only: a new process begins without back-off.
 #[derive(Debug, Default)]
-pub struct FailedPods(Mutex<Known>);
+pub struct FailedPods(Mutex<BackoffState>);
 
 impl FailedPods {
     /// How long a failed pod of this owner is to stay yet. It counts as a failure when it is asked about for the first
@@ -56,24 +56,26 @@ impl FailedPods {
             return due.saturating_duration_since(now);
         }
         // Bounded by what failed of late: failures are rare, so the pass over all is too.
-        known.places.retain(|_, last| now < last.due + QUIET);
-        known.pods.retain(|_, due| now < *due + QUIET);
-        let place = Place {
+        known
+            .backoffs
+            .retain(|_, last| now < last.due + BACKOFF_RESET);
+        known.pods.retain(|_, due| now < *due + BACKOFF_RESET);
+        let backoff_key = BackoffKey {
             owner: owner.to_owned(),
             hash: pod::hash(pod).to_owned(),
             node: pod::target_node(pod).unwrap_or_default().to_owned(),
         };
-        let failure = match known.places.get(&place) {
+        let failure = match known.backoffs.get(&backoff_key) {
             Some(last) => Failure {
                 due: now.max(last.due + last.next),
-                next: (last.next * 2).min(LAST),
+                next: (last.next * 2).min(BACKOFF_MAX),
             },
             None => Failure {
                 due: now,
-                next: FIRST,
+                next: BACKOFF_INITIAL,
             },
         };
-        known.places.insert(place, failure);
+        known.backoffs.insert(backoff_key, failure);
         known.pods.insert(uid.to_owned(), failure.due);
         failure.due.saturating_duration_since(now)
     }
@@ -81,7 +83,9 @@ impl FailedPods {
     /// A set is gone.
     pub(super) fn forget(&self, owner: &str) {
         let mut known = self.0.lock();
-        known.places.retain(|place, _| place.owner != owner);
+        known
+            .backoffs
+            .retain(|backoff_key, _| backoff_key.owner != owner);
     }
 }
 
@@ -114,7 +118,7 @@ mod tests {
         // Another node, another set, and a node that was quiet, begin anew.
         assert_eq!(failures.wait("ds", &failed("q", "m")), Duration::ZERO);
         assert_eq!(failures.wait("other", &failed("r", "n")), Duration::ZERO);
-        tokio::time::advance(QUIET).await;
+        tokio::time::advance(BACKOFF_RESET).await;
         assert_eq!(failures.wait("ds", &failed("s", "n")), Duration::ZERO);
         failures.forget("ds");
         assert_eq!(failures.wait("ds", &failed("t", "n")), Duration::ZERO);

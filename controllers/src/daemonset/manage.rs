@@ -9,7 +9,7 @@ use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Verdict, World, pod, rolling};
+use super::{Snapshot, Verdict, pod, rolling};
 use crate::pods;
 
 /// At most so many pods are made, and so many removed, in one run; the rest follows in the next. Upstream's burst.
@@ -17,7 +17,7 @@ const BURST: usize = 250;
 
 /// What is to be done.
 #[derive(Default)]
-pub(super) struct Work<'a> {
+pub(super) struct PodChanges<'a> {
     /// Nodes that get a pod.
     pub(super) create: Vec<&'a str>,
     /// Pods that go.
@@ -25,24 +25,24 @@ pub(super) struct Work<'a> {
 }
 
 /// Plans it; whether there was anything to create or delete.
-pub(super) fn manage(world: &World<'_>, plan: &mut Plan) -> bool {
-    let mut work = Work::default();
+pub(super) fn manage(snapshot: &Snapshot<'_>, plan: &mut Plan) -> bool {
+    let mut work = PodChanges::default();
     plan.begin_group();
-    for (node, verdict) in &world.verdicts {
-        look_at(world, node, *verdict, &mut work, plan);
+    for (node, verdict) in &snapshot.verdicts {
+        plan_node(snapshot, node, *verdict, &mut work, plan);
     }
     // A pod for a node that is gone is never bound, and so never collected by whoever looks after nodes.
-    for (_, pods) in world
+    for (_, pods) in snapshot
         .by_node
         .iter()
-        .filter(|(node, _)| !world.verdicts.contains_key(node.as_str()))
+        .filter(|(node, _)| !snapshot.verdicts.contains_key(node.as_str()))
     {
         let pods = pods.iter().copied();
         let present = pods.filter(|pod| pod.metadata.deletion_timestamp.is_none());
         work.delete.extend(present.filter(|pod| !is_bound(pod)));
     }
     let any = !work.create.is_empty() || !work.delete.is_empty();
-    carry_out(world, &work, plan);
+    push_actions(snapshot, &work, plan);
     any
 }
 
@@ -61,23 +61,23 @@ pub(super) fn by_rank<'a>(pods: &[&'a Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
     ranked
 }
 
-fn look_at<'a>(
-    world: &'a World<'_>,
+fn plan_node<'a>(
+    snapshot: &'a Snapshot<'_>,
     node: &'a str,
     verdict: Verdict,
-    work: &mut Work<'a>,
+    work: &mut PodChanges<'a>,
     plan: &mut Plan,
 ) {
-    let pods = world.pods_on(node);
+    let pods = snapshot.pods_on(node);
     let present = pods
         .iter()
         .copied()
         .filter(|pod| pod.metadata.deletion_timestamp.is_none());
-    if verdict == Verdict::Goes {
+    if verdict == Verdict::MustDelete {
         work.delete.extend(present);
         return;
     }
-    let runs = verdict == Verdict::Runs;
+    let runs = verdict == Verdict::ShouldRun;
     if pods.is_empty() {
         if runs {
             work.create.push(node);
@@ -87,16 +87,16 @@ fn look_at<'a>(
     let mut running = Vec::new();
     let mut waiting = false;
     for pod in present {
-        if is_kept(world, node, pod, plan) {
+        if is_kept(snapshot, node, pod, plan) {
             running.push(pod);
-        } else if wait_for(world, pod).is_zero() {
+        } else if wait_for(snapshot, pod).is_zero() {
             work.delete.push(pod);
         } else {
             waiting = true;
         }
     }
     let running = by_rank(&running);
-    if !rolling::allows_surge(world.set) {
+    if !rolling::allows_surge(snapshot.set) {
         work.delete.extend(running.into_iter().skip(1));
     } else if running.is_empty() {
         // Beside one that is on its way out; but not past the back-off of one that failed.
@@ -104,17 +104,17 @@ fn look_at<'a>(
             work.create.push(node);
         }
     } else {
-        surplus(world, &running, work);
+        surplus(snapshot, &running, work);
     }
 }
 
-fn wait_for(world: &World<'_>, pod: &Pod) -> Duration {
+fn wait_for(snapshot: &Snapshot<'_>, pod: &Pod) -> Duration {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    world.waits.get(uid).copied().unwrap_or_default()
+    snapshot.waits.get(uid).copied().unwrap_or_default()
 }
 
 /// Whether a pod goes on. Says what is about to happen to one that does not, or when to look again.
-fn is_kept(world: &World<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> bool {
+fn is_kept(snapshot: &Snapshot<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> bool {
     let (kind, reason, word, end) = match rules::pod::phase(pod) {
         "Failed" => (EventKind::Warning, "FailedDaemonPod", "failed", "kill"),
         "Succeeded" => (
@@ -125,7 +125,7 @@ fn is_kept(world: &World<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> bool {
         ),
         _ => return true,
     };
-    let wait = wait_for(world, pod);
+    let wait = wait_for(snapshot, pod);
     if !wait.is_zero() {
         plan.requeue(wait);
         return false;
@@ -135,14 +135,14 @@ fn is_kept(world: &World<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> bool {
         pod.metadata.namespace.as_deref().unwrap_or_default(),
         pod.metadata.name.as_deref().unwrap_or_default(),
     );
-    plan.push(Action::event(world.set, kind, reason, message));
+    plan.push(Action::event(snapshot.set, kind, reason, message));
     false
 }
 
 /// With surge there may be two pods on a node, one old and one new: the old one until the new one is available or the old
 /// one is not ready.
-fn surplus<'a>(world: &World<'_>, running: &[&'a Arc<Pod>], work: &mut Work<'a>) {
-    let is_new = |pod: &&&Arc<Pod>| pod::hash(pod) == world.hash;
+fn surplus<'a>(snapshot: &Snapshot<'_>, running: &[&'a Arc<Pod>], work: &mut PodChanges<'a>) {
+    let is_new = |pod: &&&Arc<Pod>| pod::hash(pod) == snapshot.hash;
     let new = running.iter().find(is_new).copied();
     let old = running.iter().find(|pod| !is_new(pod)).copied();
     if running.len() < 2 {
@@ -156,22 +156,22 @@ fn surplus<'a>(world: &World<'_>, running: &[&'a Arc<Pod>], work: &mut Work<'a>)
     let others = running.iter().copied().filter(|pod| !is_first(pod));
     work.delete.extend(others);
     if let (Some(new), Some(old)) = (new, old)
-        && (!rules::pod::is_ready(old) || world.is_available(new))
+        && (!rules::pod::is_ready(old) || snapshot.is_available(new))
     {
         work.delete.push(old);
     }
 }
 
 /// Plans the creates as one group and the deletes as another: neither waits for the other.
-pub(super) fn carry_out(world: &World<'_>, work: &Work<'_>, plan: &mut Plan) {
-    let set = world.set;
+pub(super) fn push_actions(snapshot: &Snapshot<'_>, work: &PodChanges<'_>, plan: &mut Plan) {
+    let set = snapshot.set;
     let base = set.metadata.name.as_deref().unwrap_or_default();
     let uid = set.metadata.uid.as_deref().unwrap_or_default();
     let mut created = Vec::new();
     plan.begin_group();
     for node in work.create.iter().take(BURST) {
         // Unique over time, owners and nodes; a collision fails the create, and the next run has another time.
-        let seed = format!("{uid}/{}/{node}", world.now.as_nanosecond());
+        let seed = format!("{uid}/{}/{node}", snapshot.now.as_nanosecond());
         let name = format!(
             "{}-{}",
             crate::truncated(base, 57),
@@ -179,17 +179,17 @@ pub(super) fn carry_out(world: &World<'_>, work: &Work<'_>, plan: &mut Plan) {
         );
         plan.push(Action::create(&pod::new_pod(
             set,
-            world.hash,
+            snapshot.hash,
             node,
             name.clone(),
         )));
         created.push(name);
     }
-    let mut tell = |reason, message| {
+    let mut record_event = |reason, message| {
         plan.push(Action::event(set, EventKind::Normal, reason, message));
     };
     for name in created {
-        tell("SuccessfulCreate", format!("Created pod: {name}"));
+        record_event("SuccessfulCreate", format!("Created pod: {name}"));
     }
     plan.begin_group();
     let doomed = || work.delete.iter().take(BURST);

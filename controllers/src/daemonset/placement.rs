@@ -12,11 +12,11 @@ use crate::node::taints;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// There ought to be a pod.
-    Runs,
+    ShouldRun,
     /// There ought to be none, but one that is there stays: it does not tolerate a taint that only keeps pods away.
-    Stays,
+    MayRemain,
     /// A pod that is there goes.
-    Goes,
+    MustDelete,
 }
 
 /// Where the pods of one set belong.
@@ -42,12 +42,12 @@ impl<'a> Placement<'a> {
         }
     }
 
-    pub(super) fn judge(&self, node: &Node) -> Verdict {
+    pub(super) fn evaluate(&self, node: &Node) -> Verdict {
         let Some(spec) = self.spec else {
-            return Verdict::Goes;
+            return Verdict::MustDelete;
         };
         if !is_named(spec, node) || !self.affinity.matches_node(node) {
-            return Verdict::Goes;
+            return Verdict::MustDelete;
         }
         let borne = |effects: &[&str]| {
             taints(node)
@@ -55,11 +55,11 @@ impl<'a> Placement<'a> {
                 .all(|taint| is_tolerated(&self.tolerations, taint))
         };
         if borne(&["NoSchedule", "NoExecute"]) {
-            Verdict::Runs
+            Verdict::ShouldRun
         } else if borne(&["NoExecute"]) {
-            Verdict::Stays
+            Verdict::MayRemain
         } else {
-            Verdict::Goes
+            Verdict::MustDelete
         }
     }
 }

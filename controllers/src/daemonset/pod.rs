@@ -136,6 +136,6 @@ pub(super) fn is_updated(pod: &Pod, set: &DaemonSet, hash: &str) -> bool {
         return true;
     }
     let labels = pod.metadata.labels.as_ref();
-    let told = labels.and_then(|labels| labels.get(GENERATION_LABEL));
-    generation(set).is_some_and(|wanted| told == Some(&wanted.to_string()))
+    let reported = labels.and_then(|labels| labels.get(GENERATION_LABEL));
+    generation(set).is_some_and(|wanted| reported == Some(&wanted.to_string()))
 }

@@ -8,8 +8,8 @@ use corten_client::runner::Plan;
 use k8s_openapi::api::apps::v1::{DaemonSet, RollingUpdateDaemonSet};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::manage::{Work, carry_out};
-use super::{Verdict, World};
+use super::manage::{PodChanges, push_actions};
+use super::{Snapshot, Verdict};
 
 /// The settings of a set that rolls. `None` for one that waits for its pods to be deleted.
 fn settings(set: &DaemonSet) -> Option<RollingUpdateDaemonSet> {
@@ -46,19 +46,19 @@ fn limits(settings: &RollingUpdateDaemonSet, total: i32) -> (usize, usize) {
 }
 
 /// Plans the next step.
-pub(super) fn roll(world: &World<'_>, plan: &mut Plan) {
-    let Some(settings) = settings(world.set) else {
+pub(super) fn roll(snapshot: &Snapshot<'_>, plan: &mut Plan) {
+    let Some(settings) = settings(snapshot.set) else {
         return;
     };
-    let desired = world.wanted().count();
+    let desired = snapshot.wanted().count();
     let total = i32::try_from(desired).unwrap_or(i32::MAX);
     let (surge, unavailable) = limits(&settings, total);
     let work = if surge == 0 {
-        replace(world, unavailable)
+        replace(snapshot, unavailable)
     } else {
-        beside(world, surge, desired)
+        surge_update(snapshot, surge, desired)
     };
-    carry_out(world, &work, plan);
+    push_actions(snapshot, &work, plan);
 }
 
 /// The pods of a node that stay: at most one of the current template and one of an earlier one.
@@ -68,16 +68,16 @@ struct Pair<'a> {
 }
 
 /// `None` if a node has more than that: it is for `manage` to tidy.
-fn pair<'a>(world: &'a World<'_>, node: &str) -> Option<Pair<'a>> {
+fn pair<'a>(snapshot: &'a Snapshot<'_>, node: &str) -> Option<Pair<'a>> {
     let mut pair = Pair {
         new: None,
         old: None,
     };
-    for pod in world.pods_on(node).iter().copied() {
+    for pod in snapshot.pods_on(node).iter().copied() {
         if pod.metadata.deletion_timestamp.is_some() {
             continue;
         }
-        let slot = if world.is_updated(pod) {
+        let slot = if snapshot.is_updated(pod) {
             &mut pair.new
         } else {
             &mut pair.old
@@ -90,30 +90,30 @@ fn pair<'a>(world: &'a World<'_>, node: &str) -> Option<Pair<'a>> {
 }
 
 /// All nodes that have pods or are to have one.
-fn nodes<'a>(world: &'a World<'_>) -> impl Iterator<Item = &'a str> {
-    let with_pods = world.by_node.keys().map(String::as_str);
-    let without = world
+fn nodes<'a>(snapshot: &'a Snapshot<'_>) -> impl Iterator<Item = &'a str> {
+    let with_pods = snapshot.by_node.keys().map(String::as_str);
+    let without = snapshot
         .wanted()
-        .filter(|node| !world.by_node.contains_key(*node));
+        .filter(|node| !snapshot.by_node.contains_key(*node));
     with_pods.chain(without)
 }
 
 /// Deletes old pods; `manage` makes the new ones when they are gone. Old pods that do not serve go at once, others as far
 /// as nodes without a pod that serves are allowed.
-fn replace<'a>(world: &'a World<'_>, allowed: usize) -> Work<'a> {
+fn replace<'a>(snapshot: &'a Snapshot<'_>, allowed: usize) -> PodChanges<'a> {
     let mut unavailable = 0;
     let mut useless = Vec::new();
     let mut candidates = Vec::new();
-    for node in nodes(world) {
-        match pair(world, node) {
+    for node in nodes(snapshot) {
+        match pair(snapshot, node) {
             Some(Pair {
                 new: Some(new),
                 old: None,
-            }) => unavailable += usize::from(!world.is_available(new)),
+            }) => unavailable += usize::from(!snapshot.is_available(new)),
             Some(Pair {
                 new: None,
                 old: Some(old),
-            }) if world.is_available(old) => candidates.push(old),
+            }) if snapshot.is_available(old) => candidates.push(old),
             Some(Pair {
                 new: None,
                 old: Some(old),
@@ -127,38 +127,38 @@ fn replace<'a>(world: &'a World<'_>, allowed: usize) -> Work<'a> {
     }
     candidates.truncate(allowed.saturating_sub(unavailable));
     useless.extend(candidates);
-    Work {
+    PodChanges {
         create: Vec::new(),
         delete: useless,
     }
 }
 
 /// Makes new pods beside old ones, and deletes the old ones whose successors serve.
-fn beside<'a>(world: &'a World<'_>, surge: usize, desired: usize) -> Work<'a> {
-    let mut work = Work::default();
+fn surge_update<'a>(snapshot: &'a Snapshot<'_>, surge: usize, desired: usize) -> PodChanges<'a> {
+    let mut work = PodChanges::default();
     let (mut surging, mut available) = (0_usize, 0_usize);
     let (mut candidates, mut misplaced) = (Vec::new(), Vec::new());
-    for node in nodes(world) {
-        let Some(pair) = pair(world, node) else {
+    for node in nodes(snapshot) {
+        let Some(pair) = pair(snapshot, node) else {
             surging += 1;
             continue;
         };
-        let serves = pair.old.or(pair.new).map(|pod| world.is_available(pod));
+        let serves = pair.old.or(pair.new).map(|pod| snapshot.is_available(pod));
         available += usize::from(serves == Some(true));
         match (pair.old, pair.new) {
             (None, _) => {} // nothing old: `manage` looks after it
             (Some(old), Some(new)) => {
-                if world.is_available(new) {
+                if snapshot.is_available(new) {
                     work.delete.push(old);
                 } else {
                     surging += 1;
                 }
             }
             (Some(old), None) => {
-                let Some(verdict) = world.verdicts.get(node) else {
+                let Some(verdict) = snapshot.verdicts.get(node) else {
                     continue; // the node is gone, and its pods with it
                 };
-                match (*verdict == Verdict::Runs, serves == Some(true)) {
+                match (*verdict == Verdict::ShouldRun, serves == Some(true)) {
                     (true, true) => candidates.push(node),
                     (true, false) => work.create.push(node),
                     (false, true) => misplaced.push(old),

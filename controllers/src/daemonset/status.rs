@@ -5,17 +5,17 @@ use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
 use super::manage::by_rank;
-use super::{Verdict, World, min_ready_seconds};
+use super::{Snapshot, Verdict, min_ready_seconds};
 use crate::pods;
 
 /// Plans the write, if the status is not what it should be. Asks for another look when a pod's readiness only has to age.
-pub(super) fn update(world: &World<'_>, plan: &mut Plan) {
-    let set = world.set;
-    let all = world.by_node.values().flatten().map(|pod| &***pod);
-    if let Some(wait) = pods::until_available(all, min_ready_seconds(set), world.now) {
+pub(super) fn update(snapshot: &Snapshot<'_>, plan: &mut Plan) {
+    let set = snapshot.set;
+    let all = snapshot.by_node.values().flatten().map(|pod| &***pod);
+    if let Some(wait) = pods::until_available(all, min_ready_seconds(set), snapshot.now) {
         plan.requeue(wait);
     }
-    let wanted = compute(world);
+    let wanted = compute(snapshot);
     let same = set
         .status
         .as_ref()
@@ -45,12 +45,12 @@ fn numbers(status: &DaemonSetStatus) -> ([i32; 7], Option<i64>) {
     )
 }
 
-fn compute(world: &World<'_>) -> DaemonSetStatus {
+fn compute(snapshot: &Snapshot<'_>) -> DaemonSetStatus {
     let (mut desired, mut current, mut misplaced) = (0, 0, 0);
     let (mut ready, mut available, mut updated) = (0, 0, 0);
-    for (node, verdict) in &world.verdicts {
-        let first = by_rank(world.pods_on(node)).into_iter().next();
-        if *verdict != Verdict::Runs {
+    for (node, verdict) in &snapshot.verdicts {
+        let first = by_rank(snapshot.pods_on(node)).into_iter().next();
+        if *verdict != Verdict::ShouldRun {
             misplaced += i32::from(first.is_some());
             continue;
         }
@@ -58,11 +58,11 @@ fn compute(world: &World<'_>) -> DaemonSetStatus {
         let Some(pod) = first else { continue };
         current += 1;
         ready += i32::from(rules::pod::is_ready(pod));
-        available += i32::from(world.is_available(pod));
-        updated += i32::from(world.is_updated(pod));
+        available += i32::from(snapshot.is_available(pod));
+        updated += i32::from(snapshot.is_updated(pod));
     }
     let some = |number: i32| (number > 0).then_some(number);
-    let before = world.set.status.as_ref();
+    let before = snapshot.set.status.as_ref();
     DaemonSetStatus {
         collision_count: before.and_then(|status| status.collision_count),
         conditions: before.and_then(|status| status.conditions.clone()),
@@ -72,7 +72,7 @@ fn compute(world: &World<'_>) -> DaemonSetStatus {
         number_misscheduled: misplaced,
         number_ready: ready,
         number_unavailable: some(desired - available),
-        observed_generation: world.set.metadata.generation,
+        observed_generation: snapshot.set.metadata.generation,
         updated_number_scheduled: some(updated),
     }
 }

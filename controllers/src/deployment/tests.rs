@@ -429,28 +429,28 @@ fn a_complete_rollout_says_so_and_stays_complete_when_a_pod_is_lost() {
         deployment("new", 2, json!({})),
         vec![set("new", 1, 2, 2, (2, 3))],
     );
-    let told = status(&complete);
+    let reported = status(&complete);
     assert_eq!(
-        condition(&told, "Progressing"),
+        condition(&reported, "Progressing"),
         "True NewReplicaSetAvailable"
     );
     assert_eq!(
-        condition(&told, "Available"),
+        condition(&reported, "Available"),
         "True MinimumReplicasAvailable"
     );
     assert_eq!(
-        (&told["updatedReplicas"], &told["availableReplicas"]),
+        (&reported["updatedReplicas"], &reported["availableReplicas"]),
         (&json!(2), &json!(2))
     );
 
     let mut later = deployment("new", 2, json!({}));
-    let mut told = told;
+    let mut reported = reported;
     let foreign = json!({"type": "Foreign", "status": "True", "reason": "Theirs"});
-    told["conditions"]
+    reported["conditions"]
         .as_array_mut()
         .expect("conditions")
         .push(foreign);
-    later.status = Some(serde_json::from_value(told).expect("status"));
+    later.status = Some(serde_json::from_value(reported).expect("status"));
     let lost = plan(later, vec![set("new", 1, 2, 1, (2, 3))]);
     assert_eq!(
         condition(&status(&lost), "Progressing"),
@@ -501,9 +501,9 @@ fn a_deployment_whose_set_cannot_be_created_said_nothing() {
         controller.after_failure(&view, &[failed], now)
     };
     let plan = refused("");
-    let told = &status(&plan);
-    assert_eq!(told["replicas"], 2);
-    let progressing = told["conditions"]
+    let reported = &status(&plan);
+    assert_eq!(reported["replicas"], 2);
+    let progressing = reported["conditions"]
         .as_array()
         .and_then(|list| list.iter().find(|c| c["type"] == "Progressing"))
         .expect("a condition");

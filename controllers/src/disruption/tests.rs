@@ -161,17 +161,20 @@ fn unknown_managers_allow_nothing() {
 
 #[test]
 fn a_budget_that_cannot_count_says_why() {
-    let told = |spec: Value, pods: Vec<Pod>| {
+    let reported = |spec: Value, pods: Vec<Pod>| {
         let actions = plan(spec, Value::Null, pods).actions;
         let words: Vec<String> = actions.iter().map(ToString::to_string).collect();
         words[..words.len() - 1].to_vec()
     };
     let alone = || vec![pod("p", true, json!([]))];
-    assert_eq!(told(json!({"minAvailable": 1}), vec![]), ["event NoPods"]);
+    assert_eq!(
+        reported(json!({"minAvailable": 1}), vec![]),
+        ["event NoPods"]
+    );
     for by_share in [json!({"maxUnavailable": 1}), json!({"minAvailable": "50%"})] {
-        assert_eq!(told(by_share, alone()), ["event UnmanagedPods"]);
+        assert_eq!(reported(by_share, alone()), ["event UnmanagedPods"]);
     }
-    assert!(told(json!({"minAvailable": 1}), alone()).is_empty());
+    assert!(reported(json!({"minAvailable": 1}), alone()).is_empty());
 }
 
 #[test]

@@ -144,7 +144,7 @@ impl Controller for Mirrors {
         for mut slice in placed.updates {
             let name = &slice.metadata.name;
             let before = view.slices.iter().find(|old| old.metadata.name == *name);
-            dress(endpoints, &mut slice.metadata);
+            set_metadata(endpoints, &mut slice.metadata);
             if before.is_none_or(|before| **before != slice) {
                 plan.push(Action::update(&slice));
             }
@@ -158,7 +158,7 @@ impl Controller for Mirrors {
         let mut taken: Vec<String> = names.collect();
         for mut slice in placed.creates {
             slice.metadata.name = Some(free_name(&endpoints.metadata, &mut taken));
-            dress(endpoints, &mut slice.metadata);
+            set_metadata(endpoints, &mut slice.metadata);
             plan.push(Action::create(&slice));
         }
         plan
@@ -211,7 +211,7 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
 }
 
 /// Labels, annotations and owner: those of the Endpoints, and ours over them.
-fn dress(endpoints: &Endpoints, meta: &mut ObjectMeta) {
+fn set_metadata(endpoints: &Endpoints, meta: &mut ObjectMeta) {
     let from = &endpoints.metadata;
     let mut labels = from.labels.clone().unwrap_or_default();
     labels.remove(services::HEADLESS_LABEL);

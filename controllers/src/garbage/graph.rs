@@ -196,20 +196,20 @@ impl Graph {
     }
 
     /// Objects to look at after a change of one of kind number `kind`.
-    pub fn woken(&self, kind: usize, change: &Change<PartialObject>) -> Vec<Node> {
+    pub fn affected_keys(&self, kind: usize, change: &Change<PartialObject>) -> Vec<Node> {
         let object = change.object();
         let meta = &object.metadata;
         let node = Node {
             kind,
             name: ObjectName::of(&**object),
         };
-        let mut woken = Vec::new();
+        let mut affected_keys = Vec::new();
         let gone = matches!(change, Change::Deleted(_));
         let going = meta.deletion_timestamp.is_some();
         let waits = going && super::has(meta, super::FOREGROUND);
         if gone || waits {
             // Gone: its dependents may have lost their last owner. Waiting: they are to go first.
-            woken.extend(
+            affected_keys.extend(
                 self.dependents(object)
                     .into_iter()
                     .map(|(dependent, _)| dependent),
@@ -222,20 +222,20 @@ impl Graph {
         {
             let owner = self
                 .owner(&node, reference)
-                .filter(|owner| !woken.contains(owner));
+                .filter(|owner| !affected_keys.contains(owner));
             let waiting = |owner: &Node| {
                 self.get(owner)
                     .is_some_and(|o| o.metadata.deletion_timestamp.is_some())
             };
-            woken.extend(owner.filter(waiting));
+            affected_keys.extend(owner.filter(waiting));
         }
         let held = meta
             .owner_references
             .as_ref()
             .is_some_and(|owners| !owners.is_empty());
         if !gone && (held || going) {
-            woken.push(node);
+            affected_keys.push(node);
         }
-        woken
+        affected_keys
     }
 }

@@ -92,9 +92,9 @@ fn set(going: bool) -> Value {
     set
 }
 
-fn woken(graph: &Graph, kind: usize, change: &Change<PartialObject>) -> Vec<String> {
+fn affected_keys(graph: &Graph, kind: usize, change: &Change<PartialObject>) -> Vec<String> {
     graph
-        .woken(kind, change)
+        .affected_keys(kind, change)
         .iter()
         .map(|node| format!("{}:{node}", node.kind))
         .collect()
@@ -105,23 +105,23 @@ fn changes_wake_dependents_and_waiting_owners() {
     let changed = |value: Value| Arc::new(object(value));
     let graph_with = |going| graph(vec![set(going)], vec![pod("a")]);
     assert_eq!(
-        woken(&graph_with(false), 0, &Change::Added(changed(set(false)))),
+        affected_keys(&graph_with(false), 0, &Change::Added(changed(set(false)))),
         [""; 0]
     );
     assert_eq!(
-        woken(&graph_with(false), 0, &Change::Deleted(changed(set(false)))),
+        affected_keys(&graph_with(false), 0, &Change::Deleted(changed(set(false)))),
         ["1:d/p"]
     );
     assert_eq!(
-        woken(&graph_with(true), 0, &Change::Added(changed(set(true)))),
+        affected_keys(&graph_with(true), 0, &Change::Added(changed(set(true)))),
         ["1:d/p", "0:d/a"]
     );
     assert_eq!(
-        woken(&graph_with(true), 1, &Change::Deleted(changed(pod("a")))),
+        affected_keys(&graph_with(true), 1, &Change::Deleted(changed(pod("a")))),
         ["0:d/a"]
     );
     assert_eq!(
-        woken(&graph_with(false), 1, &Change::Added(changed(pod("a")))),
+        affected_keys(&graph_with(false), 1, &Change::Added(changed(pod("a")))),
         ["1:d/p"]
     );
 }

@@ -43,15 +43,15 @@ pub(super) fn of(meta: &ObjectMeta, owners: &[Owner], has_dependents: bool) -> V
         // The owner wants to see all of the tree go before itself.
         return Verdict::Delete(Propagation::Foreground);
     }
-    let wishes = |finalizer: &str| {
+    let has_finalizer = |finalizer: &str| {
         meta.finalizers
             .iter()
             .flatten()
             .any(|name| name == finalizer)
     };
-    Verdict::Delete(if wishes(ORPHAN) {
+    Verdict::Delete(if has_finalizer(ORPHAN) {
         Propagation::Orphan
-    } else if wishes(FOREGROUND) {
+    } else if has_finalizer(FOREGROUND) {
         Propagation::Foreground
     } else {
         Propagation::Background

@@ -53,7 +53,7 @@ fn history(image: &str, all: Vec<ControllerRevision>) -> (History, Plan) {
     (history, plan)
 }
 
-fn words(plan: &Plan) -> Vec<String> {
+fn summarize(plan: &Plan) -> Vec<String> {
     plan.actions.iter().map(ToString::to_string).collect()
 }
 
@@ -128,7 +128,7 @@ fn equal_revisions_are_used_again() {
         let (history, _) = history(image, all());
         let mut plan = Plan::nothing();
         let current = history.current(&set(image), &mut plan).expect("a revision");
-        let found: Vec<String> = words(&plan)
+        let found: Vec<String> = summarize(&plan)
             .iter()
             .map(|word| word.split("-").next().unwrap_or_default().to_owned())
             .collect();
@@ -146,7 +146,7 @@ fn revisions_are_adopted_and_released() {
     let other = revision("other", 3, "v3", "somebody");
     let (history, plan) = history("v1", vec![stray, free, other]);
     assert_eq!(
-        words(&plan),
+        summarize(&plan),
         [
             "patch controllerrevisions.apps d/stray",
             "expect statefulsets.apps d/web",
@@ -165,7 +165,7 @@ fn the_oldest_that_nothing_uses_go() {
     let mut plan = Plan::nothing();
     history.prune(2, |revision| name_of(revision) == "r1", &mut plan);
     assert_eq!(
-        words(&plan),
+        summarize(&plan),
         [
             "delete controllerrevisions.apps d/r2",
             "delete controllerrevisions.apps d/r3"

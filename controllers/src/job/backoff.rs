@@ -13,9 +13,9 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use parking_lot::Mutex;
 
 /// The wait after the first failure. Upstream's number.
-const FIRST: Duration = Duration::from_secs(10);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(10);
 /// The longest wait. Upstream's number.
-const LONGEST: Duration = Duration::from_secs(600);
+const BACKOFF_MAX: Duration = Duration::from_secs(600);
 /// With so many failures in a row the wait does not grow any more.
 const KEPT: usize = 8;
 
@@ -60,7 +60,7 @@ impl Record {
 pub(super) fn wait(failures: usize, last: Timestamp, now: Timestamp) -> Duration {
     let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(u32::MAX);
     let factor = 2_u32.saturating_pow(doublings);
-    let whole = FIRST.saturating_mul(factor).min(LONGEST);
+    let whole = BACKOFF_INITIAL.saturating_mul(factor).min(BACKOFF_MAX);
     match Duration::try_from(now.duration_since(last)) {
         Ok(passed) => whole.saturating_sub(passed),
         Err(_) => whole, // the clock of the node is ahead of ours

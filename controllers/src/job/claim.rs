@@ -13,7 +13,7 @@ use super::{FINALIZER, has_finalizer, matches, pod};
 
 /// A pod of the Job.
 #[derive(Clone, Debug)]
-pub(super) struct Mine {
+pub(super) struct OwnedPod {
     pub(super) pod: Arc<Pod>,
     /// Whether it has our finalizer, so that it is not counted yet.
     pub(super) tracked: bool,
@@ -21,7 +21,7 @@ pub(super) struct Mine {
     pub(super) index: Option<i32>,
 }
 
-impl Mine {
+impl OwnedPod {
     fn new(pod: &Arc<Pod>, tracked: bool) -> Self {
         Self {
             pod: Arc::clone(pod),
@@ -40,12 +40,12 @@ pub(super) fn claim(
     owned: &[Arc<Pod>],
     orphans: &[Arc<Pod>],
     plan: &mut Plan,
-) -> Vec<Mine> {
+) -> Vec<OwnedPod> {
     let alive = job.metadata.deletion_timestamp.is_none();
     let mut mine = Vec::with_capacity(owned.len());
     for pod in owned {
         if matches(job, pod) {
-            mine.push(Mine::new(pod, has_finalizer(pod)));
+            mine.push(OwnedPod::new(pod, has_finalizer(pod)));
         } else if alive {
             plan.push(release(job, pod));
         }
@@ -57,7 +57,7 @@ pub(super) fn claim(
     plan.push(Action::expect_alive(job));
     for pod in orphans {
         plan.push(adopt(job, pod));
-        mine.push(Mine::new(pod, true));
+        mine.push(OwnedPod::new(pod, true));
     }
     mine
 }

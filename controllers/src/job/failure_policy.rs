@@ -24,19 +24,19 @@ impl Verdict {
     }
 }
 
-pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
+pub(super) fn evaluate(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
     let rules = policy
         .map(|policy| policy.rules.as_slice())
         .unwrap_or_default();
     rules
         .iter()
         .enumerate()
-        .find_map(|(at, rule)| judge_by(rule, at, pod))
+        .find_map(|(at, rule)| evaluate_rule(rule, at, pod))
         .unwrap_or(Verdict::Counts)
 }
 
 /// What one rule says, if it fits.
-fn judge_by(rule: &PodFailurePolicyRule, at: usize, pod: &Pod) -> Option<Verdict> {
+fn evaluate_rule(rule: &PodFailurePolicyRule, at: usize, pod: &Pod) -> Option<Verdict> {
     let status = pod.status.as_ref()?;
     let what = match (&rule.on_exit_codes, &rule.on_pod_conditions) {
         (Some(codes), _) => {
@@ -71,10 +71,10 @@ fn name(pod: &Pod) -> String {
 
 fn condition<'a>(status: &'a PodStatus, rule: &PodFailurePolicyRule) -> Option<&'a str> {
     let patterns = rule.on_pod_conditions.as_deref().unwrap_or_default();
-    let fits = |kind: &str, truth: &str| {
+    let fits = |kind: &str, condition_status: &str| {
         patterns
             .iter()
-            .any(|p| p.type_ == kind && p.status.as_deref().unwrap_or("True") == truth)
+            .any(|p| p.type_ == kind && p.status.as_deref().unwrap_or("True") == condition_status)
     };
     let mut conditions = status.conditions.iter().flatten();
     let found = conditions.find(|c| fits(&c.type_, &c.status));
@@ -127,7 +127,7 @@ mod tests {
             "status": {"phase": "Failed", "containerStatuses": statuses, "conditions": conditions},
         }))
         .expect("pod");
-        judge(Some(&policy), &pod)
+        evaluate(Some(&policy), &pod)
     }
 
     #[test]

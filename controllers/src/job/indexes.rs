@@ -7,11 +7,11 @@ use corten_api::rules;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::backoff;
-use super::claim::Mine;
+use super::claim::OwnedPod;
 use super::failure_policy::Verdict;
 use super::intervals::Intervals;
 use super::pod;
-use super::sync::{Run, waits_for_the_end};
+use super::sync::{Run, replaces_only_failed_pods};
 
 pub(super) struct Indexes {
     /// As the status has them.
@@ -60,7 +60,7 @@ impl Indexes {
         let mut taken = self
             .succeeded
             .with(run.active().filter_map(|mine| mine.index));
-        if waits_for_the_end(run.spec) {
+        if replaces_only_failed_pods(run.spec) {
             taken = taken.with(run.terminating().filter_map(|mine| mine.index));
         }
         if let Some(failed) = &self.failed {
@@ -71,7 +71,7 @@ impl Indexes {
 }
 
 /// The indexes of uncounted pods for which something holds.
-fn shown(run: &Run<'_>, is: impl Fn(&Mine) -> bool) -> Vec<i32> {
+fn shown(run: &Run<'_>, is: impl Fn(&OwnedPod) -> bool) -> Vec<i32> {
     run.pods
         .iter()
         .filter(|mine| mine.tracked && run.is_valid(mine) && is(mine))

@@ -8,10 +8,10 @@ use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::claim::Mine;
+use super::claim::OwnedPod;
 use super::indexes::Indexes;
-use super::pod::{self, New};
-use super::sync::{Run, count, delete, waits_for_the_end};
+use super::pod::{self, NewPod};
+use super::sync::{Run, count, delete, replaces_only_failed_pods};
 use super::{backoff, removal};
 
 /// At most so many pods are made or removed in one run; the rest follows in the next. Upstream's number.
@@ -21,14 +21,14 @@ const DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// What is to be done about the number of pods.
 #[derive(Debug, Default)]
-pub(super) struct Managed {
-    superfluous: Vec<Mine>,
+pub(super) struct PodChanges {
+    excess_objects: Vec<OwnedPod>,
     missing: Vec<Pod>,
 }
 
-impl Managed {
-    pub(super) fn carry_out(self, job: &Job, plan: &mut Plan) {
-        for mine in &self.superfluous {
+impl PodChanges {
+    pub(super) fn push_actions(self, job: &Job, plan: &mut Plan) {
+        for mine in &self.excess_objects {
             plan.begin_group();
             if mine.tracked {
                 // Its end is our own doing and counts for nothing.
@@ -54,7 +54,7 @@ impl Managed {
     }
 }
 
-pub(super) fn decide(run: &Run<'_>, plan: &mut Plan) -> Managed {
+pub(super) fn decide(run: &Run<'_>, plan: &mut Plan) -> PodChanges {
     let active = count(run.active());
     let wanted = if run.is_suspended() {
         0
@@ -62,21 +62,21 @@ pub(super) fn decide(run: &Run<'_>, plan: &mut Plan) -> Managed {
         wanted(run, active)
     };
     let excess = usize::try_from(active - wanted).unwrap_or(0);
-    let mut superfluous = removal::superfluous(run, excess);
-    if !superfluous.is_empty() || run.is_suspended() {
-        superfluous.truncate(BURST);
-        return Managed {
-            superfluous,
+    let mut excess_objects = removal::excess_objects(run, excess);
+    if !excess_objects.is_empty() || run.is_suspended() {
+        excess_objects.truncate(BURST);
+        return PodChanges {
+            excess_objects,
             missing: Vec::new(),
         };
     }
-    let awaited = match waits_for_the_end(run.spec) {
+    let awaited = match replaces_only_failed_pods(run.spec) {
         true => count(run.terminating()),
         false => 0,
     };
     let lacking = usize::try_from(wanted - awaited - active).unwrap_or(0);
-    Managed {
-        superfluous,
+    PodChanges {
+        excess_objects,
         missing: missing(run, lacking.min(BURST), plan),
     }
 }
@@ -116,7 +116,7 @@ fn missing(run: &Run<'_>, lacking: usize, plan: &mut Plan) -> Vec<Pod> {
         let waiting = &run.indexes.as_ref()?.waiting;
         waiting.get(&index?).map(Arc::as_ref)
     };
-    let new = |(number, index): (usize, Option<i32>)| New {
+    let new = |(number, index): (usize, Option<i32>)| NewPod {
         job: run.job,
         spec: run.spec,
         number,

@@ -13,12 +13,12 @@ use serde_json::json;
 use super::{FINALIZER, Jobs, finished, is_external};
 
 /// A pod that is left over.
-pub(super) struct Seen {
+pub(super) struct Inputs {
     pod: Arc<Pod>,
-    why: Why,
+    why: OrphanReason,
 }
 
-enum Why {
+enum OrphanReason {
     /// Nobody manages it, and nobody would.
     Unmanaged,
     /// Its Job is over.
@@ -30,35 +30,37 @@ enum Why {
 }
 
 /// Whether the pod is left over; it has the finalizer.
-pub(super) fn seen(controller: &Jobs, pod: &Arc<Pod>) -> Option<Seen> {
+pub(super) fn seen(controller: &Jobs, pod: &Arc<Pod>) -> Option<Inputs> {
     let why = match controller_of(&pod.metadata) {
         // Who adopts it puts the finalizer on it.
         None => controller
             .adopters(pod)
             .next()
             .is_none()
-            .then_some(Why::Unmanaged)?,
+            .then_some(OrphanReason::Unmanaged)?,
         Some(owner) if owner.kind == "Job" && owner.api_version == "batch/v1" => {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             match controller.jobs.get(namespace, &owner.name) {
-                None => Why::Gone(owner.name.clone()),
+                None => OrphanReason::Gone(owner.name.clone()),
                 Some(job) if job.metadata.uid.as_deref() != Some(owner.uid.as_str()) => {
-                    Why::Replaced(job)
+                    OrphanReason::Replaced(job)
                 }
-                Some(job) if finished(&job).is_some() && !is_external(&job) => Why::Finished,
+                Some(job) if finished(&job).is_some() && !is_external(&job) => {
+                    OrphanReason::Finished
+                }
                 Some(_) => return None,
             }
         }
         Some(_) => return None,
     };
-    Some(Seen {
+    Some(Inputs {
         pod: Arc::clone(pod),
         why,
     })
 }
 
 /// What the cache of Jobs has not shown yet may be the pod's own Job: the server is asked before.
-pub(super) fn plan(seen: &Seen) -> Plan {
+pub(super) fn plan(seen: &Inputs) -> Plan {
     let meta = &seen.pod.metadata;
     let mut patch = json!({"metadata": {
         "uid": meta.uid,
@@ -66,13 +68,15 @@ pub(super) fn plan(seen: &Seen) -> Plan {
     }});
     let mut plan = Plan::nothing();
     match &seen.why {
-        Why::Unmanaged => patch["metadata"]["resourceVersion"] = json!(meta.resource_version),
-        Why::Finished => {}
-        Why::Gone(name) => {
+        OrphanReason::Unmanaged => {
+            patch["metadata"]["resourceVersion"] = json!(meta.resource_version)
+        }
+        OrphanReason::Finished => {}
+        OrphanReason::Gone(name) => {
             let namespace = meta.namespace.as_deref().unwrap_or_default();
             plan.push(Action::expect_gone::<Job>(namespace, name));
         }
-        Why::Replaced(job) => plan.push(Action::expect_alive(&**job)),
+        OrphanReason::Replaced(job) => plan.push(Action::expect_alive(&**job)),
     }
     plan.push(Action::patch(&*seen.pod, Patch::Strategic(patch)));
     plan

@@ -11,21 +11,21 @@ use super::sync::Run;
 /// The end that a Job comes to. It is told at once, by a condition of its own, and sealed by another one when all pods are
 /// gone and counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Finish {
+pub(super) struct JobOutcome {
     pub(super) success: bool,
     pub(super) reason: String,
     pub(super) message: String,
     /// Whether the status tells it already.
-    pub(super) told: bool,
+    pub(super) reported: bool,
 }
 
-impl Finish {
-    fn told(success: bool, condition: &JobCondition) -> Self {
+impl JobOutcome {
+    fn reported(success: bool, condition: &JobCondition) -> Self {
         Self {
             success,
             reason: condition.reason.clone().unwrap_or_default(),
             message: condition.message.clone().unwrap_or_default(),
-            told: true,
+            reported: true,
         }
     }
 
@@ -34,12 +34,12 @@ impl Finish {
             success,
             reason: reason.to_owned(),
             message: message.into(),
-            told: false,
+            reported: false,
         }
     }
 
     /// The condition that tells the end.
-    pub(super) fn told_by(&self) -> &'static str {
+    pub(super) fn interim_condition(&self) -> &'static str {
         if self.success {
             "SuccessCriteriaMet"
         } else {
@@ -48,19 +48,19 @@ impl Finish {
     }
 
     /// The condition that seals the end.
-    pub(super) fn sealed_by(&self) -> &'static str {
+    pub(super) fn terminal_condition(&self) -> &'static str {
         if self.success { "Complete" } else { "Failed" }
     }
 }
 
 /// The end that pods need not be waited for.
-pub(super) fn decided(run: &Run<'_>) -> Option<Finish> {
+pub(super) fn decided(run: &Run<'_>) -> Option<JobOutcome> {
     let conditions = run.status.conditions.as_deref().unwrap_or_default();
     let success = holding(conditions, "SuccessCriteriaMet");
     let failure = holding(conditions, "FailureTarget");
     success
-        .map(|condition| Finish::told(true, condition))
-        .or_else(|| failure.map(|condition| Finish::told(false, condition)))
+        .map(|condition| JobOutcome::reported(true, condition))
+        .or_else(|| failure.map(|condition| JobOutcome::reported(false, condition)))
         .or_else(|| failed_by_policy(run))
         .or_else(|| failed(run))
         .or_else(|| indexes_failed(run))
@@ -68,30 +68,30 @@ pub(super) fn decided(run: &Run<'_>) -> Option<Finish> {
             let succeeded = &run.indexes.as_ref()?.succeeded;
             let policy = run.spec.success_policy.as_ref();
             let message = success_policy::met(policy, run.completions(), succeeded)?;
-            Some(Finish::new(true, "SuccessPolicy", message))
+            Some(JobOutcome::new(true, "SuccessPolicy", message))
         })
 }
 
-fn failed_by_policy(run: &Run<'_>) -> Option<Finish> {
+fn failed_by_policy(run: &Run<'_>) -> Option<JobOutcome> {
     run.spec.pod_failure_policy.as_ref()?;
     let failed = run.pods.iter().filter(|mine| run.has_failed(&mine.pod));
     let mut verdicts = failed.map(|mine| run.verdict(&mine.pod));
     verdicts.find_map(|verdict| match verdict {
-        Verdict::FailsJob(message) => Some(Finish::new(false, "PodFailurePolicy", message)),
+        Verdict::FailsJob(message) => Some(JobOutcome::new(false, "PodFailurePolicy", message)),
         _ => None,
     })
 }
 
-fn failed(run: &Run<'_>) -> Option<Finish> {
+fn failed(run: &Run<'_>) -> Option<JobOutcome> {
     if run.failed > backoff_limit(run) || has_restarted_too_often(run) {
         let message = "Job has reached the specified backoff limit";
-        return Some(Finish::new(false, "BackoffLimitExceeded", message));
+        return Some(JobOutcome::new(false, "BackoffLimitExceeded", message));
     }
     let deadline = run.spec.active_deadline_seconds?;
     let passed = run.now.duration_since(run.started?).as_secs();
     (!run.is_suspended() && passed >= deadline).then(|| {
         let message = "Job was active longer than specified deadline";
-        Finish::new(false, "DeadlineExceeded", message)
+        JobOutcome::new(false, "DeadlineExceeded", message)
     })
 }
 
@@ -125,19 +125,19 @@ fn has_restarted_too_often(run: &Run<'_>) -> bool {
     restarts > 0 && restarts >= backoff_limit(run)
 }
 
-fn indexes_failed(run: &Run<'_>) -> Option<Finish> {
+fn indexes_failed(run: &Run<'_>) -> Option<JobOutcome> {
     let indexes = run.indexes.as_ref()?;
     let failed = indexes.failed.as_ref()?.total();
     if run.spec.max_failed_indexes.is_some_and(|max| failed > max) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
-        return Some(Finish::new(false, "MaxFailedIndexesExceeded", message));
+        return Some(JobOutcome::new(false, "MaxFailedIndexesExceeded", message));
     }
     let all = failed > 0 && failed + indexes.succeeded.total() >= run.completions();
-    all.then(|| Finish::new(false, "FailedIndexes", "Job has failed indexes"))
+    all.then(|| JobOutcome::new(false, "FailedIndexes", "Job has failed indexes"))
 }
 
 /// Success by numbers: enough pods succeeded, and none is left.
-pub(super) fn completed(run: &Run<'_>) -> Option<Finish> {
+pub(super) fn completed(run: &Run<'_>) -> Option<JobOutcome> {
     let enough = match run.spec.completions {
         // Any success means that the work is done; the other pods know it and end by themselves.
         None => run.succeeded > 0,
@@ -146,6 +146,6 @@ pub(super) fn completed(run: &Run<'_>) -> Option<Finish> {
     let done = enough && run.active().next().is_none();
     done.then(|| {
         let message = "Reached expected number of succeeded pods";
-        Finish::new(true, "CompletionsReached", message)
+        JobOutcome::new(true, "CompletionsReached", message)
     })
 }

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSel
 use serde_json::json;
 
 use super::FINALIZER;
-use super::failure_policy::judge;
+use super::failure_policy::evaluate;
 use super::sync::is_indexed;
 use crate::pods;
 
@@ -63,7 +63,7 @@ pub(super) fn untrack(pod: &Pod) -> Action {
 }
 
 /// A new pod.
-pub(super) struct New<'a> {
+pub(super) struct NewPod<'a> {
     pub(super) job: &'a Job,
     pub(super) spec: &'a JobSpec,
     /// Which one of this run.
@@ -74,7 +74,7 @@ pub(super) struct New<'a> {
     pub(super) now: Timestamp,
 }
 
-impl New<'_> {
+impl NewPod<'_> {
     pub(super) fn pod(&self) -> Pod {
         let namespace = self.job.metadata.namespace.as_deref().unwrap_or_default();
         let owner = controller_reference(self.job);
@@ -84,7 +84,7 @@ impl New<'_> {
             finalizers.push(FINALIZER.to_owned());
         }
         if is_indexed(self.spec) {
-            tell_index(&mut pod);
+            set_index_env(&mut pod);
         }
         if let Some(index) = self.index {
             self.mark(&mut pod, index);
@@ -126,7 +126,7 @@ impl New<'_> {
         let (mut counted, mut ignored) = (0, 0);
         if let Some(failed) = self.replaces {
             (counted, ignored) = (failures(failed), number(failed, IGNORED));
-            match judge(self.spec.pod_failure_policy.as_ref(), failed).counts() {
+            match evaluate(self.spec.pod_failure_policy.as_ref(), failed).counts() {
                 true => counted = counted.saturating_add(1),
                 false => ignored = ignored.saturating_add(1),
             }
@@ -139,15 +139,15 @@ impl New<'_> {
 }
 
 /// Lets all containers know the index, but for those that have a variable of that name.
-fn tell_index(pod: &mut Pod) {
+fn set_index_env(pod: &mut Pod) {
     let spec = pod.spec.get_or_insert_default();
     let inits = spec.init_containers.iter_mut().flatten();
     for container in inits.chain(&mut spec.containers) {
-        tell_container(container);
+        set_container_index_env(container);
     }
 }
 
-fn tell_container(container: &mut Container) {
+fn set_container_index_env(container: &mut Container) {
     let variables = container.env.get_or_insert_default();
     if variables.iter().any(|held| held.name == INDEX_VARIABLE) {
         return;

@@ -6,12 +6,12 @@ use std::collections::HashSet;
 use corten_api::rules;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::claim::Mine;
+use super::claim::OwnedPod;
 use super::sync::{Run, is_indexed};
 
 /// Pods that have no index of their own, and as many others as it takes to be `least`.
-pub(super) fn superfluous(run: &Run<'_>, least: usize) -> Vec<Mine> {
-    let mut ranked: Vec<&Mine> = run.active().collect();
+pub(super) fn excess_objects(run: &Run<'_>, least: usize) -> Vec<OwnedPod> {
+    let mut ranked: Vec<&OwnedPod> = run.active().collect();
     ranked.sort_by(|a, b| compare(&a.pod, &b.pod));
     let (mut going, mut staying) = (Vec::new(), ranked);
     if is_indexed(run.spec) {

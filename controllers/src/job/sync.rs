@@ -13,14 +13,14 @@ use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPo
 use k8s_openapi::api::core::v1::Pod;
 
 use super::backoff::Record;
-use super::claim::{self, Mine};
+use super::claim::{self, OwnedPod};
 use super::failure_policy::{self, Verdict};
 use super::indexes::Indexes;
 use super::{Jobs, conditions, has_finalizer, manage, matches, outcome, pod, track};
 use crate::pods::BY_CONTROLLER;
 
 /// What a run depends on.
-pub(super) struct Seen {
+pub(super) struct Inputs {
     pub(super) job: Arc<Job>,
     /// Pods that the Job manages.
     owned: Vec<Arc<Pod>>,
@@ -29,7 +29,7 @@ pub(super) struct Seen {
     record: Record,
 }
 
-impl Seen {
+impl Inputs {
     pub(super) fn of(controller: &Jobs, job: Arc<Job>) -> Self {
         let meta = &job.metadata;
         let uid = meta.uid.as_deref().unwrap_or_default();
@@ -71,13 +71,13 @@ pub(super) struct Run<'a> {
     pub(super) record: &'a Record,
     pub(super) now: Timestamp,
     /// The Job's pods; in order of their indexes, where they have some.
-    pub(super) pods: Vec<Mine>,
+    pub(super) pods: Vec<OwnedPod>,
     /// The status as it is.
     pub(super) status: JobStatus,
     /// Pods that the status names as succeeded, and does not count yet.
-    pub(super) named_succeeded: HashSet<String>,
+    pub(super) uncounted_succeeded: HashSet<String>,
     /// Pods that the status names as failed, and does not count yet.
-    pub(super) named_failed: HashSet<String>,
+    pub(super) uncounted_failed: HashSet<String>,
     /// Since when the Job counts as running.
     pub(super) started: Option<Timestamp>,
     /// Pods that succeeded, or indexes; those that are not in the counters yet included.
@@ -89,7 +89,7 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn of(seen: &'a Seen, spec: &'a JobSpec, mut pods: Vec<Mine>, now: Timestamp) -> Self {
+    fn of(seen: &'a Inputs, spec: &'a JobSpec, mut pods: Vec<OwnedPod>, now: Timestamp) -> Self {
         let job = &*seen.job;
         let status = job.status.clone().unwrap_or_default();
         if is_indexed(spec) {
@@ -102,20 +102,20 @@ impl<'a> Run<'a> {
             now,
             pods,
             started: started(spec, &status, now),
-            named_succeeded: named(&status, |all| all.succeeded.as_ref()),
-            named_failed: named(&status, |all| all.failed.as_ref()),
+            uncounted_succeeded: named(&status, |all| all.succeeded.as_ref()),
+            uncounted_failed: named(&status, |all| all.failed.as_ref()),
             status,
             succeeded: 0,
             failed: 0,
             indexes: None,
         };
-        let failed = run.fresh(&run.named_failed, |pod| has_failed(Some(spec), pod));
+        let failed = run.fresh(&run.uncounted_failed, |pod| has_failed(Some(spec), pod));
         let failed = count(failed.filter(|mine| run.verdict(&mine.pod).counts()));
-        run.failed = run.status.failed.unwrap_or(0) + failed + count(&run.named_failed);
-        let succeeded = run.fresh(&run.named_succeeded, |pod| {
+        run.failed = run.status.failed.unwrap_or(0) + failed + count(&run.uncounted_failed);
+        let succeeded = run.fresh(&run.uncounted_succeeded, |pod| {
             rules::pod::phase(pod) == "Succeeded"
         });
-        let succeeded = count(succeeded) + count(&run.named_succeeded);
+        let succeeded = count(succeeded) + count(&run.uncounted_succeeded);
         run.succeeded = run.status.succeeded.unwrap_or(0) + succeeded;
         run.indexes = is_indexed(spec).then(|| Indexes::of(&run));
         if let Some(indexes) = &run.indexes {
@@ -129,14 +129,14 @@ impl<'a> Run<'a> {
         &self,
         named: &HashSet<String>,
         is: impl Fn(&Pod) -> bool,
-    ) -> impl Iterator<Item = &Mine> {
+    ) -> impl Iterator<Item = &OwnedPod> {
         self.pods.iter().filter(move |mine| {
             mine.tracked && self.is_valid(mine) && !named.contains(mine.uid()) && is(&mine.pod)
         })
     }
 
     /// Whether the pod has an index that the Job has, if the Job has indexes.
-    pub(super) fn is_valid(&self, mine: &Mine) -> bool {
+    pub(super) fn is_valid(&self, mine: &OwnedPod) -> bool {
         !is_indexed(self.spec) || mine.index.is_some_and(|index| index < self.completions())
     }
 
@@ -149,14 +149,14 @@ impl<'a> Run<'a> {
         self.spec.suspend.unwrap_or(false)
     }
 
-    pub(super) fn active(&self) -> impl Iterator<Item = &Mine> {
+    pub(super) fn active(&self) -> impl Iterator<Item = &OwnedPod> {
         self.pods
             .iter()
             .filter(|mine| rules::pod::is_active(&mine.pod))
     }
 
     /// Pods on their way out that have not ended.
-    pub(super) fn terminating(&self) -> impl Iterator<Item = &Mine> {
+    pub(super) fn terminating(&self) -> impl Iterator<Item = &OwnedPod> {
         self.pods.iter().filter(|mine| {
             mine.pod.metadata.deletion_timestamp.is_some() && !rules::pod::is_terminal(&mine.pod)
         })
@@ -167,7 +167,7 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn verdict(&self, pod: &Pod) -> Verdict {
-        failure_policy::judge(self.spec.pod_failure_policy.as_ref(), pod)
+        failure_policy::evaluate(self.spec.pod_failure_policy.as_ref(), pod)
     }
 }
 
@@ -188,7 +188,7 @@ pub(super) fn is_indexed(spec: &JobSpec) -> bool {
 }
 
 /// Whether a pod on its way out is made up for only when it has ended.
-pub(super) fn waits_for_the_end(spec: &JobSpec) -> bool {
+pub(super) fn replaces_only_failed_pods(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }
 
@@ -198,7 +198,7 @@ fn has_failed(spec: Option<&JobSpec>, pod: &Pod) -> bool {
     match rules::pod::phase(pod) {
         "Failed" => true,
         "Succeeded" => false,
-        _ => going && !spec.is_some_and(waits_for_the_end),
+        _ => going && !spec.is_some_and(replaces_only_failed_pods),
     }
 }
 
@@ -214,7 +214,7 @@ fn started(spec: &JobSpec, status: &JobStatus, now: Timestamp) -> Option<Timesta
     }
 }
 
-pub(super) fn plan(seen: &Seen, now: Timestamp) -> Plan {
+pub(super) fn plan(seen: &Inputs, now: Timestamp) -> Plan {
     let job = &*seen.job;
     let Some(spec) = &job.spec else {
         return Plan::nothing();
@@ -253,7 +253,7 @@ pub(super) fn plan(seen: &Seen, now: Timestamp) -> Plan {
         }
     }
     if let Some(managed) = managed {
-        managed.carry_out(job, &mut plan);
+        managed.push_actions(job, &mut plan);
     }
     plan
 }

@@ -76,7 +76,7 @@ fn plan(job: Job, pods: Vec<Pod>) -> Plan {
 }
 
 /// The plan as words, without the events that follow pods.
-fn words(plan: &Plan) -> Vec<String> {
+fn summarize(plan: &Plan) -> Vec<String> {
     let word = |action: &Action| match action {
         Action::Create { .. } => Some("create".to_owned()),
         Action::Update { .. } => Some("status".to_owned()),
@@ -145,7 +145,7 @@ fn a_new_job_starts_and_makes_its_pods() {
     let mut new = job(json!({"parallelism": 2, "completions": 3}), json!({}));
     new.status = None;
     let plan = plan(new, vec![]);
-    assert_eq!(words(&plan), ["status", "create", "create"]);
+    assert_eq!(summarize(&plan), ["status", "create", "create"]);
     let expected =
         json!({"startTime": NOW, "ready": 0, "terminating": 0, "uncountedTerminatedPods": {}});
     assert_eq!(status(&plan), expected);
@@ -216,7 +216,7 @@ fn so_many_pods_run_as_are_wanted() {
             b.spec.as_mut().expect("spec").node_name = None;
         }
         let plan = plan(job(spec.clone(), json!({})), pods);
-        let mut found = words(&plan);
+        let mut found = summarize(&plan);
         found.retain(|word| word != "status" && !word.starts_with("event"));
         assert_eq!(found, expected, "{spec}");
     }
@@ -256,7 +256,10 @@ fn ended_pods_are_named_and_then_counted() {
     };
     // First they are named.
     let first = plan(job(spec(), json!({"succeeded": 1})), pods());
-    assert_eq!(&words(&first)[..3], ["status", "untrack a", "untrack b"]);
+    assert_eq!(
+        &summarize(&first)[..3],
+        ["status", "untrack a", "untrack b"]
+    );
     let wanted = json!({"succeeded": ["a"], "failed": ["b"]});
     assert_eq!(status(&first)["uncountedTerminatedPods"], wanted);
     assert_eq!(status(&first)["succeeded"], 1);
@@ -267,7 +270,7 @@ fn ended_pods_are_named_and_then_counted() {
     // What is named is not named again, whatever became of the finalizers.
     let named = json!({"succeeded": 1, "active": 1, "uncountedTerminatedPods": wanted});
     let again = plan(job(spec(), named.clone()), pods());
-    assert_eq!(&words(&again)[..2], ["untrack a", "untrack b"]);
+    assert_eq!(&summarize(&again)[..2], ["untrack a", "untrack b"]);
     // What is named and has no finalizer is counted; a pod that is gone has none.
     let free = pod("b", "Failed", json!({"finalizers": []}));
     let counted = plan(
@@ -288,7 +291,7 @@ fn no_more_pods_are_named_than_a_status_can_hold() {
     let plan = plan(job(json!({"completions": 1000}), json!({})), pods.collect());
     let named = status(&plan)["uncountedTerminatedPods"]["succeeded"].clone();
     assert_eq!(named.as_array().map(Vec::len), Some(500));
-    let untracked = words(&plan)
+    let untracked = summarize(&plan)
         .iter()
         .filter(|word| word.starts_with("untrack"))
         .count();
@@ -303,7 +306,7 @@ fn pods_are_adopted_with_their_finalizer_and_released_without() {
     let settled = json!({"active": 1});
     let first = plan(job(json!({}), settled.clone()), pods());
     assert_eq!(
-        words(&first),
+        summarize(&first),
         ["release stray", "expect jobs.batch d/j", "adopt free"]
     );
     let Action::Patch {
@@ -317,7 +320,11 @@ fn pods_are_adopted_with_their_finalizer_and_released_without() {
     let mut gone = job(json!({}), settled);
     gone.metadata.deletion_timestamp = Some(serde_json::from_value(json!(NOW)).expect("time"));
     let plan = plan(gone, pods());
-    assert_eq!(words(&plan), ["status"], "its pods are no longer changed");
+    assert_eq!(
+        summarize(&plan),
+        ["status"],
+        "its pods are no longer changed"
+    );
 }
 
 #[test]
@@ -325,7 +332,7 @@ fn a_job_that_goes_lets_its_pods_go() {
     let mut gone = job(json!({}), json!({"active": 1}));
     gone.metadata.deletion_timestamp = Some(serde_json::from_value(json!(NOW)).expect("time"));
     let plan = plan(gone, vec![pod("a", "Running", json!({}))]);
-    assert_eq!(words(&plan), ["untrack a"]);
+    assert_eq!(summarize(&plan), ["untrack a"]);
 }
 
 #[test]
@@ -341,9 +348,9 @@ fn jobs_that_are_over_or_of_others_are_left_alone() {
         assert_eq!(plan(job(spec, status), vec![]), Plan::nothing());
     }
     let ours = json!({"managedBy": NAME});
-    assert_eq!(words(&plan(job(ours, json!({})), vec![])), ["create"]);
+    assert_eq!(summarize(&plan(job(ours, json!({})), vec![])), ["create"]);
     let odd = plan(job(json!({"completionMode": "X"}), json!({})), vec![]);
-    assert_eq!(words(&odd), ["event UnknownCompletionMode"]);
+    assert_eq!(summarize(&odd), ["event UnknownCompletionMode"]);
 }
 
 #[test]
@@ -380,7 +387,7 @@ fn finalizers_come_off_pods_that_nobody_counts() {
         let key = Key::Orphan(name("p"));
         assert_eq!(keys.contains(&key), !expected.is_empty(), "case {at}");
         let plan = controller.plan(&controller.view(&key), now());
-        assert_eq!(words(&plan), expected, "case {at}");
+        assert_eq!(summarize(&plan), expected, "case {at}");
     }
 }
 

@@ -9,20 +9,20 @@ use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus, UncountedTerminatedPods};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::claim::Mine;
+use super::claim::OwnedPod;
 use super::conditions::{self, ensure};
-use super::outcome::Finish;
+use super::outcome::JobOutcome;
 use super::sync::{Run, count, is_indexed};
 
 /// So many names at most, so that a status stays below 20 KB; the others keep their finalizers until there is room.
 /// Upstream's number.
-const NAMED_MAX: usize = 500;
+const UNCOUNTED_MAX: usize = 500;
 
 /// Writes the status if it changed, and the events that belong to it. Gives the uids of pods that need their finalizer no
 /// more once the status is written.
 pub(super) fn update(
     run: &Run<'_>,
-    finish: Option<&Finish>,
+    finish: Option<&JobOutcome>,
     managed: bool,
     plan: &mut Plan,
 ) -> HashSet<String> {
@@ -36,15 +36,15 @@ pub(super) fn update(
     let mut events = Vec::new();
     let mut conditions = status.conditions.take().unwrap_or_default();
     match finish {
-        Some(finish) if !finish.told => {
-            let said = (finish.reason.as_str(), finish.message.as_str());
+        Some(finish) if !finish.reported => {
+            let explanation = (finish.reason.as_str(), finish.message.as_str());
             ensure(
                 &mut conditions,
-                conditions::new((finish.told_by(), true), said, run.now),
+                conditions::new((finish.interim_condition(), true), explanation, run.now),
             );
         }
         Some(finish) if untracked.is_empty() && is_settled(run) => {
-            seal(run, finish, &mut status, &mut conditions, &mut events);
+            set_terminal_condition(run, finish, &mut status, &mut conditions, &mut events);
         }
         Some(_) => {}
         None if managed => suspend_or_resume(run, &mut status, &mut conditions, &mut events),
@@ -91,9 +91,13 @@ fn is_settled(run: &Run<'_>) -> bool {
 }
 
 /// Counts what was named and has lost its finalizer, and names what has newly ended.
-fn count_ended(run: &Run<'_>, finish: Option<&Finish>, status: &mut JobStatus) -> HashSet<String> {
+fn count_ended(
+    run: &Run<'_>,
+    finish: Option<&JobOutcome>,
+    status: &mut JobStatus,
+) -> HashSet<String> {
     let tracked = run.pods.iter().filter(|mine| mine.tracked);
-    let tracked: HashSet<&str> = tracked.map(Mine::uid).collect();
+    let tracked: HashSet<&str> = tracked.map(OwnedPod::uid).collect();
     let uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
     // What is left keeps its place.
     let settle = |uids: Option<Vec<String>>, counter: &mut Option<i32>| {
@@ -109,17 +113,17 @@ fn count_ended(run: &Run<'_>, finish: Option<&Finish>, status: &mut JobStatus) -
     let mut untracked = HashSet::new();
     let mut indexes = 0;
     for mine in run.pods.iter().filter(|mine| mine.tracked) {
-        if !needs_finalizer_no_more(run, finish, mine) {
+        if !can_remove_finalizer(run, finish, mine) {
             continue;
         }
         untracked.insert(mine.uid().to_owned());
         match end_of(run, finish, mine) {
-            End::Succeeded if is_indexed(run.spec) => indexes += 1,
-            End::Succeeded => succeeded.push(mine.uid().to_owned()),
-            End::Failed => failed.push(mine.uid().to_owned()),
-            End::Known => {}
+            PodOutcome::Succeeded if is_indexed(run.spec) => indexes += 1,
+            PodOutcome::Succeeded => succeeded.push(mine.uid().to_owned()),
+            PodOutcome::Failed => failed.push(mine.uid().to_owned()),
+            PodOutcome::Unchanged => {}
         }
-        if indexes + succeeded.len() + failed.len() >= NAMED_MAX {
+        if indexes + succeeded.len() + failed.len() >= UNCOUNTED_MAX {
             break;
         }
     }
@@ -137,7 +141,7 @@ fn count_ended(run: &Run<'_>, finish: Option<&Finish>, status: &mut JobStatus) -
     untracked
 }
 
-fn needs_finalizer_no_more(run: &Run<'_>, finish: Option<&Finish>, mine: &Mine) -> bool {
+fn can_remove_finalizer(run: &Run<'_>, finish: Option<&JobOutcome>, mine: &OwnedPod) -> bool {
     let over = run.job.metadata.deletion_timestamp.is_some() || finish.is_some();
     if over || rules::pod::phase(&mine.pod) == "Succeeded" {
         return true;
@@ -150,49 +154,49 @@ fn needs_finalizer_no_more(run: &Run<'_>, finish: Option<&Finish>, mine: &Mine) 
 }
 
 /// What the end of a pod means for the numbers.
-enum End {
+enum PodOutcome {
     Succeeded,
     Failed,
     /// It is named or counted, or it does not count.
-    Known,
+    Unchanged,
 }
 
-fn end_of(run: &Run<'_>, finish: Option<&Finish>, mine: &Mine) -> End {
-    let named_failed = run.named_failed.contains(mine.uid());
-    if rules::pod::phase(&mine.pod) == "Succeeded" && !named_failed {
+fn end_of(run: &Run<'_>, finish: Option<&JobOutcome>, mine: &OwnedPod) -> PodOutcome {
+    let uncounted_failed = run.uncounted_failed.contains(mine.uid());
+    if rules::pod::phase(&mine.pod) == "Succeeded" && !uncounted_failed {
         let known = match &run.indexes {
             Some(indexes) => mine.index.is_none_or(|index| indexes.before.has(index)),
-            None => run.named_succeeded.contains(mine.uid()),
+            None => run.uncounted_succeeded.contains(mine.uid()),
         };
         return match known || !run.is_valid(mine) {
-            true => End::Known,
-            false => End::Succeeded,
+            true => PodOutcome::Unchanged,
+            false => PodOutcome::Succeeded,
         };
     }
     // Of a Job that failed, every pod that has not ended did, too.
     let cut_off = finish.is_some_and(|finish| !finish.success);
     let failed = run.has_failed(&mine.pod) || cut_off;
-    match failed && !named_failed && run.is_valid(mine) && run.verdict(&mine.pod).counts() {
-        true => End::Failed,
-        false => End::Known,
+    match failed && !uncounted_failed && run.is_valid(mine) && run.verdict(&mine.pod).counts() {
+        true => PodOutcome::Failed,
+        false => PodOutcome::Unchanged,
     }
 }
 
-fn seal(
+fn set_terminal_condition(
     run: &Run<'_>,
-    finish: &Finish,
+    finish: &JobOutcome,
     status: &mut JobStatus,
     conditions: &mut Vec<JobCondition>,
     events: &mut Vec<Action>,
 ) {
-    let said = (finish.reason.as_str(), finish.message.as_str());
-    let sealed = conditions::new((finish.sealed_by(), true), said, run.now);
+    let explanation = (finish.reason.as_str(), finish.message.as_str());
+    let sealed = conditions::new((finish.terminal_condition(), true), explanation, run.now);
     ensure(conditions, sealed);
-    let mut tell = |kind, reason: &str, message: &str| {
+    let mut record_event = |kind, reason: &str, message: &str| {
         events.push(Action::event(run.job, kind, reason, message));
     };
     if !finish.success {
-        tell(EventKind::Warning, &finish.reason, &finish.message);
+        record_event(EventKind::Warning, &finish.reason, &finish.message);
         return;
     }
     status.completion_time = Some(Time(run.now));
@@ -203,9 +207,9 @@ fn seal(
         .is_some_and(|wanted| succeeded > wanted)
     {
         let message = "Too many succeeded pods running after completion count reached";
-        tell(EventKind::Warning, "TooManySucceededPods", message);
+        record_event(EventKind::Warning, "TooManySucceededPods", message);
     }
-    tell(EventKind::Normal, "Completed", "Job completed");
+    record_event(EventKind::Normal, "Completed", "Job completed");
 }
 
 fn suspend_or_resume(

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::Content;
 
 /// Type, truth, reason and message.
-type Said = (&'static str, bool, &'static str, String);
+type ConditionFields = (&'static str, bool, &'static str, String);
 
 /// All conditions, with their times kept where the status did not change.
 pub(super) fn of(
@@ -19,12 +19,12 @@ pub(super) fn of(
 ) -> Vec<NamespaceCondition> {
     let ours = [
         // Kinds are built in: there is nothing to discover that could fail.
-        said(
+        false_condition(
             "NamespaceDeletionDiscoveryFailure",
             "ResourcesDiscovered",
             "All resources successfully discovered",
         ),
-        said(
+        false_condition(
             "NamespaceDeletionGroupVersionParsingFailure",
             "ParsedGroupVersions",
             "All legacy kube types successfully parsed",
@@ -36,8 +36,8 @@ pub(super) fn of(
     let foreign = old
         .iter()
         .filter(|c| ours.iter().all(|(kind, ..)| c.type_ != *kind));
-    let mine = ours.iter().map(|(kind, truth, reason, message)| {
-        let status = if *truth { "True" } else { "False" };
+    let mine = ours.iter().map(|(kind, is_true, reason, message)| {
+        let status = if *is_true { "True" } else { "False" };
         let before = old.iter().find(|c| c.type_ == *kind && c.status == status);
         NamespaceCondition {
             type_: (*kind).to_owned(),
@@ -52,36 +52,36 @@ pub(super) fn of(
 }
 
 /// A condition that is false, as all is well.
-fn said(kind: &'static str, reason: &'static str, message: &str) -> Said {
+fn false_condition(kind: &'static str, reason: &'static str, message: &str) -> ConditionFields {
     (kind, false, reason, message.to_owned())
 }
 
-fn failures(content: &Content) -> Said {
+fn failures(content: &Content) -> ConditionFields {
     const KIND: &str = "NamespaceDeletionContentFailure";
     if content.failures.is_empty() {
         let message = "All content successfully deleted, may be waiting on finalization";
-        return said(KIND, "ContentDeleted", message);
+        return false_condition(KIND, "ContentDeleted", message);
     }
     let (count, list) = (content.failures.len(), content.failures.join(", "));
     let message = format!("Failed to delete all resource types, {count} remaining: {list}");
     (KIND, true, "ContentDeletionFailed", message)
 }
 
-fn remaining(content: &Content) -> Said {
+fn remaining(content: &Content) -> ConditionFields {
     const KIND: &str = "NamespaceContentRemaining";
     if content.remaining.is_empty() {
-        return said(KIND, "ContentRemoved", "All content successfully removed");
+        return false_condition(KIND, "ContentRemoved", "All content successfully removed");
     }
     let list = list(&content.remaining, ". has", "resource instances");
     let message = format!("Some resources are remaining: {list}");
     (KIND, true, "SomeResourcesRemain", message)
 }
 
-fn finalizers(content: &Content) -> Said {
+fn finalizers(content: &Content) -> ConditionFields {
     const KIND: &str = "NamespaceFinalizersRemaining";
     if content.finalizers.is_empty() {
         let message = "All content-preserving finalizers finished";
-        return said(KIND, "ContentHasNoFinalizers", message);
+        return false_condition(KIND, "ContentHasNoFinalizers", message);
     }
     let list = list(&content.finalizers, " in", "resource instances");
     let message = format!("Some content in the namespace has finalizers remaining: {list}");

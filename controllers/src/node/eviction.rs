@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use super::{BY_NODE, node_of, taints};
 use crate::app::Starter;
 use crate::pods;
-pub use seen::Seen;
+pub use seen::FirstSeen;
 
 /// The controller over its caches.
 pub struct TaintEviction {
@@ -30,14 +30,14 @@ pub struct TaintEviction {
     /// All pods, indexed by [`BY_NODE`].
     pub pods: Cache<Pod>,
     /// Since when taints and pods are known.
-    pub seen: Seen,
+    pub seen: FirstSeen,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = TaintEviction {
         nodes: caches.of(),
         pods: caches.of().with_index(BY_NODE, node_of),
-        seen: Seen::default(),
+        seen: FirstSeen::default(),
     };
     let runner = starter
         .runner(controller)
@@ -142,10 +142,12 @@ impl Controller for TaintEviction {
             if pod.metadata.deletion_timestamp.is_some() || rules::pod::is_terminal(pod) {
                 continue;
             }
-            match tolerate::patience(pod, *age, &view.taints) {
-                tolerate::Patience::Endless => {}
-                tolerate::Patience::Left(left) if left.is_zero() => evict(pod, now, &mut plan),
-                tolerate::Patience::Left(left) => plan.requeue(left),
+            match tolerate::remaining_time(pod, *age, &view.taints) {
+                tolerate::TolerationTime::Forever => {}
+                tolerate::TolerationTime::Left(left) if left.is_zero() => {
+                    evict(pod, now, &mut plan)
+                }
+                tolerate::TolerationTime::Left(left) => plan.requeue(left),
             }
         }
         plan

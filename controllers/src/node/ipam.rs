@@ -81,7 +81,7 @@ impl Controller for NodeIpam {
             .iter()
             .filter_map(|node| meant_ipv4_range(cidr(node)?))
             .collect();
-        let mut free = Free::new(self.cluster, self.node_prefix, &taken);
+        let mut free = FreeCidrs::new(self.cluster, self.node_prefix, &taken);
         let without = nodes
             .iter()
             .filter(|node| cidr(node).is_none() && node.metadata.deletion_timestamp.is_none());
@@ -112,14 +112,14 @@ impl Controller for NodeIpam {
 }
 
 /// The free ranges, lowest first.
-struct Free {
+struct FreeCidrs {
     cluster: Ipv4Net,
     prefix: u8,
     next: u64,
     taken: HashSet<u64>,
 }
 
-impl Free {
+impl FreeCidrs {
     fn new(cluster: Ipv4Net, prefix: u8, taken: &[Ipv4Net]) -> Self {
         let (base, size) = (
             u64::from(cluster.network().to_bits()),
@@ -144,7 +144,7 @@ impl Free {
     }
 }
 
-impl Iterator for Free {
+impl Iterator for FreeCidrs {
     type Item = Ipv4Net;
 
     fn next(&mut self) -> Option<Ipv4Net> {

@@ -27,7 +27,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::{BY_NODE, node_of, truth};
+use super::{BY_NODE, condition_status, node_of};
 use crate::app::Starter;
 pub use heartbeats::Heartbeats;
 
@@ -69,7 +69,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 }
 
 /// What there is to tell of a node that came or went.
-pub enum News {
+pub enum NodeEvent {
     /// This process sees it for the first time.
     Registered,
     /// It is gone; this was its uid.
@@ -81,7 +81,7 @@ pub enum News {
     },
 }
 
-impl News {
+impl NodeEvent {
     fn event(&self, node: Option<&Node>) -> Option<Action> {
         let (node, reason, what) = match self {
             Self::Registered => {
@@ -108,7 +108,7 @@ impl News {
 #[derive(Default)]
 pub struct View {
     /// Whether it came or went since the last look.
-    pub news: Option<News>,
+    pub node_event: Option<NodeEvent>,
     /// The node, unless it is gone.
     pub node: Option<Arc<Node>>,
     /// How long it has not been heard of.
@@ -131,9 +131,10 @@ impl NodeLifecycle {
         } else {
             self.heartbeats.node(&name, marks::heartbeat(node));
         }
-        let flipped = change
-            .old()
-            .is_some_and(|old| (truth(old, "Ready") == "True") != (truth(node, "Ready") == "True"));
+        let flipped = change.old().is_some_and(|old| {
+            (condition_status(old, "Ready") == "True")
+                != (condition_status(node, "Ready") == "True")
+        });
         if flipped {
             return self
                 .nodes
@@ -146,16 +147,16 @@ impl NodeLifecycle {
     }
 
     /// Compares a node with what was last told of its name.
-    fn news(&self, name: &str, node: Option<&Node>) -> Option<News> {
+    fn node_event(&self, name: &str, node: Option<&Node>) -> Option<NodeEvent> {
         let mut known = self.known.lock();
         let Some(node) = node else {
             let uid = known.remove(name)?;
             let name = name.to_owned();
-            return Some(News::Removed { name, uid });
+            return Some(NodeEvent::Removed { name, uid });
         };
         let uid = node.metadata.uid.clone().unwrap_or_default();
         let before = known.insert(name.to_owned(), uid.clone());
-        (before != Some(uid)).then_some(News::Registered)
+        (before != Some(uid)).then_some(NodeEvent::Registered)
     }
 
     /// Notes a renewal; wakes its node only if that is held for silent.
@@ -176,7 +177,7 @@ impl NodeLifecycle {
         let held_for_silent = self
             .nodes
             .get("", &name)
-            .is_some_and(|node| truth(&node, "Ready") == "Unknown");
+            .is_some_and(|node| condition_status(&node, "Ready") == "Unknown");
         held_for_silent
             .then(|| ObjectName::new("", name))
             .into_iter()
@@ -194,21 +195,21 @@ impl Controller for NodeLifecycle {
 
     fn view(&self, key: &ObjectName) -> View {
         let node = self.nodes.get_named(key);
-        let news = self.news(&key.name, node.as_deref());
+        let node_event = self.node_event(&key.name, node.as_deref());
         let Some(node) = node else {
             return View {
-                news,
+                node_event,
                 ..View::default()
             };
         };
         let mut all_silent = true;
         self.nodes.for_each(|other| {
             let name = other.metadata.name.as_deref().unwrap_or_default();
-            all_silent &=
-                truth(other, "Ready") == "Unknown" || self.heartbeats.silent(name) >= self.grace;
+            all_silent &= condition_status(other, "Ready") == "Unknown"
+                || self.heartbeats.silent(name) >= self.grace;
         });
         View {
-            news,
+            node_event,
             silent: self.heartbeats.silent(&key.name),
             grace: self.grace,
             all_silent,
@@ -218,8 +219,9 @@ impl Controller for NodeLifecycle {
     }
 
     fn plan(&self, view: &View, now: Timestamp) -> Plan {
-        let told = view.news.as_ref();
-        let mut plan = Plan::of(told.and_then(|news| news.event(view.node.as_deref())));
+        let reported = view.node_event.as_ref();
+        let mut plan =
+            Plan::of(reported.and_then(|node_event| node_event.event(view.node.as_deref())));
         let Some(node) = view
             .node
             .as_ref()
@@ -230,7 +232,7 @@ impl Controller for NodeLifecycle {
         let is_silent = view.silent >= view.grace;
         if is_silent {
             if let Some(status) = marks::unknown(node, now) {
-                if truth(node, "Ready") == "True" {
+                if condition_status(node, "Ready") == "True" {
                     let name = node.metadata.name.as_deref().unwrap_or_default();
                     let message = format!("Node {name} status is now: NodeNotReady");
                     plan.push(Action::event(
@@ -260,7 +262,7 @@ impl Controller for NodeLifecycle {
                 json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
             plan.push(Action::merge(&**node, patch));
         }
-        if is_silent && truth(node, "Ready") == "Unknown" {
+        if is_silent && condition_status(node, "Ready") == "Unknown" {
             for pod in view.pods.iter().filter(|pod| rules::pod::is_ready(pod)) {
                 plan.push(Action::update_status(&marks::not_ready(pod, now)));
                 plan.push(Action::event(

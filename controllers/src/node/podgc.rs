@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{node_of, taints, truth};
+use super::{condition_status, node_of, taints};
 use crate::app::Starter;
 use crate::pods;
 
@@ -30,7 +30,7 @@ const TERMINATED_MAX: usize = 12_500;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// The controller over its caches.
-pub struct PodGarbage {
+pub struct PodCollector {
     /// All nodes.
     pub nodes: Cache<Node>,
     /// All pods.
@@ -42,11 +42,11 @@ pub struct PodGarbage {
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
-    let controller = PodGarbage::new(caches.of(), caches.of());
+    let controller = PodCollector::new(caches.of(), caches.of());
     let runner = starter
         .runner(controller)
         .workers(1)
-        .watch(&caches.of::<Node>(), PodGarbage::of_node)
+        .watch(&caches.of::<Node>(), PodCollector::of_node)
         .wait_for(&caches.of::<Pod>());
     runner.queue().add(()); // Every plan schedules the next one.
     starter.spawn(runner);
@@ -54,7 +54,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 
 /// A pod and why it goes, unless it only counts as finished.
 #[derive(Clone, Debug)]
-pub enum Suspect {
+pub enum Candidate {
     /// Its node has been missing for long enough.
     Orphaned(Arc<Pod>),
     /// It was to go before it was ever bound.
@@ -65,7 +65,7 @@ pub enum Suspect {
     Finished(Arc<Pod>),
 }
 
-impl PodGarbage {
+impl PodCollector {
     /// A collector with upstream's threshold.
     pub fn new(nodes: Cache<Node>, pods: Cache<Pod>) -> Self {
         Self {
@@ -85,16 +85,17 @@ impl PodGarbage {
         }
     }
 
-    fn suspect(&self, pod: &Arc<Pod>, gone: &HashMap<String, bool>) -> Option<Suspect> {
+    fn suspect(&self, pod: &Arc<Pod>, gone: &HashMap<String, bool>) -> Option<Candidate> {
         let terminating = pod.metadata.deletion_timestamp.is_some();
         let Some(node) = node_of(pod).pop() else {
-            return terminating.then(|| Suspect::Unbound(Arc::clone(pod)));
+            return terminating.then(|| Candidate::Unbound(Arc::clone(pod)));
         };
         if gone.get(&node).copied().unwrap_or(false) {
-            return Some(Suspect::Orphaned(Arc::clone(pod)));
+            return Some(Candidate::Orphaned(Arc::clone(pod)));
         }
         let out_of_service = |node: &Node| {
-            truth(node, "Ready") != "True" && taints(node).any(|t| t.key == OUT_OF_SERVICE)
+            condition_status(node, "Ready") != "True"
+                && taints(node).any(|t| t.key == OUT_OF_SERVICE)
         };
         if terminating
             && self
@@ -102,9 +103,9 @@ impl PodGarbage {
                 .get("", &node)
                 .is_some_and(|node| out_of_service(&node))
         {
-            return Some(Suspect::OutOfService(Arc::clone(pod)));
+            return Some(Candidate::OutOfService(Arc::clone(pod)));
         }
-        (rules::pod::is_terminal(pod) && !terminating).then(|| Suspect::Finished(Arc::clone(pod)))
+        (rules::pod::is_terminal(pod) && !terminating).then(|| Candidate::Finished(Arc::clone(pod)))
     }
 
     /// Nodes that pods name and that do not exist, and whether their quarantine is over.
@@ -123,15 +124,15 @@ impl PodGarbage {
     }
 }
 
-impl Controller for PodGarbage {
+impl Controller for PodCollector {
     type Key = ();
-    type View = Vec<Suspect>;
+    type View = Vec<Candidate>;
 
     fn name(&self) -> &'static str {
         "pod-garbage-collector-controller"
     }
 
-    fn view(&self, (): &()) -> Vec<Suspect> {
+    fn view(&self, (): &()) -> Vec<Candidate> {
         let pods = self.pods.list();
         let gone = self.gone(&pods);
         pods.iter()
@@ -139,13 +140,13 @@ impl Controller for PodGarbage {
             .collect()
     }
 
-    fn plan(&self, suspects: &Vec<Suspect>, now: Timestamp) -> Plan {
+    fn plan(&self, suspects: &Vec<Candidate>, now: Timestamp) -> Plan {
         let mut plan = Plan::nothing();
         plan.requeue(PERIOD);
         let mut finished = Vec::new();
         for suspect in suspects {
             match suspect {
-                Suspect::Orphaned(pod) => {
+                Candidate::Orphaned(pod) => {
                     let node = node_of(pod).pop().unwrap_or_default();
                     plan.begin_group();
                     // A pod that runs would be told dead: the cache's word is not enough.
@@ -153,15 +154,15 @@ impl Controller for PodGarbage {
                     let message = "PodGC: node no longer exists";
                     remove(pod, Some(message), now, &mut plan);
                 }
-                Suspect::Unbound(pod) => {
+                Candidate::Unbound(pod) => {
                     plan.begin_group();
                     remove(pod, None, now, &mut plan);
                 }
-                Suspect::OutOfService(pod) => {
+                Candidate::OutOfService(pod) => {
                     plan.begin_group();
                     remove(pod, Some("PodGC: node is out of service"), now, &mut plan);
                 }
-                Suspect::Finished(pod) => finished.push(pod),
+                Candidate::Finished(pod) => finished.push(pod),
             }
         }
         let excess = finished.len().saturating_sub(self.terminated_max);
@@ -203,7 +204,7 @@ mod tests {
         serde_json::from_value(pod).expect("pod")
     }
 
-    fn controller(pods: Vec<Pod>) -> PodGarbage {
+    fn controller(pods: Vec<Pod>) -> PodCollector {
         let taints = json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute"}]);
         let node = |name: &str, spec: Value| {
             serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).expect("node")
@@ -213,13 +214,13 @@ mod tests {
             node("broken", json!({"taints": taints})),
         ];
         let nodes = Cache::fixed(nodes, CacheOptions::all());
-        PodGarbage {
+        PodCollector {
             terminated_max: 2,
-            ..PodGarbage::new(nodes, Cache::fixed(pods, CacheOptions::all()))
+            ..PodCollector::new(nodes, Cache::fixed(pods, CacheOptions::all()))
         }
     }
 
-    fn words(controller: &PodGarbage) -> Vec<String> {
+    fn summarize(controller: &PodCollector) -> Vec<String> {
         let plan = controller.plan(&controller.view(&()), Timestamp::UNIX_EPOCH);
         assert_eq!(plan.requeue_after, Some(PERIOD));
         plan.actions.iter().map(ToString::to_string).collect()
@@ -231,10 +232,10 @@ mod tests {
             pod("a", "n1", "Running", json!({})),
             pod("b", "away", "Running", json!({})),
         ]);
-        assert!(words(&controller).is_empty());
+        assert!(summarize(&controller).is_empty());
         tokio::time::advance(Duration::from_secs(41)).await;
         assert_eq!(
-            words(&controller),
+            summarize(&controller),
             [
                 "expect no nodes away",
                 "update pods d/b (status)",
@@ -253,7 +254,7 @@ mod tests {
             pod("waiting", "", "Pending", json!({})),
         ];
         assert_eq!(
-            words(&controller(pods)),
+            summarize(&controller(pods)),
             [
                 "update pods d/out (status)",
                 "delete pods d/out",
@@ -273,6 +274,6 @@ mod tests {
             )
         };
         let pods = vec![finished("a", 3), finished("b", 1), finished("c", 2)];
-        assert_eq!(words(&controller(pods)), ["delete pods d/b"]);
+        assert_eq!(summarize(&controller(pods)), ["delete pods d/b"]);
     }
 }

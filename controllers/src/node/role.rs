@@ -130,9 +130,9 @@ mod tests {
             nodes: Cache::fixed(nodes, CacheOptions::all()),
             endpoints: Cache::fixed([servers.clone()], CacheOptions::all()),
         };
-        let woken = controller.of_endpoints(&Change::Added(Arc::new(servers)));
-        assert_eq!(woken.len(), 3);
-        let plans = woken.iter().map(|key| {
+        let affected_keys = controller.of_endpoints(&Change::Added(Arc::new(servers)));
+        assert_eq!(affected_keys.len(), 3);
+        let plans = affected_keys.iter().map(|key| {
             let view = controller.view(key);
             controller.plan(&view, Timestamp::UNIX_EPOCH).actions
         });

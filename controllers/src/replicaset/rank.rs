@@ -50,7 +50,7 @@ fn compare(a: &Pod, b: &Pod, on_node: &HashMap<&str, i64>, now: Timestamp) -> Or
             .and_then(|a| a.get(COST_ANNOTATION));
         text.and_then(|text| text.parse().ok()).unwrap_or(0)
     };
-    let crowd = |pod: &Pod| on_node.get(node(pod)).copied().unwrap_or_default();
+    let pods_on_node = |pod: &Pod| on_node.get(node(pod)).copied().unwrap_or_default();
     // The logarithm keeps pods of about the same age together, so that none is always the victim.
     let age_class = |since: Option<Timestamp>| {
         since.map(|at| {
@@ -75,7 +75,7 @@ fn compare(a: &Pod, b: &Pod, on_node: &HashMap<&str, i64>, now: Timestamp) -> Or
         .then_with(|| phase(a).cmp(&phase(b)))
         .then_with(|| rules::pod::is_ready(a).cmp(&rules::pod::is_ready(b)))
         .then_with(|| cost(a).cmp(&cost(b)))
-        .then_with(|| crowd(b).cmp(&crowd(a)))
+        .then_with(|| pods_on_node(b).cmp(&pods_on_node(a)))
         .then_with(|| {
             age_class(rules::pod::ready_since(a)).cmp(&age_class(rules::pod::ready_since(b)))
         })

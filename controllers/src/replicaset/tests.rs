@@ -39,7 +39,7 @@ fn plan<K: Replicated>(set: K, pods: Vec<Pod>) -> Plan {
 }
 
 /// The plan as words, so that tables stay readable.
-fn words(plan: &Plan) -> Vec<String> {
+fn summarize(plan: &Plan) -> Vec<String> {
     plan.actions
         .iter()
         .map(|action| match action {
@@ -68,8 +68,11 @@ fn missing_pods_are_created_with_their_owner() {
         "event SuccessfulCreate",
         "event SuccessfulCreate",
     ];
-    assert_eq!(words(&plan)[..4], expected);
-    assert_eq!(words(&plan)[4], "update replicasets.apps d/web (status)");
+    assert_eq!(summarize(&plan)[..4], expected);
+    assert_eq!(
+        summarize(&plan)[4],
+        "update replicasets.apps d/web (status)"
+    );
 }
 
 #[test]
@@ -78,7 +81,7 @@ fn the_unready_pod_goes_first() {
         set(1),
         vec![pod("a", true, web(), true), pod("b", true, web(), false)],
     );
-    assert_eq!(words(&plan)[0], "delete pods d/b");
+    assert_eq!(summarize(&plan)[0], "delete pods d/b");
 }
 
 #[test]
@@ -92,7 +95,7 @@ fn a_matching_orphan_is_adopted_and_a_stray_released() {
     );
     // An adoption on the cache's word alone gave pods to a set that was being deleted.
     assert_eq!(
-        words(&plan)[..3],
+        summarize(&plan)[..3],
         [
             "patch pods d/stray",
             "expect replicasets.apps d/web",
@@ -100,7 +103,7 @@ fn a_matching_orphan_is_adopted_and_a_stray_released() {
         ]
     );
     assert!(
-        !words(&plan).iter().any(|w| w.starts_with("create")),
+        !summarize(&plan).iter().any(|w| w.starts_with("create")),
         "the orphan counts: {plan:?}"
     );
 }
@@ -112,7 +115,7 @@ fn a_set_that_is_being_deleted_neither_creates_nor_adopts() {
         Some(serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("time"));
     let plan = plan(gone, vec![pod("orphan", false, web(), true)]);
     assert!(
-        words(&plan).iter().all(|w| w.contains("(status)")),
+        summarize(&plan).iter().all(|w| w.contains("(status)")),
         "{plan:?}"
     );
 }
@@ -144,7 +147,7 @@ fn a_replication_controller_does_as_a_set_does() {
         }))
         .expect("controller")
     };
-    let found = words(&plan(
+    let found = summarize(&plan(
         controller(json!({"replicas": 0})),
         vec![pod("free", false, web(), true)],
     ));

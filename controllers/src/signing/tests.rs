@@ -43,7 +43,7 @@ fn request(
 fn written(request: CertificateSigningRequest) -> Option<Value> {
     let controller = Signing {
         requests: Cache::fixed([request], CacheOptions::all()),
-        authority: Arc::new(Authority::create("ca").expect("an authority")),
+        ca: Arc::new(Authority::create("ca").expect("an authority")),
         valid_for: VALID_FOR,
     };
     let view = controller.view(&ObjectName::new("", "jane"));
@@ -55,7 +55,7 @@ fn written(request: CertificateSigningRequest) -> Option<Value> {
             patch: Patch::Merge(patch),
         } => {
             assert_eq!(target.subresource, "status");
-            assert_eq!(patch["metadata"]["resourceVersion"], "7", "what was judged");
+            assert_eq!(patch["metadata"]["resourceVersion"], "7", "precondition");
             Some(patch["status"].clone())
         }
         other => panic!("{other}"),

@@ -7,7 +7,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use super::rollout::Release;
+use super::rollout::PodRevision;
 use super::{name_of, replicas, storage};
 use crate::pods;
 
@@ -62,7 +62,7 @@ pub(super) fn revision(pod: &Pod) -> &str {
 }
 
 /// The pod of an ordinal, of this release.
-pub(super) fn new_pod(set: &StatefulSet, release: &Release, ordinal: i32) -> Pod {
+pub(super) fn new_pod(set: &StatefulSet, release: &PodRevision, ordinal: i32) -> Pod {
     let name = pod_name(set, ordinal);
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let owner = controller_reference(set);

@@ -136,8 +136,8 @@ pub(super) fn enforce(set: &StatefulSet, pod: &Pod, claims: &Claims, plan: &mut 
     for claim in names.iter().flatten().filter_map(|name| claims.get(name)) {
         let meta = &claim.metadata;
         let owners = changed(claim, set, pod);
-        let heard = owners.is_some() || rules::pod::phase(pod) == "Pending";
-        if heard && is_managed_elsewhere(claim, set, pod) {
+        let should_warn = owners.is_some() || rules::pod::phase(pod) == "Pending";
+        if should_warn && is_managed_elsewhere(claim, set, pod) {
             let message = format!(
                 "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a manging controller, the retention policy is ignored for this claim",
                 meta.name.as_deref().unwrap_or_default()

@@ -16,12 +16,12 @@ use super::{Claims, identity, is_rolling, min_ready_seconds, name_of, retention,
 use crate::history::{self, Versioned, data};
 
 /// A revision as pods are made of it.
-pub(super) struct Release {
+pub(super) struct PodRevision {
     pub(super) name: String,
     pub(super) template: PodTemplateSpec,
 }
 
-impl Release {
+impl PodRevision {
     /// A revision that says nothing readable counts as the set's own template.
     pub(super) fn of(revision: &ControllerRevision, set: &StatefulSet) -> Self {
         let template = data::template_of(revision).or_else(|| set.template().cloned());
@@ -42,8 +42,8 @@ enum Next {
 /// One run over the pods.
 pub(super) struct Rollout<'a> {
     set: &'a StatefulSet,
-    current: &'a Release,
-    update: &'a Release,
+    current: &'a PodRevision,
+    update: &'a PodRevision,
     claims: &'a Claims,
     now: Timestamp,
     ordered: bool,
@@ -64,8 +64,8 @@ fn is_deleting(pod: &Pod) -> bool {
 impl<'a> Rollout<'a> {
     pub(super) fn new(
         set: &'a StatefulSet,
-        current: &'a Release,
-        update: &'a Release,
+        current: &'a PodRevision,
+        update: &'a PodRevision,
         pods: &'a [Arc<Pod>],
         claims: &'a Claims,
         now: Timestamp,
@@ -171,12 +171,12 @@ impl<'a> Rollout<'a> {
         if self.ordered && (is_deleting(pod) || !self.is_up(pod)) {
             return Next::Wait;
         }
-        self.mend(ordinal, pod, !pending, plan);
+        self.repair_identity(ordinal, pod, !pending, plan);
         Next::GoOn
     }
 
     /// Gives a pod back what belongs to its identity. Volumes cannot be changed: the server refuses, and that is told.
-    fn mend(&self, ordinal: i32, pod: &Pod, with_owners: bool, plan: &mut Plan) {
+    fn repair_identity(&self, ordinal: i32, pod: &Pod, with_owners: bool, plan: &mut Plan) {
         let mounted = storage::is_mounted(self.set, pod, ordinal);
         let labelled = identity::is_labelled(pod);
         if !mounted {
@@ -192,11 +192,11 @@ impl<'a> Rollout<'a> {
             plan.push(Action::merge(pod, identity::label_patch(pod, ordinal)));
         }
         if !mounted || !labelled || owned {
-            self.tell("SuccessfulUpdate", "Update", pod_name(pod), plan);
+            self.record_event("SuccessfulUpdate", "Update", pod_name(pod), plan);
         }
     }
 
-    fn tell(&self, reason: &str, verb: &str, pod: &str, plan: &mut Plan) {
+    fn record_event(&self, reason: &str, verb: &str, pod: &str, plan: &mut Plan) {
         let set = name_of(self.set);
         let message = format!("{verb} Pod {pod} in StatefulSet {set} successful");
         plan.push(Action::event(self.set, EventKind::Normal, reason, message));
@@ -204,7 +204,7 @@ impl<'a> Rollout<'a> {
 
     fn delete(&self, pod: &Pod, plan: &mut Plan) {
         plan.push(Action::delete(pod));
-        self.tell("SuccessfulDelete", "Delete", pod_name(pod), plan);
+        self.record_event("SuccessfulDelete", "Delete", pod_name(pod), plan);
     }
 
     /// Plans the claims that are missing; the names of those that are about to go.
@@ -238,7 +238,7 @@ impl<'a> Rollout<'a> {
         let going = self.make_claims(ordinal, name, plan);
         if going.is_empty() {
             plan.push(Action::create(&pod));
-            self.tell("SuccessfulCreate", "Create", name, plan);
+            self.record_event("SuccessfulCreate", "Create", name, plan);
         } else {
             let why: Vec<String> = going
                 .iter()
@@ -253,7 +253,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Of what a new pod is made: below the partition of what was before.
-    fn release_of(&self, ordinal: i32) -> &Release {
+    fn release_of(&self, ordinal: i32) -> &PodRevision {
         let start = identity::start(self.set);
         let strategy = self
             .set

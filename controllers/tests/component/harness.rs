@@ -85,7 +85,7 @@ pub(crate) async fn start(settings: impl FnOnce(&mut Config)) -> Cluster {
 
 /// A server that is ready. Whoever wants controllers starts them.
 pub(crate) async fn start_without_controllers() -> Cluster {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let config = server_config(dir.path());
     let server = Server::build_on(&config, corten_store::memory::channel())
         .await

@@ -72,15 +72,22 @@ async fn a_namespace_goes_when_it_is_empty_and_not_before() {
         .delete::<Namespace>("", "room", &DeleteOptions::default())
         .await;
     // What holds it is said in its conditions.
-    until("the namespace tells what it waits for", async || {
-        cluster.end_pods("room").await;
-        let room: Namespace = cluster.client.get("", "room").await.expect("still there");
-        let conditions = room.status?.conditions?;
-        let told = conditions.iter().find(|condition| {
-            condition.type_ == "NamespaceFinalizersRemaining" && condition.status == "True"
-        })?;
-        told.message.as_deref()?.contains("test/hold").then_some(())
-    })
+    until(
+        "the namespace reports its remaining finalizers",
+        async || {
+            cluster.end_pods("room").await;
+            let room: Namespace = cluster.client.get("", "room").await.expect("still there");
+            let conditions = room.status?.conditions?;
+            let reported = conditions.iter().find(|condition| {
+                condition.type_ == "NamespaceFinalizersRemaining" && condition.status == "True"
+            })?;
+            reported
+                .message
+                .as_deref()?
+                .contains("test/hold")
+                .then_some(())
+        },
+    )
     .await;
     let refused = cluster
         .client

@@ -78,8 +78,8 @@ async fn renew(cluster: &Cluster, name: &str) {
     renewed.expect("renewed");
 }
 
-async fn pod(cluster: &Cluster, name: &str, node: &str, patience: i64) {
-    let toleration = |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": patience});
+async fn pod(cluster: &Cluster, name: &str, node: &str, toleration_seconds: i64) {
+    let toleration = |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": toleration_seconds});
     cluster
         .create::<Pod>(json!({"metadata": {"namespace": "default", "name": name}, "spec": {
             "nodeName": node,

@@ -14,22 +14,22 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 
 use super::allocation::Allocator;
-use super::preemption::{Lack, is_critical};
+use super::preemption::{Shortfall, is_critical};
 use crate::context::NodeContext;
 use crate::host::Capacity;
-use crate::node::NodeKeeper;
+use crate::node::NodeReporter;
 use crate::pressure::Pressures;
 use crate::spec::apparmor;
 use crate::spec::sysctls::{self, Allowed};
 
 /// Why a pod is not run here; becomes its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct Rejection {
     pub(super) reason: String,
     pub(super) message: String,
 }
 
-impl Refusal {
+impl Rejection {
     pub(super) fn new(reason: impl Into<String>, cause: &str) -> Self {
         Self {
             reason: reason.into(),
@@ -44,17 +44,17 @@ impl Refusal {
 }
 
 /// Everything that new pods are judged by.
-pub(super) struct Gate {
+pub(super) struct Admission {
     pub(super) context: Arc<NodeContext>,
     pub(super) client: Client,
     pub(super) node: watch::Receiver<Option<Arc<Node>>>,
     pub(super) pressures: watch::Receiver<Pressures>,
 }
 
-impl Gate {
+impl Admission {
     pub(super) fn new(
         context: &Arc<NodeContext>,
-        keeper: &NodeKeeper,
+        keeper: &NodeReporter,
         node: &watch::Receiver<Option<Arc<Node>>>,
     ) -> Self {
         Self {
@@ -70,27 +70,27 @@ impl Gate {
         &self,
         allocator: &Allocator,
         pod: &Pod,
-    ) -> Result<Vec<Lack>, Refusal> {
+    ) -> Result<Vec<Shortfall>, Rejection> {
         let here = allocator.others(pod.metadata.uid.as_deref().unwrap_or_default());
         let others: Vec<&Pod> = here.iter().map(|other| &**other).collect();
-        let judge = |node: &Node| {
-            let place = Place {
+        let evaluate = |node: &Node| {
+            let node_state = NodeState {
                 node,
                 allocatable: with_extended(&self.context.allocatable, node),
                 pressures: *self.pressures.borrow(),
                 sysctls: &self.context.sysctls,
                 apparmor: self.context.host.apparmor,
             };
-            place.judge(&others, pod)
+            node_state.evaluate(&others, pod)
         };
         let known = self.node.borrow().clone().unwrap_or_default();
-        let verdict = judge(&known);
+        let verdict = evaluate(&known);
         if verdict.is_ok() {
             return verdict;
         }
         // Final for the pod, so not for a label or a taint that the node had ten seconds ago.
         match self.client.get::<Node>("", &self.context.node_name).await {
-            Ok(node) => judge(&node),
+            Ok(node) => evaluate(&node),
             Err(_) => verdict,
         }
     }
@@ -109,7 +109,7 @@ fn with_extended(own: &Capacity, node: &Node) -> Capacity {
 }
 
 /// This node, as far as pods are concerned.
-struct Place<'a> {
+struct NodeState<'a> {
     node: &'a Node,
     allocatable: Capacity,
     pressures: Pressures,
@@ -118,27 +118,27 @@ struct Place<'a> {
     apparmor: bool,
 }
 
-impl Place<'_> {
-    fn judge(&self, others: &[&Pod], pod: &Pod) -> Result<Vec<Lack>, Refusal> {
+impl NodeState<'_> {
+    fn evaluate(&self, others: &[&Pod], pod: &Pod) -> Result<Vec<Shortfall>, Rejection> {
         check_pressures(self.pressures, pod)?;
         sysctls::settings(pod, self.sysctls)
-            .map_err(|cause| Refusal::new("SysctlForbidden", &cause))?;
+            .map_err(|cause| Rejection::new("SysctlForbidden", &cause))?;
         check_system(pod)?;
-        let lacks = lacks(&self.allocatable, others, pod);
-        if let Some(lack) = lacks.first().filter(|_| !is_critical(pod)) {
-            return Err(Refusal::new(
-                format!("OutOf{}", lack.name),
-                &lack.to_string(),
+        let shortfalls = shortfalls(&self.allocatable, others, pod);
+        if let Some(shortfall) = shortfalls.first().filter(|_| !is_critical(pod)) {
+            return Err(Rejection::new(
+                format!("OutOf{}", shortfall.name),
+                &shortfall.to_string(),
             ));
         }
         self.check_node(pod)?;
         check_ports(others, pod)?;
         self.check_taints(pod)?;
-        apparmor::check(pod, self.apparmor).map_err(|cause| Refusal::new("AppArmor", &cause))?;
-        Ok(lacks)
+        apparmor::check(pod, self.apparmor).map_err(|cause| Rejection::new("AppArmor", &cause))?;
+        Ok(shortfalls)
     }
 
-    fn check_node(&self, pod: &Pod) -> Result<(), Refusal> {
+    fn check_node(&self, pod: &Pod) -> Result<(), Rejection> {
         if pod
             .spec
             .as_ref()
@@ -147,11 +147,11 @@ impl Place<'_> {
             return Ok(());
         }
         let cause = "node(s) didn't match Pod's node affinity/selector";
-        Err(Refusal::predicate("NodeAffinity", cause))
+        Err(Rejection::predicate("NodeAffinity", cause))
     }
 
     /// Only taints that end pods count here; those that keep pods away are the scheduler's.
-    fn check_taints(&self, pod: &Pod) -> Result<(), Refusal> {
+    fn check_taints(&self, pod: &Pod) -> Result<(), Rejection> {
         let taints = self
             .node
             .spec
@@ -163,13 +163,13 @@ impl Place<'_> {
             return Ok(());
         }
         let cause = "node(s) had taints that the pod didn't tolerate";
-        Err(Refusal::predicate("TaintToleration", cause))
+        Err(Rejection::predicate("TaintToleration", cause))
     }
 }
 
 /// A node that is short of something takes only what keeps it going; with memory alone short, also pods that have asked for
 /// theirs.
-fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Refusal> {
+fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Rejection> {
     let named = [
         (short.memory, "MemoryPressure"),
         (short.disk, "DiskPressure"),
@@ -194,27 +194,27 @@ fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Refusal> {
         }
     }
     let cause = format!("The node had condition: [{}]. ", names.join(" "));
-    Err(Refusal::new(crate::eviction::REASON, &cause))
+    Err(Rejection::new(crate::eviction::REASON, &cause))
 }
 
 /// Pods for another operating system.
-fn check_system(pod: &Pod) -> Result<(), Refusal> {
+fn check_system(pod: &Pod) -> Result<(), Rejection> {
     let label = pod.metadata.labels.as_ref();
     let label = label.and_then(|labels| labels.get("kubernetes.io/os"));
     if label.is_some_and(|system| system != "linux") {
         let cause = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
-        return Err(Refusal::new("PodOSSelectorNodeLabelDoesNotMatch", cause));
+        return Err(Rejection::new("PodOSSelectorNodeLabelDoesNotMatch", cause));
     }
     let wanted = pod.spec.as_ref().and_then(|spec| spec.os.as_ref());
     if wanted.is_some_and(|system| system.name != "linux") {
         let cause = "Failed to admit pod as the OS field doesn't match node OS";
-        return Err(Refusal::new("PodOSNotSupported", cause));
+        return Err(Rejection::new("PodOSNotSupported", cause));
     }
     Ok(())
 }
 
 /// All of which the others leave too little for a pod.
-pub(super) fn lacks(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> Vec<Lack> {
+pub(super) fn shortfalls(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> Vec<Shortfall> {
     let requests = pod
         .spec
         .iter()
@@ -231,7 +231,7 @@ pub(super) fn lacks(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> Vec<L
             "pods" => 1,
             _ => pod_request(pod, name),
         };
-        let lack = Lack {
+        let shortfall = Shortfall {
             name: name.to_owned(),
             requested: of(pod),
             used: others
@@ -243,17 +243,17 @@ pub(super) fn lacks(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> Vec<L
                 (_, found) => found.copied().unwrap_or(0),
             },
         };
-        (lack.requested > 0 && lack.missing() > 0).then_some(lack)
+        (shortfall.requested > 0 && shortfall.missing() > 0).then_some(shortfall)
     })
     .collect()
 }
 
-fn check_ports(others: &[&Pod], pod: &Pod) -> Result<(), Refusal> {
+fn check_ports(others: &[&Pod], pod: &Pod) -> Result<(), Rejection> {
     let ours = host_port::of_pod(pod);
     let mut theirs = others.iter().flat_map(|other| host_port::of_pod(other));
     if theirs.any(|port| ours.iter().any(|own| own.conflicts(&port))) {
         let cause = "node(s) didn't have free ports for the requested pod ports";
-        return Err(Refusal::predicate("NodePorts", cause));
+        return Err(Rejection::predicate("NodePorts", cause));
     }
     Ok(())
 }

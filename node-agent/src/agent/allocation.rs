@@ -29,11 +29,11 @@ pub(super) const RETRY: Duration = Duration::from_secs(10);
 pub(super) struct Allocator {
     context: Arc<NodeContext>,
     workers: Workers,
-    held: BTreeMap<String, Held>,
+    admitted: BTreeMap<String, AdmittedPod>,
 }
 
 /// One pod that was let in.
-struct Held {
+struct AdmittedPod {
     /// As the API shows it: with what it asks for.
     pod: Arc<Pod>,
     allocation: Allocation,
@@ -42,8 +42,8 @@ struct Held {
     since: Duration,
 }
 
-impl Held {
-    fn wants(&self) -> bool {
+impl AdmittedPod {
+    fn needs_resize(&self) -> bool {
         let over = !is_active(&self.pod);
         !over && Allocation::of(&self.pod) != self.allocation
     }
@@ -54,38 +54,38 @@ impl Allocator {
         Self {
             context,
             workers,
-            held: BTreeMap::new(),
+            admitted: BTreeMap::new(),
         }
     }
 
     /// Takes a pod in with what it was promised; a new one with what it asks for.
     pub(super) fn hold(&mut self, pod: &Arc<Pod>, allocation: Allocation) {
-        let held = Held {
+        let admitted = AdmittedPod {
             allocation,
             pending: Pending::shown(pod),
             since: self.context.now().mono,
             pod: pod.clone(),
         };
-        self.held.insert(PodRef::of(pod).uid, held);
+        self.admitted.insert(PodRef::of(pod).uid, admitted);
     }
 
     pub(super) fn forget(&mut self, uid: &str) {
-        self.held.remove(uid);
+        self.admitted.remove(uid);
     }
 
     /// Takes a new version of a pod that is here; its wishes are judged by the next [`Allocator::settle`].
     pub(super) fn note(&mut self, pod: &Arc<Pod>) {
-        if let Some(held) = self.held.get_mut(&PodRef::of(pod).uid) {
-            if !held.wants() {
-                held.since = self.context.now().mono;
+        if let Some(admitted) = self.admitted.get_mut(&PodRef::of(pod).uid) {
+            if !admitted.needs_resize() {
+                admitted.since = self.context.now().mono;
             }
-            held.pod = pod.clone();
+            admitted.pod = pod.clone();
         }
     }
 
     /// Whether some pod waits for room.
     pub(super) fn has_waiting(&self) -> bool {
-        self.held.values().any(Held::wants)
+        self.admitted.values().any(AdmittedPod::needs_resize)
     }
 
     /// The other pods that take room here, with what they were promised.
@@ -97,8 +97,8 @@ impl Allocator {
             .filter_map(|(other, worker)| Some((other, worker.counted()?)));
         counted
             .filter(|(_, pod)| !is_terminal(pod))
-            .map(|(other, pod)| match self.held.get(other) {
-                Some(held) => held.allocation.onto(&pod),
+            .map(|(other, pod)| match self.admitted.get(other) {
+                Some(admitted) => admitted.allocation.onto(&pod),
                 None => pod,
             })
             .collect()
@@ -107,14 +107,14 @@ impl Allocator {
     /// Judges all wishes, the most urgent first, and tells the workers.
     pub(super) async fn settle(&mut self) {
         let mut uids: Vec<(Rank, String)> = self
-            .held
+            .admitted
             .iter()
-            .filter(|(_, held)| held.wants() || held.pending.is_some())
-            .map(|(uid, held)| (rank(held), uid.clone()))
+            .filter(|(_, admitted)| admitted.needs_resize() || admitted.pending.is_some())
+            .map(|(uid, admitted)| (rank(admitted), uid.clone()))
             .collect();
         uids.sort();
         for (_, uid) in uids {
-            if let Some(verdict) = self.judge(&uid) {
+            if let Some(verdict) = self.evaluate(&uid) {
                 let worker = self.workers.read().get(&uid).cloned();
                 if let Some(worker) = worker {
                     worker.send(Event::Resize(verdict)).await;
@@ -124,14 +124,14 @@ impl Allocator {
     }
 
     /// What is new to say of one pod.
-    fn judge(&mut self, uid: &str) -> Option<Verdict> {
+    fn evaluate(&mut self, uid: &str) -> Option<Verdict> {
         let others = self.others(uid);
-        let held = self.held.get_mut(uid)?;
-        if !held.wants() {
-            return held.pending.take().map(|_| Verdict::Settled);
+        let admitted = self.admitted.get_mut(uid)?;
+        if !admitted.needs_resize() {
+            return admitted.pending.take().map(|_| Verdict::Settled);
         }
-        let (context, pod) = (self.context.clone(), held.pod.clone());
-        let now = held.allocation.onto(&pod);
+        let (context, pod) = (self.context.clone(), admitted.pod.clone());
+        let now = admitted.allocation.onto(&pod);
         let others: Vec<&Pod> = others.iter().map(|other| &**other).collect();
         let generation = pod.metadata.generation;
         match decide(&context.allocatable, &others, &now, &pod) {
@@ -140,8 +140,8 @@ impl Allocator {
                 if !keep(&context, &pod, &allocation) {
                     return None;
                 }
-                held.allocation = allocation.clone();
-                held.pending = None;
+                admitted.allocation = allocation.clone();
+                admitted.pending = None;
                 let text = message("started", &pod, generation, None);
                 let api = &context.api;
                 api.event(&pod, None, Severity::Normal, "ResizeStarted", &text);
@@ -156,15 +156,15 @@ impl Allocator {
                     message: why,
                     generation,
                 };
-                if held.pending.as_ref() == Some(&pending) {
+                if admitted.pending.as_ref() == Some(&pending) {
                     return None;
                 }
-                keep(&context, &pod, &held.allocation);
+                keep(&context, &pod, &admitted.allocation);
                 let why = Some(pending.message.as_str());
                 let text = message(reason.name(), &pod, generation, why);
                 let api = &context.api;
                 api.event(&pod, None, Severity::Warning, reason.event(), &text);
-                held.pending = Some(pending.clone());
+                admitted.pending = Some(pending.clone());
                 Some(Verdict::Pending(pending))
             }
         }
@@ -176,7 +176,7 @@ fn keep(context: &NodeContext, pod: &Pod, allocation: &Allocation) -> bool {
     let reference = PodRef::of(pod);
     let written = worker::write_allocation(&context.pod_dir(&reference.uid), allocation);
     if let Err(error) = &written {
-        tracing::error!(pod = %reference, %error, "what the pod was promised could not be written down");
+        tracing::error!(pod = %reference, %error, "cannot checkpoint the pod's resource allocation");
     }
     written.is_ok()
 }
@@ -186,11 +186,11 @@ fn decide(
     allocatable: &Capacity,
     others: &[&Pod],
     now: &Pod,
-    wish: &Pod,
+    desired: &Pod,
 ) -> Result<(), (Reason, String)> {
     for name in ["memory", "cpu"] {
         let capacity = allocatable.get(name).copied().unwrap_or(0);
-        let wanted = pod_request(wish, name);
+        let wanted = pod_request(desired, name);
         if wanted > capacity {
             let why = format!(
                 "Node didn't have enough capacity: {name}, requested: {wanted}, capacity: {capacity}"
@@ -199,37 +199,37 @@ fn decide(
         }
     }
     // Giving back is possible however full the node is.
-    if !grows(now, wish) {
+    if !grows(now, desired) {
         return Ok(());
     }
     // Only these can be had in another size while a pod runs.
-    let lacks = admission::lacks(allocatable, others, wish);
-    let lack = lacks
+    let shortfalls = admission::shortfalls(allocatable, others, desired);
+    let shortfall = shortfalls
         .into_iter()
-        .find(|lack| matches!(lack.name.as_str(), "cpu" | "memory"));
-    match lack {
-        Some(lack) => Err((Reason::Deferred, lack.to_string())),
+        .find(|shortfall| matches!(shortfall.name.as_str(), "cpu" | "memory"));
+    match shortfall {
+        Some(shortfall) => Err((Reason::Deferred, shortfall.to_string())),
         None => Ok(()),
     }
 }
 
-fn grows(now: &Pod, wish: &Pod) -> bool {
+fn grows(now: &Pod, desired: &Pod) -> bool {
     ["memory", "cpu"]
         .into_iter()
-        .any(|name| pod_request(wish, name) > pod_request(now, name))
+        .any(|name| pod_request(desired, name) > pod_request(now, name))
 }
 
 /// Who is judged first: those that ask for no more than they have, then by priority, by class, and by how long they wait.
 type Rank = (bool, Reverse<i32>, bool, Duration);
 
-fn rank(held: &Held) -> Rank {
-    let pod = &held.pod;
+fn rank(admitted: &AdmittedPod) -> Rank {
+    let pod = &admitted.pod;
     let priority = pod.spec.as_ref().and_then(|spec| spec.priority);
     (
-        grows(&held.allocation.onto(pod), pod),
+        grows(&admitted.allocation.onto(pod), pod),
         Reverse(priority.unwrap_or(0)),
         QosClass::of(pod) != QosClass::Guaranteed,
-        held.since,
+        admitted.since,
     )
 }
 
@@ -255,15 +255,17 @@ mod tests {
         ]
         .into();
         let now = pod("200m", "200");
-        let lacks = "Node didn't have enough";
-        for (other, wish, expected) in [
+        let shortfalls = "Node didn't have enough";
+        for (other, desired, expected) in [
             (("500m", "500"), ("500m", "500"), Ok(())),
             (
                 ("500m", "500"),
                 ("501m", "500"),
                 Err((
                     Reason::Deferred,
-                    format!("{lacks} resource: cpu, requested: 501, used: 500, capacity: 1000"),
+                    format!(
+                        "{shortfalls} resource: cpu, requested: 501, used: 500, capacity: 1000"
+                    ),
                 )),
             ),
             (
@@ -271,7 +273,9 @@ mod tests {
                 ("100m", "600"),
                 Err((
                     Reason::Deferred,
-                    format!("{lacks} resource: memory, requested: 600, used: 500, capacity: 1000"),
+                    format!(
+                        "{shortfalls} resource: memory, requested: 600, used: 500, capacity: 1000"
+                    ),
                 )),
             ),
             (
@@ -279,7 +283,7 @@ mod tests {
                 ("1001m", "500"),
                 Err((
                     Reason::Infeasible,
-                    format!("{lacks} capacity: cpu, requested: 1001, capacity: 1000"),
+                    format!("{shortfalls} capacity: cpu, requested: 1001, capacity: 1000"),
                 )),
             ),
             (
@@ -287,36 +291,36 @@ mod tests {
                 ("1001m", "1001"),
                 Err((
                     Reason::Infeasible,
-                    format!("{lacks} capacity: memory, requested: 1001, capacity: 1000"),
+                    format!("{shortfalls} capacity: memory, requested: 1001, capacity: 1000"),
                 )),
             ),
             // The node is full; what is given back needs no room.
             (("900m", "900"), ("150m", "200"), Ok(())),
         ] {
-            let (other, wish) = (pod(other.0, other.1), pod(wish.0, wish.1));
+            let (other, desired) = (pod(other.0, other.1), pod(desired.0, desired.1));
             assert_eq!(
-                decide(&allocatable, &[&other], &now, &wish),
+                decide(&allocatable, &[&other], &now, &desired),
                 expected,
-                "{wish:?}"
+                "{desired:?}"
             );
         }
     }
 
     #[test]
     fn who_is_judged_first() {
-        let held = |cpu: &str, priority: i32, seconds: u64| {
-            let mut wish = pod(cpu, "100");
-            if let Some(spec) = &mut wish.spec {
+        let admitted = |cpu: &str, priority: i32, seconds: u64| {
+            let mut desired = pod(cpu, "100");
+            if let Some(spec) = &mut desired.spec {
                 spec.priority = Some(priority);
             }
-            Held {
+            AdmittedPod {
                 allocation: Allocation::of(&pod("200m", "100")),
-                pod: Arc::new(wish),
+                pod: Arc::new(desired),
                 pending: None,
                 since: Duration::from_secs(seconds),
             }
         };
-        let mut guaranteed = held("300m", 5, 9);
+        let mut guaranteed = admitted("300m", 5, 9);
         let mut pod = (*guaranteed.pod).clone();
         for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
             let resources = container.resources.get_or_insert_default();
@@ -324,15 +328,15 @@ mod tests {
         }
         guaranteed.pod = Arc::new(pod);
         let order = [
-            held("100m", 0, 9), // gives back
-            held("300m", 7, 9),
+            admitted("100m", 0, 9), // gives back
+            admitted("300m", 7, 9),
             guaranteed,
-            held("300m", 5, 1),
-            held("300m", 5, 2),
-            held("300m", 0, 0),
+            admitted("300m", 5, 1),
+            admitted("300m", 5, 2),
+            admitted("300m", 0, 0),
         ];
         let ranks: Vec<Rank> = order.iter().map(rank).collect();
         assert!(ranks.is_sorted(), "{ranks:?}");
-        assert!(order.iter().all(Held::wants));
+        assert!(order.iter().all(AdmittedPod::needs_resize));
     }
 }

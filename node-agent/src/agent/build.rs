@@ -27,8 +27,8 @@ use crate::context::NodeContext;
 use crate::eviction::Evictor;
 use crate::host;
 use crate::images::{Collector, Images, ImagesConfig, Thresholds};
-use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteKeeper};
-use crate::node::{NodeKeeper, taints};
+use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteReconciler};
+use crate::node::{NodeReporter, taints};
 use crate::pressure::{Limits, Pressures};
 use crate::runtime::{OciRuntime, OciSettings, binary};
 use crate::sandbox::{DnsSettings, share_mounts_of};
@@ -119,7 +119,7 @@ impl Agent {
             .then(|| routes(&config, &client, &name, &addresses, &caches))
             .flatten();
         let (evictor, pressures) = evictor(&config, &context, &workers, collector.clone());
-        let keeper = NodeKeeper {
+        let keeper = NodeReporter {
             client,
             name,
             labels: config.node_labels.clone(),
@@ -287,12 +287,12 @@ fn routes(
     node: &str,
     addresses: &[IpAddr],
     caches: &Shutdown,
-) -> Option<RouteKeeper> {
+) -> Option<RouteReconciler> {
     let host: Ipv4Addr = addresses.iter().find_map(|ip| match ip {
         IpAddr::V4(ip) => Some(*ip),
         IpAddr::V6(_) => None,
     })?;
-    Some(RouteKeeper {
+    Some(RouteReconciler {
         node: node.to_owned(),
         host,
         vxlan: "corten-vxlan".to_owned(),
@@ -439,7 +439,7 @@ mod tests {
             meta.permissions().mode() & 0o777
         };
         let old = dir.path().join("old");
-        std::fs::create_dir(&old).expect("a folder of an earlier version");
+        std::fs::create_dir(&old).expect("a directory of an earlier version");
         for path in [old, dir.path().join("new/node")] {
             make_private(&path).expect("made");
             assert_eq!(mode(&path), 0o700, "{}", path.display());

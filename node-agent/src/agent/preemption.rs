@@ -18,14 +18,14 @@ pub(crate) fn is_critical(pod: &Pod) -> bool {
 
 /// A resource of which there is too little for a pod; all in base units.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Lack {
+pub(super) struct Shortfall {
     pub(super) name: String,
     pub(super) requested: i64,
     pub(super) used: i64,
     pub(super) capacity: i64,
 }
 
-impl Lack {
+impl Shortfall {
     pub(super) fn missing(&self) -> i64 {
         let free = self.capacity.saturating_sub(self.used);
         self.requested.saturating_sub(free)
@@ -39,7 +39,7 @@ impl Lack {
     }
 }
 
-impl std::fmt::Display for Lack {
+impl std::fmt::Display for Shortfall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self {
             name,
@@ -56,7 +56,7 @@ impl std::fmt::Display for Lack {
 
 /// The positions of the pods to end, or None when even all of them would not do. Pods of a better class go only if all of the
 /// worse ones are not enough, and of one class as few as possible.
-pub(super) fn victims(pod: &Pod, others: &[&Pod], lacks: &[Lack]) -> Option<Vec<usize>> {
+pub(super) fn victims(pod: &Pod, others: &[&Pod], shortfalls: &[Shortfall]) -> Option<Vec<usize>> {
     let of_class = |class: QosClass| {
         let humbler = |at: &usize| {
             let other = others[*at];
@@ -71,14 +71,19 @@ pub(super) fn victims(pod: &Pod, others: &[&Pod], lacks: &[Lack]) -> Option<Vec<
     ];
     // What is missing once these have ended, in thousandths of each lack.
     let missing = |ended: &[usize]| -> i64 {
-        let rest = |lack: &Lack| {
-            let given = ended.iter().map(|at| lack.given_by(others[*at]));
-            let rest = lack.missing() - given.fold(0, i64::saturating_add);
-            rest.max(0).saturating_mul(1000) / lack.missing().max(1) + i64::from(rest > 0)
+        let rest = |shortfall: &Shortfall| {
+            let given = ended.iter().map(|at| shortfall.given_by(others[*at]));
+            let rest = shortfall.missing() - given.fold(0, i64::saturating_add);
+            rest.max(0).saturating_mul(1000) / shortfall.missing().max(1) + i64::from(rest > 0)
         };
-        lacks.iter().map(rest).sum()
+        shortfalls.iter().map(rest).sum()
     };
-    let size = |at: usize| -> i64 { lacks.iter().map(|lack| lack.given_by(others[at])).sum() };
+    let size = |at: usize| -> i64 {
+        shortfalls
+            .iter()
+            .map(|shortfall| shortfall.given_by(others[at]))
+            .sum()
+    };
     let mut chosen: Vec<usize> = Vec::new();
     for class in 0..classes.len() {
         let worse: Vec<usize> = classes[class + 1..].iter().flatten().copied().collect();
@@ -123,7 +128,7 @@ mod tests {
     #[test]
     fn a_critical_pod_ends_as_few_and_as_humble_pods_as_will_do() {
         let critical = pod("500m", true, CRITICAL_PRIORITY);
-        let cpu = |missing: i64| Lack {
+        let cpu = |missing: i64| Shortfall {
             name: "cpu".to_owned(),
             requested: missing,
             used: 1000,
@@ -137,14 +142,14 @@ mod tests {
             pod("900m", false, CRITICAL_PRIORITY),
         ];
         let others: Vec<&Pod> = others.iter().collect();
-        let of = |lacks: &[Lack]| victims(&critical, &others, lacks);
+        let of = |shortfalls: &[Shortfall]| victims(&critical, &others, shortfalls);
         assert_eq!(of(&[]), Some(vec![]));
         assert_eq!(of(&[cpu(50)]), Some(vec![2]));
         assert_eq!(of(&[cpu(300)]), Some(vec![1]));
         assert_eq!(of(&[cpu(350)]), Some(vec![1, 2]));
         assert_eq!(of(&[cpu(500)]), Some(vec![0, 2]));
         assert_eq!(of(&[cpu(801)]), None, "other critical pods stay");
-        let one = Lack {
+        let one = Shortfall {
             name: "pods".to_owned(),
             requested: 1,
             used: 5,

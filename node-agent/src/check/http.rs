@@ -29,7 +29,7 @@ pub(super) struct Request {
 
 /// What came back. The body is only read where it is told: of a redirect that was not followed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     pub(super) status: u16,
     pub(super) location: Option<String>,
     pub(super) body: String,
@@ -62,9 +62,11 @@ impl Request {
         } else if location.starts_with('/') {
             format!("{scheme}://{}{location}", self.authority())
         } else {
-            let folder = self.path.split(['?', '#']).next().unwrap_or("/");
-            let folder = folder.rsplit_once('/').map_or("", |(folder, _)| folder);
-            format!("{scheme}://{}{folder}/{location}", self.authority())
+            let directory = self.path.split(['?', '#']).next().unwrap_or("/");
+            let directory = directory
+                .rsplit_once('/')
+                .map_or("", |(directory, _)| directory);
+            format!("{scheme}://{}{directory}/{location}", self.authority())
         };
         let uri: http::Uri = absolute.split('#').next()?.parse().ok()?;
         let https = match uri.scheme_str()? {
@@ -95,7 +97,7 @@ impl Request {
 }
 
 /// The last answer: not a redirect, or one to somewhere else.
-pub(super) async fn get(request: &Request) -> Result<Answer, Failure> {
+pub(super) async fn get(request: &Request) -> Result<HttpResponse, Failure> {
     let mut current = request.clone();
     for _ in 0..REDIRECTS_MAX {
         let answer = fetch(&current).await?;
@@ -112,12 +114,12 @@ pub(super) async fn get(request: &Request) -> Result<Answer, Failure> {
 }
 
 /// Sends a message whose answer does not matter. A server that was to speak TLS and does not gets it in plain text: true then.
-pub(super) async fn tell(request: &Request) -> Result<bool, Failure> {
+pub(super) async fn send_hook(request: &Request) -> Result<bool, Failure> {
     match get(request).await {
         Ok(_) => Ok(false),
         Err(error) if request.https && is_not_tls(&error) => {
-            let told = get(&request.in_plain_text()).await;
-            told.map(|_| true).map_err(|_| error)
+            let sent = get(&request.in_plain_text()).await;
+            sent.map(|_| true).map_err(|_| error)
         }
         Err(error) => Err(error),
     }
@@ -137,7 +139,7 @@ fn is_not_tls(error: &Failure) -> bool {
     )
 }
 
-async fn fetch(request: &Request) -> Result<Answer, Failure> {
+async fn fetch(request: &Request) -> Result<HttpResponse, Failure> {
     let tcp = TcpStream::connect((request.host.as_str(), request.port)).await?;
     if !request.https {
         return exchange(tcp, request).await;
@@ -149,7 +151,7 @@ async fn fetch(request: &Request) -> Result<Answer, Failure> {
     exchange(tls, request).await
 }
 
-async fn exchange<S>(stream: S, request: &Request) -> Result<Answer, Failure>
+async fn exchange<S>(stream: S, request: &Request) -> Result<HttpResponse, Failure>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -187,12 +189,12 @@ where
     answer
 }
 
-async fn read(answer: http::Response<Incoming>) -> Result<Answer, Failure> {
+async fn read(answer: http::Response<Incoming>) -> Result<HttpResponse, Failure> {
     let status = answer.status().as_u16();
     if !matches!(status, 301 | 302 | 303 | 307 | 308) {
-        return Ok(Answer {
+        return Ok(HttpResponse {
             status,
-            ..Answer::default()
+            ..HttpResponse::default()
         });
     }
     let location = answer.headers().get("location");
@@ -206,7 +208,7 @@ async fn read(answer: http::Response<Incoming>) -> Result<Answer, Failure> {
         }
     }
     text.truncate(super::OUTPUT_MAX);
-    Ok(Answer {
+    Ok(HttpResponse {
         status,
         location,
         body: String::from_utf8_lossy(&text).into_owned(),
@@ -262,21 +264,21 @@ mod tests {
             agent: "kube-lifecycle",
         };
         let serve = async {
-            let mut heard = vec![0; 4096];
+            let mut received = vec![0; 4096];
             for _ in 0..2 {
                 let (mut client, _) = server.accept().await.expect("a client");
-                heard.resize(4096, 0);
-                let length = client.read(&mut heard).await.expect("a request");
-                heard.truncate(length);
+                received.resize(4096, 0);
+                let length = client.read(&mut received).await.expect("a request");
+                received.truncate(length);
                 let answer = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n";
                 client.write_all(answer).await.expect("an answer");
             }
-            String::from_utf8_lossy(&heard).to_lowercase()
+            String::from_utf8_lossy(&received).to_lowercase()
         };
-        let (heard, told) = tokio::join!(serve, tell(&request));
-        assert!(told.expect("told"));
-        assert!(heard.starts_with("get /hook http/1.1"), "{heard}");
-        assert!(heard.contains("kept: x") && heard.contains("user-agent: kube-lifecycle/"));
-        assert!(!heard.contains("authorization"), "{heard}");
+        let (received, sent) = tokio::join!(serve, send_hook(&request));
+        assert!(sent.expect("sent"));
+        assert!(received.starts_with("get /hook http/1.1"), "{received}");
+        assert!(received.contains("kept: x") && received.contains("user-agent: kube-lifecycle/"));
+        assert!(!received.contains("authorization"), "{received}");
     }
 }

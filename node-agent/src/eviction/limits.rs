@@ -69,10 +69,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::disk::{ContainerDisk, Taken};
+    use crate::disk::{ContainerDisk, DiskUsage};
 
-    fn taken(bytes: i64) -> Taken {
-        Taken { bytes, inodes: 1 }
+    fn taken(bytes: i64) -> DiskUsage {
+        DiskUsage { bytes, inodes: 1 }
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Collector {
                 Ok(Ok(removed)) if removed.is_empty() => {}
                 Ok(Ok(removed)) => tracing::info!(?removed, "unused images were removed"),
                 Ok(Err(error)) => tracing::warn!(%error, "images could not be collected"),
-                Err(error) => tracing::error!(%error, "the collection of images ended"),
+                Err(error) => tracing::error!(%error, "image garbage collection stopped"),
             }
         }
     }
@@ -121,7 +121,7 @@ impl Images {
         now: Instant,
     ) -> Result<Vec<String>, ImageError> {
         let asked = |error: io::Error| ImageError::Store {
-            cause: format!("cannot tell what may be removed: {error}"),
+            cause: format!("cannot determine which images to remove: {error}"),
         };
         let Ok(_alone) = self.gate.try_write() else {
             return Ok(Vec::new());

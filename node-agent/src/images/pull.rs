@@ -19,7 +19,7 @@ use super::unpack::unpack;
 use crate::traits::{ImageConfig, ImageError, ImageRecord, PullProgress};
 
 /// Layers of one image on their way at once.
-const LAYERS_AT_ONCE: usize = 3;
+const CONCURRENT_LAYERS_MAX: usize = 3;
 
 pub(super) struct Puller<'a> {
     pub(super) store: &'a Arc<Store>,
@@ -60,7 +60,7 @@ impl Puller<'_> {
                             Ok(pulled) => return Ok(pulled),
                             // A mirror whose content is damaged or cut short is no reason to give up.
                             Err(error) => {
-                                tracing::warn!(host = host.address, %error, "asking the next host");
+                                tracing::warn!(host = host.address, %error, "trying the next registry host");
                                 last = Some(error);
                                 break;
                             }
@@ -107,7 +107,7 @@ impl Puller<'_> {
         let mut done = 0;
         let mut downloaded = 0;
         let mut layers = Vec::with_capacity(manifest.layers.len());
-        let mut results = futures::stream::iter(work).buffered(LAYERS_AT_ONCE);
+        let mut results = futures::stream::iter(work).buffered(CONCURRENT_LAYERS_MAX);
         while let Some((path, bytes, size)) = results.try_next().await? {
             layers.push(path);
             downloaded += bytes;

@@ -19,12 +19,12 @@ const TIME_STEP: Duration = Duration::from_secs(2);
 
 pub(super) struct Store {
     root: PathBuf,
-    known: RwLock<Known>,
+    known: RwLock<RecordCache>,
 }
 
 /// The records as they were read last.
 #[derive(Default)]
-struct Known {
+struct RecordCache {
     /// By config id.
     images: BTreeMap<String, ImageRecord>,
     /// When their folder had last been changed by then; none while a later change could have the same time.
@@ -88,7 +88,7 @@ impl Store {
     }
 
     /// The images, read again if they have changed.
-    fn current(&self) -> RwLockReadGuard<'_, Known> {
+    fn current(&self) -> RwLockReadGuard<'_, RecordCache> {
         let known = self.known.read();
         if known.changed.is_some() && known.changed == self.changed() {
             return known;
@@ -101,12 +101,12 @@ impl Store {
         RwLockWriteGuard::downgrade(known)
     }
 
-    fn reload(&self, known: &mut Known) -> Result<(), ImageError> {
+    fn reload(&self, known: &mut RecordCache) -> Result<(), ImageError> {
         // Asked before they are read: a change meanwhile makes another time.
         let changed = self.changed();
         let is_past = |time: &SystemTime| time.elapsed().is_ok_and(|age| age > TIME_STEP);
         let records = self.records()?.into_iter().filter_map(|(_, record)| record);
-        *known = Known {
+        *known = RecordCache {
             images: records.map(|record| (record.id.clone(), record)).collect(),
             changed: changed.filter(is_past),
         };

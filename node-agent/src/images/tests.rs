@@ -256,7 +256,7 @@ async fn registry() -> (std::net::SocketAddr, mpsc::Receiver<Option<String>>) {
         .await
         .expect("bind");
     let addr = listener.local_addr().expect("addr");
-    let (told, seen) = mpsc::channel(16);
+    let (sender, seen) = mpsc::channel(16);
     corten_base::tasks::spawn(
         "test-registry",
         corten_base::tasks::TaskKind::Background,
@@ -276,7 +276,7 @@ async fn registry() -> (std::net::SocketAddr, mpsc::Receiver<Option<String>>) {
                         .then(|| value.to_owned())
                 });
                 let status = if head.contains("/manifests/") {
-                    told.send(carried).await.expect("the test listens");
+                    sender.send(carried).await.expect("the test listens");
                     "404 Not Found"
                 } else {
                     "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\""

@@ -47,7 +47,7 @@ pub(super) async fn ensure_bridge(
 pub(super) fn forwarding() {
     let key = "net/ipv4/ip_forward";
     if let Err(error) = switch_on(&Path::new("/proc/sys").join(key)) {
-        tracing::warn!(key, %error, "cannot set; pods may not reach each other");
+        tracing::warn!(key, %error, "cannot set sysctl; pods may not reach each other");
     }
 }
 

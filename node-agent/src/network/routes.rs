@@ -44,7 +44,7 @@ const VXLAN_ID: u32 = 1;
 const RESYNC: Duration = Duration::from_secs(60);
 
 /// Sets routes as nodes come, go and move.
-pub struct RouteKeeper {
+pub struct RouteReconciler {
     /// This node's name.
     pub node: String,
     /// This node's address.
@@ -66,7 +66,7 @@ struct Applied {
     peers: BTreeMap<Ipv4Net, Peer>,
 }
 
-impl RouteKeeper {
+impl RouteReconciler {
     /// Runs until `shutdown`. Routes stay.
     pub async fn run(self, shutdown: Shutdown) {
         self.nodes.wait_synced().await;

@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
 
-use super::NodeKeeper;
+use super::NodeReporter;
 use crate::host;
 use crate::traits::ImageRecord;
 
@@ -51,7 +51,7 @@ fn architecture() -> &'static str {
 }
 
 /// The object to register.
-pub(super) fn node(keeper: &NodeKeeper) -> Node {
+pub(super) fn node(keeper: &NodeReporter) -> Node {
     let mut labels = keeper.labels.clone();
     for (name, value) in [
         ("kubernetes.io/hostname", keeper.name.as_str()),
@@ -94,7 +94,7 @@ fn quantities(capacity: &host::Capacity) -> BTreeMap<String, Quantity> {
 
 /// The status as it is now; `old` gives the transition times.
 pub(super) fn status(
-    keeper: &NodeKeeper,
+    keeper: &NodeReporter,
     old: &NodeStatus,
     images: &[ImageRecord],
     now: Timestamp,
@@ -158,7 +158,7 @@ fn image(record: &ImageRecord) -> ContainerImage {
     }
 }
 
-fn node_info(keeper: &NodeKeeper) -> NodeSystemInfo {
+fn node_info(keeper: &NodeReporter) -> NodeSystemInfo {
     let (kernel, os) = host::kernel_and_os();
     let (machine, system, boot) = host::machine_ids();
     let version = format!("v1.35.0+corten-{}", corten_base::version::VERSION);
@@ -177,7 +177,7 @@ fn node_info(keeper: &NodeKeeper) -> NodeSystemInfo {
     }
 }
 
-fn conditions(keeper: &NodeKeeper, old: &NodeStatus, now: Timestamp) -> Vec<NodeCondition> {
+fn conditions(keeper: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<NodeCondition> {
     let known = old.conditions.as_deref().unwrap_or(&[]);
     let make = |type_: &str, status: &str, reason: &str, message: String| {
         let same = known
@@ -271,7 +271,7 @@ pub(super) fn is_contradicted(shown: &NodeStatus, ours: &NodeStatus) -> bool {
 }
 
 /// Whether the API shows other amounts than the node has: others may write them, too.
-pub(super) fn amounts_differ(shown: &NodeStatus, ours: &NodeStatus) -> bool {
+pub(super) fn resources_differ(shown: &NodeStatus, ours: &NodeStatus) -> bool {
     let values = |list: &Option<BTreeMap<String, Quantity>>| -> BTreeMap<String, Option<i64>> {
         let names = list.iter().flat_map(|list| list.keys());
         names
@@ -342,14 +342,14 @@ mod tests {
             json!({"cpu": "2000m", "a.b/c": "3"}),
             json!({"cpu": "2", "a.b/c": "3"}),
         );
-        assert!(!amounts_differ(&same, &ours));
+        assert!(!resources_differ(&same, &ours));
         let new = status(json!({"cpu": "2", "a.b/c": "3"}), json!({"cpu": "2"}));
-        assert!(amounts_differ(&new, &ours));
+        assert!(resources_differ(&new, &ours));
         let stale = status(
             json!({"cpu": "64", "a.b/c": "3"}),
             json!({"cpu": "2", "a.b/c": "3", "a.b/d": "1"}),
         );
-        assert!(amounts_differ(&stale, &ours));
+        assert!(resources_differ(&stale, &ours));
         let patch = status_patch(&stale, &ours);
         assert_eq!(
             patch["status"]["allocatable"],

@@ -94,7 +94,7 @@ pub struct ContainerMachine {
     /// Its run ends only to begin anew with other resources or another image: neither policy nor back-off are asked.
     pub again: bool,
     /// Its run is ended for a failed probe: it counts as failed then, whatever its exit code.
-    pub unwell: bool,
+    pub probe_failed: bool,
     pub backoff: Backoff,
     pub image_backoff: Backoff,
     /// The back-off event of this wait has been sent.
@@ -127,7 +127,7 @@ impl ContainerMachine {
             asked: None,
             resources: ResourceRequirements::default(),
             again: false,
-            unwell: false,
+            probe_failed: false,
             backoff: Backoff::default(),
             image_backoff: Backoff::default(),
             backoff_reported: false,
@@ -206,7 +206,7 @@ impl ContainerMachine {
         if self.again {
             return true;
         }
-        let failed = exit_code != 0 || self.unwell;
+        let failed = exit_code != 0 || self.probe_failed;
         match self.kind {
             ContainerKind::Sidecar => true,
             ContainerKind::Ephemeral => false,
@@ -276,7 +276,7 @@ impl ContainerMachine {
             .is_some_and(|l| l.post_start.is_some());
         self.backoff_reported = false;
         self.again = false;
-        self.unwell = false;
+        self.probe_failed = false;
         self.state = State::Running(Box::new(Run {
             id,
             started_at,

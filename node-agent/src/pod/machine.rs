@@ -26,7 +26,7 @@ pub use resize::{Resize, Resized};
 
 /// Something that is made once for the pod and taken down at its end.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Part {
+pub enum SetupState {
     Absent { retry_at: Duration },
     Making,
     Ready,
@@ -53,8 +53,8 @@ pub struct PodMachine {
     /// The kernel can make read-only what is mounted below a read-only volume.
     pub recursive_read_only: bool,
     pub containers: Vec<ContainerMachine>,
-    pub sandbox: Part,
-    pub volumes: Part,
+    pub sandbox: SetupState,
+    pub volumes: SetupState,
     pub ips: Vec<IpAddr>,
     pub start_time: Timestamp,
     /// All init containers are through; survives restarts of app containers.
@@ -103,10 +103,10 @@ impl PodMachine {
             pod,
             host_ips,
             recursive_read_only: false,
-            sandbox: Part::Absent {
+            sandbox: SetupState::Absent {
                 retry_at: Duration::ZERO,
             },
-            volumes: Part::Absent {
+            volumes: SetupState::Absent {
                 retry_at: Duration::ZERO,
             },
             ips: Vec::new(),
@@ -205,7 +205,7 @@ impl PodMachine {
         if self.stop.is_none() {
             self.plan_parts(now);
             self.plan_resize(now);
-            let ready = self.sandbox == Part::Ready && self.volumes == Part::Ready;
+            let ready = self.sandbox == SetupState::Ready && self.volumes == SetupState::Ready;
             if ready && !self.resize_holds() {
                 self.plan_containers(now);
             }
@@ -234,13 +234,13 @@ impl PodMachine {
     }
 
     fn plan_parts(&mut self, now: Now) {
-        if matches!(self.volumes, Part::Absent { retry_at } if retry_at <= now.mono) {
-            self.volumes = Part::Making;
+        if matches!(self.volumes, SetupState::Absent { retry_at } if retry_at <= now.mono) {
+            self.volumes = SetupState::Making;
             self.actions.push(Action::SetupVolumes);
         }
-        if matches!(self.sandbox, Part::Absent { retry_at } if retry_at <= now.mono) {
-            self.sandbox = Part::Making;
-            self.group_is_made();
+        if matches!(self.sandbox, SetupState::Absent { retry_at } if retry_at <= now.mono) {
+            self.sandbox = SetupState::Making;
+            self.cgroup_created();
             self.actions.push(Action::CreateSandbox);
         }
     }
@@ -255,7 +255,7 @@ impl PodMachine {
     pub fn wake_at(&self, now: Now) -> Option<Duration> {
         let mut times: Vec<Duration> = Vec::new();
         for part in [&self.sandbox, &self.volumes] {
-            if let Part::Absent { retry_at } = part {
+            if let SetupState::Absent { retry_at } = part {
                 times.push(*retry_at);
             }
         }
@@ -278,7 +278,9 @@ impl PodMachine {
                 } => times.extend([*retry_at, *since + SHOW_ERROR]),
                 State::Ended(ended) => times.push(container.restart_at(ended)),
                 State::Running(run) => {
-                    let asked = run.probes().filter(|p| self.asks(container, p.kind));
+                    let asked = run
+                        .probes()
+                        .filter(|p| self.should_probe(container, p.kind));
                     times.extend(asked.filter_map(super::probing::ProbeMachine::next_due));
                 }
                 State::Pulling | State::Creating => {}

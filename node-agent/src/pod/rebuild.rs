@@ -112,10 +112,10 @@ mod tests {
             assert_eq!(init.restart_count, u32::from(again), "{policy} {app}");
             assert_eq!(init.ended().is_none(), again, "{policy} {app}");
             assert_eq!(init.last.is_some(), again, "{policy} {app}");
-            let told = machine.actions.iter().any(|action| {
+            let reported = machine.actions.iter().any(|action| {
                 matches!(action, Action::Report { reason, .. } if reason == "SandboxChanged")
             });
-            assert_eq!(told, again, "{policy} {app}");
+            assert_eq!(reported, again, "{policy} {app}");
         }
     }
 }

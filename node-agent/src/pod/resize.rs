@@ -33,10 +33,10 @@ impl Allocation {
         let sized = containers(pod)
             .into_iter()
             .filter(|(kind, _)| is_sized(*kind));
-        let promised = |(_, container): (ContainerKind, Container)| {
+        let allocated = |(_, container): (ContainerKind, Container)| {
             (container.name, container.resources.unwrap_or_default())
         };
-        Self(sized.map(promised).collect())
+        Self(sized.map(allocated).collect())
     }
 
     /// The pod as the node lets it be. The same object when it asks for nothing else.
@@ -49,8 +49,8 @@ impl Allocation {
             let sidecar = |c: &&mut Container| is_sidecar(c);
             let init = spec.init_containers.iter_mut().flatten().filter(sidecar);
             for container in spec.containers.iter_mut().chain(init) {
-                if let Some(promised) = self.0.get(&container.name) {
-                    container.resources = Some(promised.clone());
+                if let Some(allocated) = self.0.get(&container.name) {
+                    container.resources = Some(allocated.clone());
                 }
             }
         }
@@ -153,7 +153,7 @@ fn condition<'a>(status: &'a PodStatus, name: &str) -> Option<&'a PodCondition> 
 
 /// A container whose size changes while it runs.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Sizing {
+pub struct ContainerResize {
     pub container: String,
     pub attempt: u32,
     pub from: ResourceRequirements,
@@ -189,7 +189,7 @@ pub fn must_restart(container: &Container, from: &ResourceRequirements) -> bool 
 
 /// What a container has, by the limits that its group shows: what it was to get, what it had, or else a number.
 pub fn present(
-    sizing: &Sizing,
+    sizing: &ContainerResize,
     shown: &GroupLimits,
     as_read: impl Fn(&GroupLimits) -> GroupLimits,
 ) -> ResourceRequirements {
@@ -302,25 +302,25 @@ mod tests {
 
     #[test]
     fn the_promise_is_laid_over_the_wish() {
-        let promised = Allocation::of(&pod());
-        assert!(Arc::ptr_eq(&promised.onto(&pod()), &pod()) || promised.onto(&pod()) == pod());
-        let mut wish = (*pod()).clone();
-        let spec = wish.spec.as_mut().expect("a spec");
+        let allocated = Allocation::of(&pod());
+        assert!(Arc::ptr_eq(&allocated.onto(&pod()), &pod()) || allocated.onto(&pod()) == pod());
+        let mut desired = (*pod()).clone();
+        let spec = desired.spec.as_mut().expect("a spec");
         let init = spec.init_containers.as_mut().expect("init containers");
         for container in init.iter_mut().chain(&mut spec.containers) {
             container.resources = Some(resources(json!({"requests": {"cpu": "9"}})));
         }
         init[0].resources = None;
-        let wish = Arc::new(wish);
-        let made = promised.onto(&wish);
-        assert_eq!(Allocation::of(&made), promised);
+        let desired = Arc::new(desired);
+        let made = allocated.onto(&desired);
+        assert_eq!(Allocation::of(&made), allocated);
         let spec = made.spec.as_ref().expect("a spec");
         let init = spec.init_containers.as_ref().expect("init containers");
         assert_eq!(init[0].resources, None, "its size is none of ours");
-        let text = serde_json::to_string(&promised).expect("json");
+        let text = serde_json::to_string(&allocated).expect("json");
         assert_eq!(
             serde_json::from_str::<Allocation>(&text).expect("itself"),
-            promised
+            allocated
         );
     }
 
@@ -373,7 +373,7 @@ mod tests {
     fn what_a_group_shows_is_told_in_the_words_of_the_spec() {
         let old = json!({"requests": {"cpu": "100m", "memory": "1Mi"}, "limits": {"cpu": "200m", "memory": "2Mi"}});
         let new = json!({"requests": {"cpu": "0.3", "memory": "3Mi"}, "limits": {"cpu": "0.4", "memory": "4Mi"}});
-        let sizing = Sizing {
+        let sizing = ContainerResize {
             container: "c".to_owned(),
             attempt: 0,
             from: resources(old.clone()),

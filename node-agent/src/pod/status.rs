@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::backoff;
 use super::container::{ContainerMachine, Ended, Run, State};
-use super::machine::{Part, PodMachine, SHOW_ERROR, TERMINATION_BY_NODE};
+use super::machine::{PodMachine, SHOW_ERROR, SetupState, TERMINATION_BY_NODE};
 use super::types::Now;
 use crate::spec::ContainerKind;
 
@@ -145,10 +145,10 @@ fn container_status(
     let run = shown_run(machine, container);
     let ended = container.ended().or(container.last.as_ref());
     let run_id = run.map(|run| &run.id).or(ended.map(|ended| &ended.id));
-    let promised = container.spec.resources.clone();
+    let allocated = container.spec.resources.clone();
     let has = match run {
         Some(_) => Some(container.resources.clone()),
-        None => promised.clone(),
+        None => allocated.clone(),
     };
     let image = container.image.as_ref();
     let has_run = run_id.is_some();
@@ -171,7 +171,7 @@ fn container_status(
             .filter(|_| has_run)
             .map(|linux| ContainerUser { linux: Some(linux) }),
         volume_mounts: volume_mounts(machine, &container.spec),
-        allocated_resources: promised.and_then(|r| r.requests),
+        allocated_resources: allocated.and_then(|r| r.requests),
         resources: has.filter(|_| has_run),
         ..ContainerStatus::default()
     }
@@ -235,7 +235,7 @@ fn states(
     let last = container.last.as_ref().map(terminated);
     match &container.state {
         State::Running(_) if shown_run(machine, container).is_none() => {
-            (waiting(not_yet(machine), None), last)
+            (waiting(initial_waiting_reason(machine), None), last)
         }
         State::Running(run) => {
             let running = ContainerStateRunning {
@@ -259,7 +259,7 @@ fn states(
                     .delay(ended.at)
                     .min(backoff::MAX)
                     .as_secs();
-                let delay = spoken(delay);
+                let delay = go_duration(delay);
                 let text = format!(
                     "back-off {delay} restarting failed container={} pod={}_{}({})",
                     container.name(),
@@ -288,18 +288,18 @@ fn states(
                 return (waiting("ImagePullBackOff", Some(text)), last);
             }
             let reason = if reason == CREATING {
-                not_yet(machine)
+                initial_waiting_reason(machine)
             } else {
                 reason
             };
             (waiting(reason, message.clone()), last)
         }
-        State::Pulling | State::Creating => (waiting(not_yet(machine), None), last),
+        State::Pulling | State::Creating => (waiting(initial_waiting_reason(machine), None), last),
     }
 }
 
 /// Seconds as Go writes them.
-fn spoken(seconds: u64) -> String {
+fn go_duration(seconds: u64) -> String {
     match seconds / 60 {
         0 => format!("{seconds}s"),
         minutes => format!("{minutes}m{}s", seconds % 60),
@@ -307,7 +307,7 @@ fn spoken(seconds: u64) -> String {
 }
 
 /// What a container that has not begun waits for: upstream says the same of all containers of a pod that has ones to initialize it.
-pub fn not_yet(machine: &PodMachine) -> &'static str {
+pub fn initial_waiting_reason(machine: &PodMachine) -> &'static str {
     let init = |container: &ContainerMachine| {
         matches!(container.kind, ContainerKind::Init | ContainerKind::Sidecar)
     };
@@ -346,7 +346,7 @@ fn conditions(machine: &PodMachine, phase: &str, now: Now) -> Vec<PodCondition> 
             observed_generation: machine.pod.metadata.generation,
         }
     };
-    let sandbox = if machine.sandbox == Part::Ready {
+    let sandbox = if machine.sandbox == SetupState::Ready {
         Ok(())
     } else {
         Err(("", String::new()))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use corten_api::rules::pod::is_terminal;
 
 use super::container::{ContainerMachine, State, Stop};
-use super::machine::{Part, PodMachine, positive_seconds};
+use super::machine::{PodMachine, SetupState, positive_seconds};
 use super::types::{Action, Now, Severity};
 use crate::spec::ContainerKind;
 
@@ -243,15 +243,15 @@ impl PodMachine {
             return;
         }
         if is_due(&self.sandbox, now) {
-            self.sandbox = Part::Removing;
+            self.sandbox = SetupState::Removing;
             self.actions.push(Action::RemoveSandbox);
         }
         if is_due(&self.volumes, now) {
-            self.volumes = Part::Removing;
+            self.volumes = SetupState::Removing;
             self.actions.push(Action::TeardownVolumes);
         }
         let deleted = self.stop.is_some_and(|stop| stop.deleted);
-        if deleted && self.sandbox == Part::Gone && self.volumes == Part::Gone {
+        if deleted && self.sandbox == SetupState::Gone && self.volumes == SetupState::Gone {
             self.finished = true;
             self.actions.push(Action::Finish);
         }
@@ -279,10 +279,10 @@ fn is_quiet(container: &ContainerMachine) -> bool {
 }
 
 /// A part that must go now; also one that was never seen complete, for half of it may be there.
-fn is_due(part: &Part, now: Now) -> bool {
+fn is_due(part: &SetupState, now: Now) -> bool {
     match part {
-        Part::Ready => true,
-        Part::Absent { retry_at } => *retry_at <= now.mono,
-        Part::Making | Part::Removing | Part::Gone => false,
+        SetupState::Ready => true,
+        SetupState::Absent { retry_at } => *retry_at <= now.mono,
+        SetupState::Making | SetupState::Removing | SetupState::Gone => false,
     }
 }

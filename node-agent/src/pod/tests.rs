@@ -19,7 +19,7 @@ use super::{Action, Event, Now, PodMachine, status};
 use crate::traits::ImageRecord;
 
 /// A machine on a clock that tests move.
-struct Bench {
+struct Fixture {
     machine: PodMachine,
     seconds: u64,
 }
@@ -31,7 +31,7 @@ fn pod(spec: Value) -> Pod {
     .expect("a pod")
 }
 
-impl Bench {
+impl Fixture {
     fn new(spec: Value) -> Self {
         let machine = PodMachine::new(
             Arc::new(pod(spec)),
@@ -46,13 +46,13 @@ impl Bench {
 
     /// Past volumes and sandbox.
     fn ready(spec: Value) -> Self {
-        let mut bench = Self::new(spec);
+        let mut fixture = Self::new(spec);
         assert_eq!(
-            bench.tell(Event::Tick),
+            fixture.send(Event::Tick),
             [Action::SetupVolumes, Action::CreateSandbox]
         );
-        assert_eq!(bench.tell(Event::VolumesReady), []);
-        bench
+        assert_eq!(fixture.send(Event::VolumesReady), []);
+        fixture
     }
 
     fn now(&self) -> Now {
@@ -60,25 +60,25 @@ impl Bench {
     }
 
     /// Actions without the events for people.
-    fn tell(&mut self, event: Event) -> Vec<Action> {
-        let actions = self.tell_all(event);
+    fn send(&mut self, event: Event) -> Vec<Action> {
+        let actions = self.send_all(event);
         actions
             .into_iter()
             .filter(|a| !matches!(a, Action::Report { .. }))
             .collect()
     }
 
-    fn tell_all(&mut self, event: Event) -> Vec<Action> {
+    fn send_all(&mut self, event: Event) -> Vec<Action> {
         self.machine.step(event, self.now())
     }
 
     fn later(&mut self, seconds: u64) -> Vec<Action> {
         self.seconds += seconds;
-        self.tell(Event::Tick)
+        self.send(Event::Tick)
     }
 
     fn sandbox(&mut self) -> Vec<Action> {
-        self.tell(Event::SandboxReady {
+        self.send(Event::SandboxReady {
             ips: vec![[10, 0, 0, 1].into()],
         })
     }
@@ -90,7 +90,7 @@ impl Bench {
             image: image.clone(),
             pulled: None,
         };
-        let actions = self.tell(event);
+        let actions = self.send(event);
         assert_eq!(
             actions,
             [Action::Start {
@@ -100,7 +100,7 @@ impl Bench {
             }]
         );
         let id = format!("{name}-{attempt}");
-        self.tell(Event::Started {
+        self.send(Event::Started {
             container: name.to_owned(),
             attempt,
             id,
@@ -120,7 +120,7 @@ impl Bench {
             message: None,
         };
         let id = format!("{name}-{attempt}");
-        self.tell(Event::Exited {
+        self.send(Event::Exited {
             container: name.to_owned(),
             attempt,
             id,
@@ -146,7 +146,7 @@ impl Bench {
         pod.metadata.deletion_grace_period_seconds = Some(grace);
         pod.metadata.deletion_timestamp =
             serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("time");
-        self.tell(Event::Updated(Arc::new(pod)))
+        self.send(Event::Updated(Arc::new(pod)))
     }
 }
 
@@ -181,55 +181,55 @@ fn kill(id: &str) -> Action {
 
 #[test]
 fn comes_up_and_completes() {
-    let mut bench = Bench::ready(
+    let mut fixture = Fixture::ready(
         json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}),
     );
-    assert_eq!(bench.phase(), "Pending");
-    assert_eq!(bench.sandbox(), [pull("c")]);
-    assert_eq!(bench.run("c", 0), []);
-    assert_eq!(bench.phase(), "Running");
+    assert_eq!(fixture.phase(), "Pending");
+    assert_eq!(fixture.sandbox(), [pull("c")]);
+    assert_eq!(fixture.run("c", 0), []);
+    assert_eq!(fixture.phase(), "Running");
     assert_eq!(
-        bench.exit("c", 0, 0),
+        fixture.exit("c", 0, 0),
         [Action::RemoveSandbox, Action::TeardownVolumes]
     );
-    assert_eq!(bench.phase(), "Succeeded");
-    assert_eq!(bench.tell(Event::SandboxGone { error: None }), []);
-    assert_eq!(bench.tell(Event::VolumesGone { error: None }), []);
-    assert_eq!(bench.delete(30), [Action::Finish]);
-    assert!(bench.machine.is_finished());
+    assert_eq!(fixture.phase(), "Succeeded");
+    assert_eq!(fixture.send(Event::SandboxGone { error: None }), []);
+    assert_eq!(fixture.send(Event::VolumesGone { error: None }), []);
+    assert_eq!(fixture.delete(30), [Action::Finish]);
+    assert!(fixture.machine.is_finished());
 }
 
 #[test]
 fn crash_back_off_doubles() {
-    let mut bench = Bench::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
-    bench.sandbox();
-    bench.run("c", 0);
+    let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
+    fixture.sandbox();
+    fixture.run("c", 0);
     assert_eq!(
-        bench.exit("c", 0, 1),
+        fixture.exit("c", 0, 1),
         [pull("c")],
         "the first restart is immediate"
     );
-    bench.run("c", 1);
-    assert_eq!(bench.exit("c", 1, 1), []);
-    assert_eq!(bench.waiting(0).as_deref(), Some("CrashLoopBackOff"));
+    fixture.run("c", 1);
+    assert_eq!(fixture.exit("c", 1, 1), []);
+    assert_eq!(fixture.waiting(0).as_deref(), Some("CrashLoopBackOff"));
     assert_eq!(
-        bench.machine.wake_at(bench.now()),
+        fixture.machine.wake_at(fixture.now()),
         Some(Duration::from_secs(10_010))
     );
-    assert_eq!(bench.later(9), []);
+    assert_eq!(fixture.later(9), []);
     let remove = Action::Remove {
         container: "c".to_owned(),
         id: "c-0".to_owned(),
     };
-    assert_eq!(bench.later(1), [remove, pull("c")]);
-    bench.run("c", 2);
-    assert_eq!(bench.exit("c", 2, 1), []);
+    assert_eq!(fixture.later(1), [remove, pull("c")]);
+    fixture.run("c", 2);
+    assert_eq!(fixture.exit("c", 2, 1), []);
     assert_eq!(
-        bench.machine.wake_at(bench.now()),
+        fixture.machine.wake_at(fixture.now()),
         Some(Duration::from_secs(10_030))
     );
-    assert_eq!(bench.phase(), "Running");
-    let status = bench
+    assert_eq!(fixture.phase(), "Running");
+    let status = fixture
         .status()
         .container_statuses
         .expect("statuses")
@@ -247,7 +247,7 @@ fn crash_back_off_doubles() {
 
 #[test]
 fn init_containers_gate_the_rest() {
-    let mut bench = Bench::ready(json!({
+    let mut fixture = Fixture::ready(json!({
         "restartPolicy": "OnFailure",
         "initContainers": [
             {"name": "one", "image": "i"},
@@ -255,19 +255,19 @@ fn init_containers_gate_the_rest() {
         ],
         "containers": [{"name": "c", "image": "i"}],
     }));
-    assert_eq!(bench.sandbox(), [pull("one")]);
-    let init = bench
+    assert_eq!(fixture.sandbox(), [pull("one")]);
+    let init = fixture
         .status()
         .init_container_statuses
         .expect("init containers");
     let waits = |at: usize| init[at].state.as_ref()?.waiting.as_ref()?.reason.clone();
     assert_eq!(waits(1).as_deref(), Some("PodInitializing"), "as upstream");
-    bench.run("one", 0);
-    assert_eq!(bench.exit("one", 0, 1), [pull("one")]);
-    assert_eq!(bench.waiting(0).as_deref(), Some("PodInitializing"));
-    bench.run("one", 1);
-    assert_eq!(bench.exit("one", 1, 0), [pull("side")]);
-    let actions = bench.run("side", 0);
+    fixture.run("one", 0);
+    assert_eq!(fixture.exit("one", 0, 1), [pull("one")]);
+    assert_eq!(fixture.waiting(0).as_deref(), Some("PodInitializing"));
+    fixture.run("one", 1);
+    assert_eq!(fixture.exit("one", 1, 0), [pull("side")]);
+    let actions = fixture.run("side", 0);
     assert!(
         matches!(
             &actions[..],
@@ -285,100 +285,100 @@ fn init_containers_gate_the_rest() {
         ok: true,
         output: String::new(),
     };
-    assert_eq!(bench.tell(probed), [pull("c")]);
-    bench.run("c", 0);
-    assert_eq!(bench.phase(), "Running");
+    assert_eq!(fixture.send(probed), [pull("c")]);
+    fixture.run("c", 0);
+    assert_eq!(fixture.phase(), "Running");
     // The app is done: only now is the sidecar told to stop.
-    assert_eq!(bench.exit("c", 0, 0), [terminate("side-0")]);
-    bench.exit("side", 0, 143);
-    assert_eq!(bench.phase(), "Succeeded");
+    assert_eq!(fixture.exit("c", 0, 0), [terminate("side-0")]);
+    fixture.exit("side", 0, 143);
+    assert_eq!(fixture.phase(), "Succeeded");
 }
 
 #[test]
 fn a_failed_init_container_fails_the_pod() {
-    let mut bench = Bench::ready(json!({
+    let mut fixture = Fixture::ready(json!({
         "restartPolicy": "Never", "initContainers": [{"name": "one", "image": "i"}], "containers": [{"name": "c", "image": "i"}],
     }));
-    bench.sandbox();
-    bench.run("one", 0);
+    fixture.sandbox();
+    fixture.run("one", 0);
     assert_eq!(
-        bench.exit("one", 0, 1),
+        fixture.exit("one", 0, 1),
         [Action::RemoveSandbox, Action::TeardownVolumes]
     );
-    assert_eq!(bench.phase(), "Failed");
-    assert_eq!(bench.waiting(0).as_deref(), Some("PodInitializing"));
+    assert_eq!(fixture.phase(), "Failed");
+    assert_eq!(fixture.waiting(0).as_deref(), Some("PodInitializing"));
 }
 
 #[test]
 fn image_failures_back_off() {
-    let mut bench = Bench::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
-    bench.sandbox();
+    let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
+    fixture.sandbox();
     let failed = || Event::ImageFailed {
         container: "c".to_owned(),
         reason: "ErrImagePull",
         message: "no such image".to_owned(),
         backs_off: true,
     };
-    assert_eq!(bench.tell(failed()), []);
-    assert_eq!(bench.waiting(0).as_deref(), Some("ErrImagePull"));
-    assert_eq!(bench.later(2), []);
-    assert_eq!(bench.waiting(0).as_deref(), Some("ImagePullBackOff"));
-    assert_eq!(bench.later(8), [pull("c")]);
-    bench.tell(failed());
-    assert_eq!(bench.later(19), []);
-    assert_eq!(bench.later(1), [pull("c")]);
+    assert_eq!(fixture.send(failed()), []);
+    assert_eq!(fixture.waiting(0).as_deref(), Some("ErrImagePull"));
+    assert_eq!(fixture.later(2), []);
+    assert_eq!(fixture.waiting(0).as_deref(), Some("ImagePullBackOff"));
+    assert_eq!(fixture.later(8), [pull("c")]);
+    fixture.send(failed());
+    assert_eq!(fixture.later(19), []);
+    assert_eq!(fixture.later(1), [pull("c")]);
 }
 
 #[test]
 fn deletion_is_graceful_then_not() {
     let spec = json!({"containers": [{"name": "c", "image": "i",
         "lifecycle": {"preStop": {"exec": {"command": ["x"]}}}}, {"name": "d", "image": "i"}]});
-    let mut bench = Bench::ready(spec);
-    bench.sandbox();
-    bench.run("c", 0);
-    bench.run("d", 0);
-    let actions = bench.delete(30);
+    let mut fixture = Fixture::ready(spec);
+    fixture.sandbox();
+    fixture.run("c", 0);
+    fixture.run("d", 0);
+    let actions = fixture.delete(30);
     assert!(
         matches!(&actions[0], Action::PreStop { timeout, .. } if timeout.as_secs() == 30),
         "{actions:?}"
     );
     assert_eq!(actions[1..], [terminate("d-0")]);
-    bench.exit("d", 0, 0);
+    fixture.exit("d", 0, 0);
     let done = Event::PreStopDone {
         container: "c".to_owned(),
         attempt: 0,
         failed: false,
     };
-    assert_eq!(bench.tell(done), [terminate("c-0")]);
-    assert_eq!(bench.later(29), []);
-    assert_eq!(bench.later(1), [kill("c-0")]);
+    assert_eq!(fixture.send(done), [terminate("c-0")]);
+    assert_eq!(fixture.later(29), []);
+    assert_eq!(fixture.later(1), [kill("c-0")]);
     assert_eq!(
-        bench.exit("c", 0, 137),
+        fixture.exit("c", 0, 137),
         [Action::RemoveSandbox, Action::TeardownVolumes]
     );
-    assert_eq!(bench.phase(), "Failed");
-    bench.tell(Event::SandboxGone { error: None });
+    assert_eq!(fixture.phase(), "Failed");
+    fixture.send(Event::SandboxGone { error: None });
     assert_eq!(
-        bench.tell(Event::VolumesGone { error: None }),
+        fixture.send(Event::VolumesGone { error: None }),
         [Action::Finish]
     );
 }
 
 #[test]
 fn a_second_deletion_shortens_the_wait() {
-    let mut bench = Bench::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
-    bench.sandbox();
-    bench.run("c", 0);
-    assert_eq!(bench.delete(300), [terminate("c-0")]);
-    assert_eq!(bench.delete(0), [kill("c-0")]);
+    let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
+    fixture.sandbox();
+    fixture.run("c", 0);
+    assert_eq!(fixture.delete(300), [terminate("c-0")]);
+    assert_eq!(fixture.delete(0), [kill("c-0")]);
 }
 
 #[test]
 fn a_pod_deleted_before_its_sandbox_is_up_leaves_nothing() {
-    let mut bench = Bench::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
-    assert_eq!(bench.delete(30), [Action::TeardownVolumes]);
+    let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
+    assert_eq!(fixture.delete(30), [Action::TeardownVolumes]);
     assert_eq!(
-        bench.sandbox(),
+        fixture.sandbox(),
         [Action::RemoveSandbox],
         "a late sandbox is taken down, not used"
     );
@@ -389,9 +389,9 @@ fn liveness_failure_restarts_and_readiness_does_not() {
     let probe = json!({"exec": {"command": ["x"]}, "failureThreshold": 1, "periodSeconds": 1});
     let spec = json!({"terminationGracePeriodSeconds": 5,
         "containers": [{"name": "c", "image": "i", "livenessProbe": probe, "readinessProbe": probe}]});
-    let mut bench = Bench::ready(spec);
-    bench.sandbox();
-    assert_eq!(bench.run("c", 0).len(), 2);
+    let mut fixture = Fixture::ready(spec);
+    fixture.sandbox();
+    assert_eq!(fixture.run("c", 0).len(), 2);
     let probed = |kind, ok| Event::Probed {
         container: "c".to_owned(),
         attempt: 0,
@@ -399,11 +399,11 @@ fn liveness_failure_restarts_and_readiness_does_not() {
         ok,
         output: "bad".to_owned(),
     };
-    bench.tell(probed(ProbeKind::Readiness, true));
-    let ready = |bench: &Bench| bench.status().container_statuses.expect("statuses")[0].ready;
-    assert!(ready(&bench));
-    bench.later(1);
-    let actions = bench.tell_all(probed(ProbeKind::Readiness, false));
+    fixture.send(probed(ProbeKind::Readiness, true));
+    let ready = |fixture: &Fixture| fixture.status().container_statuses.expect("statuses")[0].ready;
+    assert!(ready(&fixture));
+    fixture.later(1);
+    let actions = fixture.send_all(probed(ProbeKind::Readiness, false));
     let unhealthy = Action::Report {
         severity: Severity::Warning,
         reason: "Unhealthy".into(),
@@ -411,54 +411,54 @@ fn liveness_failure_restarts_and_readiness_does_not() {
         container: Some("c".to_owned()),
     };
     assert_eq!(actions, [unhealthy]);
-    assert!(!ready(&bench));
+    assert!(!ready(&fixture));
     assert_eq!(
-        bench.tell(probed(ProbeKind::Liveness, false)),
+        fixture.send(probed(ProbeKind::Liveness, false)),
         [terminate("c-0")]
     );
-    assert_eq!(bench.exit("c", 0, 143), [pull("c")]);
+    assert_eq!(fixture.exit("c", 0, 143), [pull("c")]);
 }
 
 #[test]
 fn results_of_older_attempts_are_ignored() {
-    let mut bench = Bench::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
-    bench.sandbox();
-    bench.run("c", 0);
-    bench.exit("c", 0, 1);
-    bench.run("c", 1);
-    assert_eq!(bench.exit("c", 0, 1), []);
-    assert_eq!(bench.phase(), "Running");
-    assert!(bench.machine.containers[0].run().is_some());
+    let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
+    fixture.sandbox();
+    fixture.run("c", 0);
+    fixture.exit("c", 0, 1);
+    fixture.run("c", 1);
+    assert_eq!(fixture.exit("c", 0, 1), []);
+    assert_eq!(fixture.phase(), "Running");
+    assert!(fixture.machine.containers[0].run().is_some());
 }
 
 #[test]
 fn the_deadline_counts_from_the_start() {
     let spec = json!({"activeDeadlineSeconds": 60, "terminationGracePeriodSeconds": 7, "containers": [{"name": "c", "image": "i"}]});
-    let mut bench = Bench::ready(spec);
-    bench.sandbox();
-    bench.run("c", 0);
-    assert_eq!(bench.later(59), []);
-    assert_eq!(bench.later(1), [terminate("c-0")]);
+    let mut fixture = Fixture::ready(spec);
+    fixture.sandbox();
+    fixture.run("c", 0);
+    assert_eq!(fixture.later(59), []);
+    assert_eq!(fixture.later(1), [terminate("c-0")]);
     assert_eq!(
-        (bench.phase().as_str(), bench.status().reason.as_deref()),
+        (fixture.phase().as_str(), fixture.status().reason.as_deref()),
         ("Failed", Some("DeadlineExceeded"))
     );
-    assert_eq!(bench.later(7), [kill("c-0")]);
+    assert_eq!(fixture.later(7), [kill("c-0")]);
 }
 
 #[test]
 fn rejected_pods_fail_without_starting_anything() {
-    let mut bench = Bench::new(json!({"containers": [{"name": "c", "image": "i"}]}));
+    let mut fixture = Fixture::new(json!({"containers": [{"name": "c", "image": "i"}]}));
     let event = Event::Rejected {
         reason: "OutOfcpu".to_owned(),
         message: "no".to_owned(),
     };
     assert_eq!(
-        bench.tell(event),
+        fixture.send(event),
         [Action::RemoveSandbox, Action::TeardownVolumes]
     );
     assert_eq!(
-        (bench.phase().as_str(), bench.status().reason.as_deref()),
+        (fixture.phase().as_str(), fixture.status().reason.as_deref()),
         ("Failed", Some("OutOfcpu"))
     );
 }
@@ -467,13 +467,13 @@ fn rejected_pods_fail_without_starting_anything() {
 fn an_evicted_pod_ends_at_once_and_says_why() {
     let spec =
         json!({"terminationGracePeriodSeconds": 300, "containers": [{"name": "c", "image": "i"}]});
-    let mut bench = Bench::ready(spec);
-    bench.sandbox();
-    bench.run("c", 0);
+    let mut fixture = Fixture::ready(spec);
+    fixture.sandbox();
+    fixture.run("c", 0);
     let message = "low on memory".to_owned();
-    assert_eq!(bench.tell(Event::Evicted { message }), [terminate("c-0")]);
-    assert_eq!(bench.later(2), [kill("c-0")], "whatever its grace period");
-    let status = bench.status();
+    assert_eq!(fixture.send(Event::Evicted { message }), [terminate("c-0")]);
+    assert_eq!(fixture.later(2), [kill("c-0")], "whatever its grace period");
+    let status = fixture.status();
     assert_eq!(
         (status.phase.as_deref(), status.reason.as_deref()),
         (Some("Failed"), Some("Evicted"))
@@ -492,31 +492,32 @@ fn an_evicted_pod_ends_at_once_and_says_why() {
 
 #[test]
 fn people_are_told_once_of_an_evicted_pod_that_does_not_end() {
-    let mut bench = Bench::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
-    bench.sandbox();
-    bench.run("c", 0);
+    let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
+    fixture.sandbox();
+    fixture.run("c", 0);
     let message = "low on memory".to_owned();
-    bench.tell(Event::Evicted { message });
-    let mut told = Vec::new();
+    fixture.send(Event::Evicted { message });
+    let mut reported = Vec::new();
     for _ in 0..30 {
-        bench.seconds += 1;
-        for action in bench.tell_all(Event::Tick) {
+        fixture.seconds += 1;
+        for action in fixture.send_all(Event::Tick) {
             if let Action::Report { reason, .. } = action {
-                told.push((bench.seconds - 10_000, reason.into_owned()));
+                reported.push((fixture.seconds - 10_000, reason.into_owned()));
             }
         }
     }
-    assert_eq!(told, [(10, "ExceededGracePeriod".to_owned())]);
+    assert_eq!(reported, [(10, "ExceededGracePeriod".to_owned())]);
 }
 
 #[test]
 fn a_probe_that_passes_can_warn() {
     let probe = json!({"httpGet": {"port": 80}, "periodSeconds": 1});
-    let mut bench =
-        Bench::ready(json!({"containers": [{"name": "c", "image": "i", "readinessProbe": probe}]}));
-    bench.sandbox();
-    bench.run("c", 0);
-    let told = bench.tell_all(Event::Probed {
+    let mut fixture = Fixture::ready(
+        json!({"containers": [{"name": "c", "image": "i", "readinessProbe": probe}]}),
+    );
+    fixture.sandbox();
+    fixture.run("c", 0);
+    let reported = fixture.send_all(Event::Probed {
         container: "c".to_owned(),
         attempt: 0,
         kind: ProbeKind::Readiness,
@@ -529,21 +530,21 @@ fn a_probe_that_passes_can_warn() {
         message: "Readiness probe warning: moved".to_owned(),
         container: Some("c".to_owned()),
     };
-    assert_eq!(told, [warning]);
-    assert!(bench.status().container_statuses.expect("statuses")[0].ready);
+    assert_eq!(reported, [warning]);
+    assert!(fixture.status().container_statuses.expect("statuses")[0].ready);
 }
 
 #[test]
 fn conditions_keep_their_transition_times() {
-    let mut bench = Bench::ready(
+    let mut fixture = Fixture::ready(
         json!({"containers": [{"name": "c", "image": "i"}], "readinessGates": [{"conditionType": "x/y"}]}),
     );
-    bench.sandbox();
-    bench.run("c", 0);
-    let first = bench.status();
-    bench.machine.remember(&first);
-    bench.seconds += 100;
-    assert_eq!(bench.status(), first);
+    fixture.sandbox();
+    fixture.run("c", 0);
+    let first = fixture.status();
+    fixture.machine.remember(&first);
+    fixture.seconds += 100;
+    assert_eq!(fixture.status(), first);
     let ready = first
         .conditions
         .expect("conditions")

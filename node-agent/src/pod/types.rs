@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{LifecycleHandler, LinuxContainerUser, Pod, Prob
 
 use super::machine::Resized;
 use super::probing::ProbeKind;
-use super::resize::{Sizing, Verdict};
+use super::resize::{ContainerResize, Verdict};
 use crate::traits::ImageRecord;
 
 /// The present, in both kinds of time.
@@ -196,7 +196,7 @@ pub enum Action {
     },
     /// Give the pod's group, and these containers, the size that is promised.
     Resize {
-        containers: Vec<Sizing>,
+        containers: Vec<ContainerResize>,
     },
     /// Forget a dead container: its directory and its log.
     Remove {

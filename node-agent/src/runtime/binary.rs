@@ -9,24 +9,27 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 /// Made by the build script.
-const CARRIED: &[u8] = include_bytes!(env!("CORTEN_SUPERVISOR_BINARY"));
+const EMBEDDED: &[u8] = include_bytes!(env!("CORTEN_SUPERVISOR_BINARY"));
 
 /// Writes the binary below `data_dir`, unless it is there, and returns its path. Processes that run from an older one keep
 /// that. An error where nothing may be started from this file system.
 pub fn install(data_dir: &Path) -> io::Result<PathBuf> {
     let path = data_dir.join("bin/corten-supervisor");
-    let folder = data_dir.join("bin");
-    std::fs::create_dir_all(&folder)?;
-    if statvfs(&folder)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+    let directory = data_dir.join("bin");
+    std::fs::create_dir_all(&directory)?;
+    if statvfs(&directory)?
+        .f_flag
+        .contains(StatVfsMountFlags::NOEXEC)
+    {
         let cause = format!("{} is mounted with noexec", data_dir.display());
         return Err(io::Error::other(cause));
     }
-    if std::fs::read(&path).is_ok_and(|present| present == CARRIED) {
+    if std::fs::read(&path).is_ok_and(|present| present == EMBEDDED) {
         return Ok(path);
     }
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
-    file.write_all(CARRIED)?;
+    file.write_all(EMBEDDED)?;
     file.set_permissions(Permissions::from_mode(0o755))?;
     // Not synced, as nobody waits for the disk here: what a power cut leaves torn is replaced at the next start.
     drop(file);
@@ -46,7 +49,7 @@ mod tests {
         assert_eq!(install(dir.path()).expect("installed"), path);
         let file = std::fs::metadata(&path).expect("a file");
         assert_eq!(file.permissions().mode() & 0o777, 0o755);
-        assert!(std::fs::read(&path).expect("a file") == CARRIED);
+        assert!(std::fs::read(&path).expect("a file") == EMBEDDED);
         install(dir.path()).expect("installed");
         let again = std::fs::metadata(&path).expect("a file");
         let times = [&file, &again].map(|file| file.modified().expect("a time"));

@@ -61,7 +61,7 @@ pub(super) fn hide(command: &mut Command, cover: Option<PathBuf>, has_users: boo
             mounts::cover(cover)?;
         }
         if has_users {
-            staged::make_place()?;
+            staged::make_staging_dir()?;
         }
         Ok(())
     };

@@ -18,7 +18,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::query::Query;
-use super::route::{Body, Refusal};
+use super::route::{Body, HttpError};
 use crate::supervisor::cri_log::rotated_logs;
 use crate::traits::{ContainerView, PodAccess, PodView};
 
@@ -76,8 +76,8 @@ pub(super) async fn serve(
     pod: &PodView,
     container: &ContainerView,
     query: &Query,
-) -> Result<Response<Body>, Refusal> {
-    let bad = |message| Refusal(StatusCode::BAD_REQUEST, message);
+) -> Result<Response<Body>, HttpError> {
+    let bad = |message| HttpError(StatusCode::BAD_REQUEST, message);
     let options = Options::parse(query, Timestamp::now()).map_err(bad)?;
     let path = choose(pod, container, &options)?;
     let (sender, receiver) = mpsc::channel(BACKLOG);
@@ -88,7 +88,7 @@ pub(super) async fn serve(
         id: container.id.clone(),
     };
     spawn("container-logs", TaskKind::Connection, async move {
-        let mut out = Out {
+        let mut out = LogWriter {
             sender,
             buffer: Vec::new(),
             left: options.limit_bytes,
@@ -107,8 +107,12 @@ pub(super) async fn serve(
     Ok(response)
 }
 
-fn choose(pod: &PodView, container: &ContainerView, options: &Options) -> Result<PathBuf, Refusal> {
-    let bad = |message| Refusal(StatusCode::BAD_REQUEST, message);
+fn choose(
+    pod: &PodView,
+    container: &ContainerView,
+    options: &Options,
+) -> Result<PathBuf, HttpError> {
+    let bad = |message| HttpError(StatusCode::BAD_REQUEST, message);
     if options.previous {
         return container.previous_log_path.clone().ok_or_else(|| {
             bad(format!(
@@ -143,13 +147,13 @@ impl Alive {
 }
 
 /// Where lines go: collected into chunks, cut at the byte limit.
-struct Out {
+struct LogWriter {
     sender: mpsc::Sender<Bytes>,
     buffer: Vec<u8>,
     left: Option<u64>,
 }
 
-impl Out {
+impl LogWriter {
     async fn push(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         let take = match self.left {
             Some(left) => bytes.len().min(usize::try_from(left).unwrap_or(usize::MAX)),
@@ -186,7 +190,7 @@ async fn stream(
     path: &Path,
     options: &Options,
     alive: &Alive,
-    out: &mut Out,
+    out: &mut LogWriter,
 ) -> std::io::Result<()> {
     let mut files = rotated_logs(path)?;
     files.push(path.to_owned());
@@ -243,7 +247,7 @@ async fn copy(
     reader: &mut BufReader<File>,
     options: &Options,
     lines: &mut Lines,
-    out: &mut Out,
+    out: &mut LogWriter,
 ) -> std::io::Result<()> {
     let mut line = Vec::new();
     while !out.is_full() {

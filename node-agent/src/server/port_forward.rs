@@ -16,10 +16,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
 use super::query::Query;
-use super::route::{Body, Refusal};
+use super::route::{Body, HttpError};
 use super::spdy::connection::{Connection, IncomingStream, StreamWriter};
 use super::upgrade::{
-    STREAM_PROTOCOL, Wanted, negotiate, negotiate_channels, spdy_response, wanted,
+    STREAM_PROTOCOL, UpgradeKind, negotiate, negotiate_channels, spdy_response, wanted,
     websocket_response,
 };
 use super::websocket::Framing;
@@ -36,38 +36,38 @@ const WEBSOCKET_PROTOCOLS: &[&str] = &[
     "v4.base64.channel.k8s.io",
 ];
 /// Streams that wait for their partner; a client that opens more is broken.
-const HALVES_MAX: usize = 256;
+const UNPAIRED_STREAMS_MAX: usize = 256;
 const CHUNK_BYTES: usize = 32 * 1024;
 
 pub(super) fn serve(
     mut request: Request<Incoming>,
     query: &Query,
     pod: PodView,
-) -> Result<Response<Body>, Refusal> {
-    let bad = |message: &str| Refusal(StatusCode::BAD_REQUEST, message.to_owned());
+) -> Result<Response<Body>, HttpError> {
+    let bad = |message: &str| HttpError(StatusCode::BAD_REQUEST, message.to_owned());
     let refused = |ours: &[&str]| {
         let message = format!(
             "no protocol in common; this server speaks {}",
             ours.join(", ")
         );
-        Refusal(StatusCode::FORBIDDEN, message)
+        HttpError(StatusCode::FORBIDDEN, message)
     };
     let headers = request.headers();
     let (way, response) = match wanted(headers) {
         None => return Err(bad("you must ask for an upgrade to SPDY/3.1 or WebSocket")),
-        Some(Wanted::Spdy) => {
+        Some(UpgradeKind::Spdy) => {
             let protocol = negotiate(headers, &STREAM_PROTOCOL, &[SPDY_PROTOCOL]);
             protocol.ok_or_else(|| refused(&[SPDY_PROTOCOL]))?;
-            (Way::Spdy, spdy_response(SPDY_PROTOCOL))
+            (Transport::Spdy, spdy_response(SPDY_PROTOCOL))
         }
-        Some(Wanted::WebSocket) => {
+        Some(UpgradeKind::WebSocket) => {
             let protocol = negotiate_channels(headers, WEBSOCKET_PROTOCOLS)
                 .ok_or_else(|| refused(WEBSOCKET_PROTOCOLS))?;
             let way = if protocol == TUNNEL_PROTOCOL {
-                Way::Tunnel
+                Transport::Tunnel
             } else {
                 let ports = channels::ports(query).map_err(|message| bad(&message))?;
-                Way::Channels(Framing::of(protocol), ports)
+                Transport::Channels(Framing::of(protocol), ports)
             };
             (way, websocket_response(headers, protocol)?)
         }
@@ -86,7 +86,7 @@ pub(super) fn serve(
 }
 
 /// How a client's connections come.
-enum Way {
+enum Transport {
     Spdy,
     /// SPDY within a WebSocket.
     Tunnel,
@@ -94,14 +94,14 @@ enum Way {
     Channels(Framing, Vec<u16>),
 }
 
-async fn carry(upgraded: Upgraded, way: Way, netns: Option<PathBuf>) {
+async fn carry(upgraded: Upgraded, way: Transport, netns: Option<PathBuf>) {
     match way {
-        Way::Spdy => forward(TokioIo::new(upgraded), netns).await,
-        Way::Tunnel => {
+        Transport::Spdy => forward(TokioIo::new(upgraded), netns).await,
+        Transport::Tunnel => {
             let (stream, pump) = websocket::tunnel(websocket::accept(upgraded).await);
             tokio::join!(forward(stream, netns), pump);
         }
-        Way::Channels(framing, ports) => {
+        Transport::Channels(framing, ports) => {
             let socket = websocket::accept(upgraded).await;
             channels::forward(socket, framing, &ports, netns.as_deref()).await;
         }
@@ -114,7 +114,7 @@ async fn forward(io: impl AsyncRead + AsyncWrite + Send + 'static, netns: Option
     while let Some(stream) = connection.accept().await {
         let id = stream.header("requestid").unwrap_or_default().to_owned();
         let Some(other) = halves.remove(&id) else {
-            if halves.len() >= HALVES_MAX {
+            if halves.len() >= UNPAIRED_STREAMS_MAX {
                 return;
             }
             halves.insert(id, stream);

@@ -26,9 +26,9 @@ pub(super) struct Router {
 
 /// A refusal.
 #[derive(Debug)]
-pub(super) struct Refusal(pub(super) StatusCode, pub(super) String);
+pub(super) struct HttpError(pub(super) StatusCode, pub(super) String);
 
-impl From<AccessError> for Refusal {
+impl From<AccessError> for HttpError {
     fn from(error: AccessError) -> Self {
         let code = match &error {
             AccessError::PodNotFound(_) | AccessError::ContainerNotFound(_) => {
@@ -73,7 +73,7 @@ impl Router {
         }
         match self.dispatch(&path, request).await {
             Ok(response) => response,
-            Err(Refusal(code, message)) => text(code, message),
+            Err(HttpError(code, message)) => text(code, message),
         }
     }
 
@@ -81,7 +81,7 @@ impl Router {
         &self,
         path: &str,
         request: Request<Incoming>,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, HttpError> {
         let parts: Vec<String> = path.trim_matches('/').split('/').map(decode).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let query = Query::parse(request.uri().query().unwrap_or_default());
@@ -94,7 +94,7 @@ impl Router {
                 let (_, container) = self.find(namespace, pod, container)?;
                 let command = query.all("command");
                 if command.is_empty() {
-                    return Err(Refusal(
+                    return Err(HttpError(
                         StatusCode::BAD_REQUEST,
                         "you must provide at least one command".to_owned(),
                     ));
@@ -134,16 +134,16 @@ impl Router {
                 Ok(typed("application/json", summary))
             }
             ["pods"] => Ok(self.list()),
-            _ => Err(Refusal(
+            _ => Err(HttpError(
                 StatusCode::NOT_FOUND,
                 format!("the node agent has nothing at {path}"),
             )),
         }
     }
 
-    fn pod(&self, namespace: &str, name: &str) -> Result<PodView, Refusal> {
+    fn pod(&self, namespace: &str, name: &str) -> Result<PodView, HttpError> {
         self.access.find(namespace, name).ok_or_else(|| {
-            Refusal(
+            HttpError(
                 StatusCode::NOT_FOUND,
                 format!("pod {name:?} does not run on this node"),
             )
@@ -155,7 +155,7 @@ impl Router {
         namespace: &str,
         pod: &str,
         container: &str,
-    ) -> Result<(PodView, ContainerView), Refusal> {
+    ) -> Result<(PodView, ContainerView), HttpError> {
         let view = self.pod(namespace, pod)?;
         let found = view
             .containers
@@ -164,7 +164,7 @@ impl Router {
             .cloned();
         match found {
             Some(found) => Ok((view, found)),
-            None => Err(Refusal(
+            None => Err(HttpError(
                 StatusCode::NOT_FOUND,
                 format!("container {container:?} in pod {pod:?} is not available"),
             )),
@@ -204,7 +204,7 @@ fn streams(query: &Query) -> StreamRequest {
     }
 }
 
-fn running(container: &ContainerView) -> Result<String, Refusal> {
+fn running(container: &ContainerView) -> Result<String, HttpError> {
     if container.running && !container.id.is_empty() {
         return Ok(container.id.clone());
     }
@@ -213,7 +213,7 @@ fn running(container: &ContainerView) -> Result<String, Refusal> {
         .as_deref()
         .map(|r| format!(": {r}"))
         .unwrap_or_default();
-    Err(Refusal(
+    Err(HttpError(
         StatusCode::BAD_REQUEST,
         format!("container {:?} is not running{reason}", container.name),
     ))

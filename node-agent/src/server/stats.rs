@@ -6,9 +6,9 @@ use std::fmt::Write;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::disk::Taken;
-use crate::pressure::Share;
-use crate::usage::{NodeUsage, PodUsage, Used};
+use crate::disk::DiskUsage;
+use crate::pressure::Availability;
+use crate::usage::{CgroupUsage, NodeUsage, PodUsage};
 
 /// Prometheus' text format, in which most of those who read it know nothing newer.
 pub(super) const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -40,11 +40,11 @@ fn number(value: u64) -> f64 {
     value as f64
 }
 
-fn cpu(used: &Used) -> f64 {
+fn cpu(used: &CgroupUsage) -> f64 {
     seconds(used.stats.cpu_usage_nanos)
 }
 
-fn memory(used: &Used) -> f64 {
+fn memory(used: &CgroupUsage) -> f64 {
     number(used.stats.memory_working_set_bytes)
 }
 
@@ -52,7 +52,7 @@ fn memory(used: &Used) -> f64 {
 pub(super) fn resource_metrics(usage: &NodeUsage) -> String {
     let at = Some(usage.at);
     let of_node = |value: f64| vec![(String::new(), value, at)];
-    let of_pods = |value: fn(&Used) -> f64| -> Vec<Sample> {
+    let of_pods = |value: fn(&CgroupUsage) -> f64| -> Vec<Sample> {
         let sample = |pod: &PodUsage| {
             let (name, namespace) = (&pod.pod_ref.name, &pod.pod_ref.namespace);
             let labels = format!("{{namespace=\"{namespace}\",pod=\"{name}\"}}");
@@ -117,11 +117,11 @@ pub(super) fn summary(usage: &NodeUsage) -> Value {
     let mut node = of_group(&usage.used, &at);
     node.insert("nodeName".to_owned(), json!(usage.node));
     node.insert("startTime".to_owned(), json!(time(usage.booted_at)));
-    let used = Taken {
+    let used = DiskUsage {
         bytes: usage.disk.all - usage.disk.left,
         inodes: usage.inodes.all - usage.inodes.left,
     };
-    let disk = |used: Taken| file_system(used, usage.disk, usage.inodes, &at);
+    let disk = |used: DiskUsage| file_system(used, usage.disk, usage.inodes, &at);
     node.insert("fs".to_owned(), disk(used));
     let images = json!({"imageFs": disk(used), "containerFs": disk(used)});
     node.insert("runtime".to_owned(), images);
@@ -139,7 +139,7 @@ pub(super) fn summary(usage: &NodeUsage) -> Value {
     json!({"node": node, "pods": pods})
 }
 
-fn of_pod(pod: &PodUsage, at: &str, disk: &dyn Fn(Taken) -> Value) -> Value {
+fn of_pod(pod: &PodUsage, at: &str, disk: &dyn Fn(DiskUsage) -> Value) -> Value {
     let containers = pod.containers.iter().map(|container| {
         let mut all = of_group(&container.used, at);
         all.insert("name".to_owned(), json!(container.name));
@@ -181,7 +181,7 @@ fn of_pod(pod: &PodUsage, at: &str, disk: &dyn Fn(Taken) -> Value) -> Value {
     Value::Object(all)
 }
 
-fn of_group(used: &Used, at: &str) -> Map<String, Value> {
+fn of_group(used: &CgroupUsage, at: &str) -> Map<String, Value> {
     let stats = used.stats;
     let mut cpu = json!({"time": at, "usageCoreNanoSeconds": stats.cpu_usage_nanos});
     if let Some(rate) = used.nano_cores {
@@ -197,7 +197,7 @@ fn of_group(used: &Used, at: &str) -> Map<String, Value> {
     Map::from_iter([("cpu".to_owned(), cpu), ("memory".to_owned(), memory)])
 }
 
-fn file_system(used: Taken, disk: Share, inodes: Share, at: &str) -> Value {
+fn file_system(used: DiskUsage, disk: Availability, inodes: Availability, at: &str) -> Value {
     json!({"time": at, "availableBytes": disk.left, "capacityBytes": disk.all, "usedBytes": used.bytes,
         "inodesFree": inodes.left, "inodes": inodes.all, "inodesUsed": used.inodes})
 }
@@ -211,7 +211,7 @@ mod tests {
     use crate::usage::ContainerUsage;
 
     fn usage() -> NodeUsage {
-        let used = Used {
+        let used = CgroupUsage {
             stats: ContainerStats {
                 cpu_usage_nanos: 1_500_000_000,
                 memory_working_set_bytes: 4096,

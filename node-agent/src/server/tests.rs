@@ -303,7 +303,7 @@ async fn strangers_and_strange_paths_are_refused() {
 async fn idle_strangers_do_not_keep_the_api_server_out() {
     let fixture = start(LOG).await;
     let mut idle = Vec::new();
-    for _ in 0..STRANGERS {
+    for _ in 0..UNAUTHORIZED_CONNECTIONS_MAX {
         idle.push(fixture.connect("system:node:n2", "system:nodes").await);
     }
     let mut refused = fixture.connect("system:node:n2", "system:nodes").await;
@@ -315,7 +315,7 @@ async fn idle_strangers_do_not_keep_the_api_server_out() {
     assert_eq!(code, 200);
     // Those who wait are cut in the end, and make room.
     let first = idle.first_mut().expect("some");
-    let ended = tokio::time::timeout(STRANGER_LIFE * 2, first.read(&mut byte)).await;
+    let ended = tokio::time::timeout(UNAUTHORIZED_LIFETIME * 2, first.read(&mut byte)).await;
     assert!(matches!(ended.expect("cut in time"), Ok(0) | Err(_)));
     fixture.shutdown.trigger();
 }

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use super::route::{Body, Refusal, full};
+use super::route::{Body, HttpError, full};
 use super::{spdy, websocket};
 use crate::traits::{AccessError, StreamRequest, StreamSession};
 
@@ -29,16 +29,16 @@ const SPDY_COMMAND: &[&str] = &["v5.channel.k8s.io", "v4.channel.k8s.io"];
 
 /// What the client wants to change to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum UpgradeKind {
     WebSocket,
     Spdy,
 }
 
-pub(super) fn wanted(headers: &HeaderMap) -> Option<Wanted> {
+pub(super) fn wanted(headers: &HeaderMap) -> Option<UpgradeKind> {
     let upgrade = headers.get(UPGRADE)?.to_str().ok()?.to_ascii_lowercase();
     match upgrade.as_str() {
-        "websocket" => Some(Wanted::WebSocket),
-        "spdy/3.1" => Some(Wanted::Spdy),
+        "websocket" => Some(UpgradeKind::WebSocket),
+        "spdy/3.1" => Some(UpgradeKind::Spdy),
         _ => None,
     }
 }
@@ -76,23 +76,23 @@ pub(super) async fn remote(
     mut request: Request<Incoming>,
     streams: &StreamRequest,
     session: impl Future<Output = Result<StreamSession, AccessError>>,
-) -> Result<Response<Body>, Refusal> {
-    let bad = |message: &str| Refusal(StatusCode::BAD_REQUEST, message.to_owned());
+) -> Result<Response<Body>, HttpError> {
+    let bad = |message: &str| HttpError(StatusCode::BAD_REQUEST, message.to_owned());
     let kind = wanted(request.headers())
         .ok_or_else(|| bad("you must ask for an upgrade to WebSocket or SPDY/3.1"))?;
     let headers = request.headers();
     let (protocol, ours) = match kind {
-        Wanted::WebSocket => (
+        UpgradeKind::WebSocket => (
             negotiate_channels(headers, WEBSOCKET_COMMAND),
             WEBSOCKET_COMMAND,
         ),
-        Wanted::Spdy => (
+        UpgradeKind::Spdy => (
             negotiate(headers, &STREAM_PROTOCOL, SPDY_COMMAND),
             SPDY_COMMAND,
         ),
     };
     let protocol = protocol.ok_or_else(|| {
-        Refusal(
+        HttpError(
             StatusCode::FORBIDDEN,
             format!(
                 "no protocol in common; this server speaks {}",
@@ -101,8 +101,8 @@ pub(super) async fn remote(
         )
     })?;
     let response = match kind {
-        Wanted::WebSocket => websocket_response(request.headers(), protocol)?,
-        Wanted::Spdy => spdy_response(protocol),
+        UpgradeKind::WebSocket => websocket_response(request.headers(), protocol)?,
+        UpgradeKind::Spdy => spdy_response(protocol),
     };
     let session = session.await?;
     let upgrade = hyper::upgrade::on(&mut request);
@@ -110,11 +110,11 @@ pub(super) async fn remote(
     spawn("remote-command", TaskKind::Connection, async move {
         match upgrade.await {
             Ok(upgraded) => match kind {
-                Wanted::WebSocket => {
+                UpgradeKind::WebSocket => {
                     let framing = websocket::Framing::of(protocol);
                     websocket::remote(websocket::accept(upgraded).await, framing, session).await
                 }
-                Wanted::Spdy => {
+                UpgradeKind::Spdy => {
                     spdy::command::remote(hyper_util::rt::TokioIo::new(upgraded), &streams, session)
                         .await
                 }
@@ -128,15 +128,15 @@ pub(super) async fn remote(
 pub(super) fn websocket_response(
     headers: &HeaderMap,
     protocol: &'static str,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, HttpError> {
     let key = headers.get(SEC_WEBSOCKET_KEY).ok_or_else(|| {
-        Refusal(
+        HttpError(
             StatusCode::BAD_REQUEST,
             "Sec-WebSocket-Key is missing".to_owned(),
         )
     })?;
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()))
-        .map_err(|error| Refusal(StatusCode::BAD_REQUEST, error.to_string()))?;
+        .map_err(|error| HttpError(StatusCode::BAD_REQUEST, error.to_string()))?;
     let mut response = switching(HeaderValue::from_static("websocket"));
     response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept);
     if !protocol.is_empty() {

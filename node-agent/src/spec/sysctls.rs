@@ -22,20 +22,20 @@ const SAFE: [&str; 12] = [
 
 /// The namespace that keeps a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kept {
+enum SysctlNamespace {
     Network,
     Ipc,
 }
 
 /// Where a setting is kept; `None` for what all of the host shares.
-fn kept(name: &str) -> Option<Kept> {
+fn namespace_of(name: &str) -> Option<SysctlNamespace> {
     let below = |prefix: &str| name.starts_with(prefix);
     if below("net.") {
-        Some(Kept::Network)
+        Some(SysctlNamespace::Network)
     } else if below("kernel.shm") || below("kernel.msg") || below("fs.mqueue.") {
-        Some(Kept::Ipc)
+        Some(SysctlNamespace::Ipc)
     } else {
-        (name == "kernel.sem").then_some(Kept::Ipc)
+        (name == "kernel.sem").then_some(SysctlNamespace::Ipc)
     }
 }
 
@@ -55,7 +55,7 @@ impl Allowed {
                 Some(prefix) => (prefix, &mut allowed.prefixes),
                 None => (pattern.as_str(), &mut allowed.names),
             };
-            if text.contains('*') || kept(text).is_none() {
+            if text.contains('*') || namespace_of(text).is_none() {
                 return Err(format!(
                     "{pattern:?} is not a setting that pods have for themselves (kernel.shm*, kernel.msg*, kernel.sem, \
                      fs.mqueue.*, net.*), or has * elsewhere than at its end"
@@ -66,7 +66,7 @@ impl Allowed {
         Ok(allowed)
     }
 
-    fn lets(&self, name: &str) -> bool {
+    fn allows(&self, name: &str) -> bool {
         SAFE.contains(&name)
             || self.names.iter().any(|known| known == name)
             || self.prefixes.iter().any(|prefix| name.starts_with(prefix))
@@ -86,14 +86,14 @@ pub fn settings(pod: &Pod, allowed: &Allowed) -> Result<Vec<Setting>, String> {
     let wanted = spec
         .and_then(|s| s.security_context.as_ref())
         .and_then(|c| c.sysctls.as_ref());
-    let shares = |kept: Kept| match kept {
-        Kept::Network => ("net", spec.and_then(|s| s.host_network).unwrap_or_default()),
-        Kept::Ipc => ("ipc", spec.and_then(|s| s.host_ipc).unwrap_or_default()),
+    let shares = |kept: SysctlNamespace| match kept {
+        SysctlNamespace::Network => ("net", spec.and_then(|s| s.host_network).unwrap_or_default()),
+        SysctlNamespace::Ipc => ("ipc", spec.and_then(|s| s.host_ipc).unwrap_or_default()),
     };
     let setting = |sysctl: &k8s_openapi::api::core::v1::Sysctl| {
         let name = dotted(&sysctl.name);
-        let kept = kept(&name)
-            .filter(|_| allowed.lets(&name))
+        let kept = namespace_of(&name)
+            .filter(|_| allowed.allows(&name))
             .ok_or_else(|| format!("forbidden sysctl: {:?} not allowlisted", sysctl.name))?;
         if let (namespace, true) = shares(kept) {
             return Err(format!(

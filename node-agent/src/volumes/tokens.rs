@@ -16,13 +16,13 @@ const AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 type Key = (String, String, usize);
 
-struct Held {
+struct CachedToken {
     token: String,
     renew_at: Instant,
 }
 
 #[derive(Default)]
-pub(super) struct Tokens(Mutex<HashMap<Key, Held>>);
+pub(super) struct Tokens(Mutex<HashMap<Key, CachedToken>>);
 
 impl Tokens {
     /// The token of one projection (volume name and index within it).
@@ -63,7 +63,7 @@ impl Tokens {
         let renew_at = Instant::now() + (life * 4 / 5).min(AGE_MAX);
         self.0.lock().insert(
             key,
-            Held {
+            CachedToken {
                 token: status.token.clone(),
                 renew_at,
             },

@@ -10,7 +10,7 @@ use super::layout::{RunRecord, attempts};
 use super::{Shared, effects, exit};
 use crate::pod::PodMachine;
 use crate::pod::container::{ContainerMachine, Ended, State};
-use crate::pod::machine::Part;
+use crate::pod::machine::SetupState;
 use crate::pod::types::Now;
 use crate::runtime::StartOutcome;
 use crate::spec::ContainerKind;
@@ -27,9 +27,9 @@ pub(super) async fn adopt(shared: &Arc<Shared>, machine: &mut PodMachine) {
     }
     let now = shared.context.now();
     adopt_sandbox(shared, machine).await;
-    let sound = machine.sandbox == Part::Ready;
+    let sound = machine.sandbox == SetupState::Ready;
     if super::read_allocation(&shared.pod_dir()).is_some() {
-        machine.resize.doubt_group();
+        machine.resize.invalidate_cgroup();
     }
     for container in &mut machine.containers {
         let Some(mut attempts) = runs.remove(container.name()) else {
@@ -77,7 +77,7 @@ async fn adopt_sandbox(shared: &Arc<Shared>, machine: &mut PodMachine) {
         }
         None => Vec::new(),
     };
-    machine.sandbox = Part::Ready;
+    machine.sandbox = SetupState::Ready;
     machine.ips = ips;
 }
 
@@ -94,7 +94,7 @@ async fn adopt_container(
         let outcome = match shared.context.runtime.recover(&run).await {
             Ok(outcome) => outcome,
             Err(error) => {
-                tracing::error!(pod = %shared.pod_ref, container = container.name(), %error, "not recovered");
+                tracing::error!(pod = %shared.pod_ref, container = container.name(), %error, "cannot recover the container");
                 continue;
             }
         };
@@ -104,9 +104,9 @@ async fn adopt_container(
             None => container.restart_count = *attempt,
             Some(outcome) => {
                 container.restart_count = *attempt;
-                let promised = container.spec.resources.clone();
+                let allocated = container.spec.resources.clone();
                 let had = record.as_ref().and_then(|record| record.resources.clone());
-                container.resources = had.or(promised).unwrap_or_default();
+                container.resources = had.or(allocated).unwrap_or_default();
                 // It may have changed while no agent was there.
                 container.asked = record.as_ref().and_then(|record| record.asked.clone());
                 container.user = record.as_ref().and_then(|record| record.user.clone());

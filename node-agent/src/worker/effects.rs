@@ -121,7 +121,7 @@ async fn setup_volumes(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
 
 /// Brings volumes up to date in the background; a failure waits for the next round.
 pub(super) fn refresh_volumes(shared: &Arc<Shared>, machine: &PodMachine) {
-    if machine.volumes != crate::pod::machine::Part::Ready || machine.stop.is_some() {
+    if machine.volumes != crate::pod::machine::SetupState::Ready || machine.stop.is_some() {
         return;
     }
     let request = volume_request(shared, machine.pod.clone(), machine.ips.clone());
@@ -269,7 +269,7 @@ async fn pull(shared: Arc<Shared>, pod: Arc<Pod>, spec: ContainerSpec) -> Event 
         pod: shared.pod_ref.clone(),
         image,
     };
-    let (progress, mut told) = mpsc::channel(16);
+    let (progress, mut updates) = mpsc::channel(16);
     let pulling = shared
         .context
         .images
@@ -278,7 +278,7 @@ async fn pull(shared: Arc<Shared>, pod: Arc<Pod>, spec: ContainerSpec) -> Event 
     let result = loop {
         tokio::select! {
             biased;
-            Some(step) = told.recv() => {
+            Some(step) = updates.recv() => {
                 if step == PullProgress::Started {
                     let _ = shared.sender.send(Event::Pulling { container: container.clone() }).await;
                 }
@@ -343,7 +343,7 @@ async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> {
                 }
             }
             Err(error) => {
-                tracing::warn!(pod = %shared.pod_ref, secret = name, %error, "pull secret");
+                tracing::warn!(pod = %shared.pod_ref, secret = name, %error, "cannot read an image pull secret");
                 missing.push(name.as_str());
             }
         }

@@ -27,7 +27,7 @@ pub(super) async fn follow(shared: Arc<Shared>, spec: ContainerSpec, attempt: u3
     match shared.context.runtime.wait(&container).await {
         Ok(exit) => report_exit(&shared, &spec, attempt, exit).await,
         Err(error) => {
-            tracing::error!(pod = %shared.pod_ref, container = spec.name, %error, "lost sight of it");
+            tracing::error!(pod = %shared.pod_ref, container = spec.name, %error, "cannot wait for the container's exit");
         }
     }
 }

@@ -210,7 +210,7 @@ fn bind_mounts(
             pin
         };
         let propagation = Propagation::of(wanted.mount_propagation.as_deref());
-        can_travel(&host_path, propagation)?;
+        check_propagation(&host_path, propagation)?;
         if propagation == Propagation::Bidirectional && !shared.sandbox(&request.pod).host_users {
             // The kernel lets no mount out of a user namespace.
             let cause = "mount propagation Bidirectional is not possible with `hostUsers: false`";
@@ -250,12 +250,13 @@ fn read_only_below(wanted: &VolumeMount, possible: bool) -> Result<bool, SpecErr
 }
 
 /// Mounts travel only where the host lets them; a pod that counts on it must not start without.
-fn can_travel(host_path: &std::path::Path, wanted: Propagation) -> Result<(), SpecError> {
+fn check_propagation(host_path: &std::path::Path, wanted: Propagation) -> Result<(), SpecError> {
     if wanted == Propagation::None {
         return Ok(());
     }
     let refuse = |cause: String| SpecError::Create(format!("mount propagation: {cause}"));
-    let found = crate::mounts::travel(host_path).map_err(|error| refuse(error.to_string()))?;
+    let found =
+        crate::mounts::propagation_of(host_path).map_err(|error| refuse(error.to_string()))?;
     let (fits, kind) = match wanted {
         Propagation::Bidirectional => (found.shared, "shared"),
         _ => (found.shared || found.slave, "shared or slave"),

@@ -22,9 +22,9 @@ use sha2::{Digest, Sha256};
 use super::Shared;
 use crate::pod::PodMachine;
 use crate::pod::container::State;
-use crate::pod::machine::Part;
+use crate::pod::machine::SetupState;
 use crate::pod::resize::Allocation;
-use crate::pod::status::not_yet;
+use crate::pod::status::initial_waiting_reason;
 use crate::runtime::Container;
 use crate::sandbox::Sandbox;
 use crate::supervisor::record::{ContainerDir, read_json, write_json, write_json_durably};
@@ -185,7 +185,7 @@ pub(super) async fn erase(shared: &Shared) {
     let mounted = crate::mounts::below(&dir);
     if !mounted.is_empty() {
         // Deleting now would delete what is mounted: volumes of the host, in the worst case.
-        tracing::error!(pod = %shared.pod_ref, ?mounted, "mounts are left; the pod's directory stays");
+        tracing::error!(pod = %shared.pod_ref, ?mounted, "not deleting the pod directory: it still contains mounts");
         return;
     }
     for dir in [shared.context.pod_logs(&shared.pod_ref), dir] {
@@ -239,9 +239,10 @@ pub(super) fn view(shared: &Shared, machine: &PodMachine, status: Option<&PodSta
                 message: Some(_),
                 ..
             } => (String::new(), Some(reason.clone())),
-            State::Waiting { .. } | State::Pulling | State::Creating => {
-                (String::new(), Some(not_yet(machine).to_owned()))
-            }
+            State::Waiting { .. } | State::Pulling | State::Creating => (
+                String::new(),
+                Some(initial_waiting_reason(machine).to_owned()),
+            ),
         };
         let log = |attempt| {
             shared
@@ -263,7 +264,9 @@ pub(super) fn view(shared: &Shared, machine: &PodMachine, status: Option<&PodSta
     PodView {
         pod_ref: PodRef::of(&machine.pod),
         host_network: sandbox.host_network,
-        netns: sandbox.netns().filter(|_| machine.sandbox == Part::Ready),
+        netns: sandbox
+            .netns()
+            .filter(|_| machine.sandbox == SetupState::Ready),
         pod_ips: if sandbox.host_network {
             machine.host_ips.clone()
         } else {

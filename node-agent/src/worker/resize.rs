@@ -15,7 +15,7 @@ use crate::cgroup::resize::{Change, Step, steps, too_small};
 use crate::cgroup::{Cgroups, GroupLimits};
 use crate::pod::Event;
 use crate::pod::machine::Resized;
-use crate::pod::resize::{Sizing, present};
+use crate::pod::resize::{ContainerResize, present};
 use crate::spec::resources::{group_of, of_pod};
 use crate::supervisor::record::{read_json, write_json};
 
@@ -25,7 +25,11 @@ const TRIES: u32 = 40;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Makes one try.
-pub(super) async fn resize(shared: Arc<Shared>, pod: Arc<Pod>, sizings: Vec<Sizing>) -> Event {
+pub(super) async fn resize(
+    shared: Arc<Shared>,
+    pod: Arc<Pod>,
+    sizings: Vec<ContainerResize>,
+) -> Event {
     let cgroups = &shared.context.cgroups;
     sweep(&shared);
     let wanted = of_pod(&pod, None);
@@ -37,7 +41,7 @@ pub(super) async fn resize(shared: Arc<Shared>, pod: Arc<Pod>, sizings: Vec<Sizi
         path,
     };
     let whole = change("", group, wanted);
-    let place = |sizing: &Sizing| {
+    let place = |sizing: &ContainerResize| {
         let container = shared.container(&sizing.container, sizing.attempt);
         cgroup_path(&shared, &container)
     };
@@ -91,13 +95,13 @@ fn sweep(shared: &Shared) {
         if container.dir.exit().is_some()
             && let Err(error) = shared.context.cgroups.remove(&path)
         {
-            tracing::warn!(pod = %shared.pod_ref, container = name, %error, "the group of an ended run stays");
+            tracing::warn!(pod = %shared.pod_ref, container = name, %error, "cannot remove the cgroup of an exited container");
         }
     }
 }
 
 /// Keeps what a run has, so that the next agent goes on from there.
-fn remember(shared: &Shared, sizing: &Sizing, has: &ResourceRequirements) {
+fn remember(shared: &Shared, sizing: &ContainerResize, has: &ResourceRequirements) {
     let container = shared.container(&sizing.container, sizing.attempt);
     let path = container.dir.path("run.json");
     let written = read_json::<RunRecord>(&path).and_then(|mut record| {
@@ -106,6 +110,6 @@ fn remember(shared: &Shared, sizing: &Sizing, has: &ResourceRequirements) {
     });
     if let Err(error) = written {
         // The next agent makes the change once more, which does no harm.
-        tracing::warn!(pod = %shared.pod_ref, container = sizing.container, %error, "its size is not on record");
+        tracing::warn!(pod = %shared.pod_ref, container = sizing.container, %error, "cannot checkpoint the container's resources");
     }
 }

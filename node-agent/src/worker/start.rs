@@ -126,7 +126,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
     {
         Some(outcome) => {
             if let Ok(run) = read_json::<RunRecord>(&container.dir.path("run.json")) {
-                tell_user(shared, request, run.user).await;
+                report_user(shared, request, run.user).await;
             }
             return Ok(outcome);
         }
@@ -150,7 +150,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
         user: user_of(&config),
     };
     write_json(&container.dir.path("run.json"), &run).map_err(|error| create(&error))?;
-    tell_user(shared, request, run.user).await;
+    report_user(shared, request, run.user).await;
     let start = StartRequest {
         cgroup_path: cgroup_path(shared, &container),
         handler: handler(shared, request).await?,
@@ -181,7 +181,7 @@ fn user_of(config: &Value) -> Option<LinuxContainerUser> {
     })
 }
 
-async fn tell_user(shared: &Shared, request: &Request, user: Option<LinuxContainerUser>) {
+async fn report_user(shared: &Shared, request: &Request, user: Option<LinuxContainerUser>) {
     let Some(user) = user else { return };
     let event = Event::Configured {
         container: request.spec.name.clone(),

@@ -46,7 +46,7 @@ impl Waits {
             .map(|(name, crash, image, pull)| (name, Record::new(crash, image, pull.as_ref(), now)))
             .collect();
         if let Err(error) = write_json(&shared.pod_dir().join(FILE), &records) {
-            tracing::warn!(pod = %shared.pod_ref, %error, "the pod's back-off was not kept");
+            tracing::warn!(pod = %shared.pod_ref, %error, "cannot checkpoint the pod's back-off");
         }
     }
 }

@@ -178,7 +178,7 @@ impl Cgroups {
             Self::V2 { root } => {
                 let mut current = root.clone();
                 for part in path.split('/').filter(|part| !part.is_empty()) {
-                    hand_down(&current);
+                    enable_controllers(&current);
                     current.push(part);
                     match std::fs::create_dir(&current) {
                         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -391,7 +391,7 @@ fn inherit_cpuset(root: &Path, path: &str) -> io::Result<()> {
 }
 
 /// Enables every available controller for the children of a v2 group; those that cannot be are skipped.
-fn hand_down(group: &Path) {
+fn enable_controllers(group: &Path) {
     let available = std::fs::read_to_string(group.join("cgroup.controllers")).unwrap_or_default();
     for controller in available.split_whitespace() {
         let _ = std::fs::write(

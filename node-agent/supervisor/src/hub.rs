@@ -66,10 +66,10 @@ impl Hub {
         stdin_queued: usize,
     ) -> impl Iterator<Item = (BorrowedFd<'_>, PollFlags)> {
         let clients = self.clients.iter().filter_map(move |client| {
-            let mut wish = PollFlags::empty();
-            wish.set(PollFlags::POLLIN, client.may_send(stdin_queued));
-            wish.set(PollFlags::POLLOUT, !client.output.is_empty());
-            (!wish.is_empty()).then(|| (client.stream.as_fd(), wish))
+            let mut interest = PollFlags::empty();
+            interest.set(PollFlags::POLLIN, client.may_send(stdin_queued));
+            interest.set(PollFlags::POLLOUT, !client.output.is_empty());
+            (!interest.is_empty()).then(|| (client.stream.as_fd(), interest))
         });
         std::iter::once((self.listener.as_fd(), PollFlags::POLLIN)).chain(clients)
     }
@@ -252,26 +252,26 @@ impl Client {
 mod tests {
     use super::*;
 
-    struct Bench {
+    struct Fixture {
         hub: Hub,
         socket: std::path::PathBuf,
         _dir: tempfile::TempDir,
     }
 
-    fn bench() -> Bench {
+    fn fixture() -> Fixture {
         let dir = tempfile::tempdir().expect("temp dir");
         let socket = dir.path().join("s");
         let listener = UnixListener::bind(&socket).expect("bind");
         listener.set_nonblocking(true).expect("non-blocking");
-        Bench {
+        Fixture {
             hub: Hub::new(listener),
             socket,
             _dir: dir,
         }
     }
 
-    fn client(bench: &Bench, frames: &[(Kind, &[u8])]) -> UnixStream {
-        let mut stream = UnixStream::connect(&bench.socket).expect("connect");
+    fn client(fixture: &Fixture, frames: &[(Kind, &[u8])]) -> UnixStream {
+        let mut stream = UnixStream::connect(&fixture.socket).expect("connect");
         let mut bytes = Vec::new();
         for (kind, payload) in frames {
             protocol::encode(*kind, payload, &mut bytes);
@@ -284,41 +284,41 @@ mod tests {
 
     #[test]
     fn a_container_that_does_not_read_its_input_can_still_be_killed() {
-        let mut bench = bench();
+        let mut fixture = fixture();
         let now = Instant::now();
-        let mut writer = client(&bench, &[(Kind::Attach, WRITER), (Kind::Stdin, b"x")]);
+        let mut writer = client(&fixture, &[(Kind::Attach, WRITER), (Kind::Stdin, b"x")]);
         assert_eq!(
-            bench.hub.serve(0, now),
+            fixture.hub.serve(0, now),
             [Request::Stdin(b"x".to_vec())],
             "there is room"
         );
         // Now the queue is full: the writer waits, also after it has left, and is not polled; a signal comes through.
         writer.write_all(b"more").expect("write");
         drop(writer);
-        let _killer = client(&bench, &[(Kind::Signal, &9_i32.to_be_bytes())]);
+        let _killer = client(&fixture, &[(Kind::Signal, &9_i32.to_be_bytes())]);
         assert_eq!(
-            bench.hub.serve(STDIN_QUEUE_BYTES, now),
+            fixture.hub.serve(STDIN_QUEUE_BYTES, now),
             [Request::Signal(9)]
         );
-        let polled = bench.hub.descriptors(STDIN_QUEUE_BYTES).count();
+        let polled = fixture.hub.descriptors(STDIN_QUEUE_BYTES).count();
         assert_eq!(polled, 2, "the listener and the killer");
-        assert_eq!(bench.hub.descriptors(0).count(), 3);
+        assert_eq!(fixture.hub.descriptors(0).count(), 3);
     }
 
     #[test]
     fn waiting_writers_leave_room_for_signals() {
-        let mut bench = bench();
+        let mut fixture = fixture();
         let now = Instant::now();
         let writers: Vec<UnixStream> = (0..CLIENTS)
             .map(|_| {
-                let writer = client(&bench, &[(Kind::Attach, WRITER)]);
-                bench.hub.serve(0, now);
+                let writer = client(&fixture, &[(Kind::Attach, WRITER)]);
+                fixture.hub.serve(0, now);
                 writer
             })
             .collect();
-        let _killer = client(&bench, &[(Kind::Signal, &9_i32.to_be_bytes())]);
+        let _killer = client(&fixture, &[(Kind::Signal, &9_i32.to_be_bytes())]);
         assert_eq!(
-            bench.hub.serve(STDIN_QUEUE_BYTES, now),
+            fixture.hub.serve(STDIN_QUEUE_BYTES, now),
             [Request::Signal(9)]
         );
         drop(writers);

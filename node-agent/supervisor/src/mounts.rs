@@ -28,7 +28,7 @@ pub fn own_mount_namespace() -> io::Result<()> {
 pub struct Shared(Vec<(OwnedFd, PathBuf)>);
 
 /// Clones the mounts at these paths. Only before `own_mount_namespace`: that one cuts the way from us to the host.
-pub fn take_along(paths: &[PathBuf]) -> io::Result<Shared> {
+pub fn clone_mounts(paths: &[PathBuf]) -> io::Result<Shared> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_RECURSIVE;
@@ -41,7 +41,7 @@ pub fn take_along(paths: &[PathBuf]) -> io::Result<Shared> {
 
 impl Shared {
     /// Lays the clones over the paths that they came from; what is mounted in them shows on the host, and the other way.
-    pub fn put_back(self) -> io::Result<()> {
+    pub fn attach_all(self) -> io::Result<()> {
         for (clone, path) in self.0 {
             let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
             move_mount(&clone, "", rustix::fs::CWD, &path, flags)?;

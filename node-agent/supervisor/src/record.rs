@@ -234,7 +234,7 @@ mod tests {
         });
         let whole: Vec<u32> = read_json(&path).expect("a whole record");
         assert!(whole.len() >= 1000 && whole.iter().all(|value| *value == whole[0]));
-        let left = std::fs::read_dir(dir.path()).expect("a folder").count();
+        let left = std::fs::read_dir(dir.path()).expect("a directory").count();
         assert_eq!(left, 1, "no temporary file stays");
     }
 }

@@ -35,7 +35,7 @@ const TICK_MS: u16 = 5_000;
 pub(super) fn run(path: &Path) -> io::Result<()> {
     let dir = ContainerDir(path.to_owned());
     let spec = dir.spec()?;
-    let Some(_lock) = patient_lock(&dir)? else {
+    let Some(_lock) = lock_with_retry(&dir)? else {
         return Err(io::Error::other("another supervisor owns this container"));
     };
     if dir.exit().is_some() {
@@ -51,7 +51,7 @@ pub(super) fn run(path: &Path) -> io::Result<()> {
     match start(&dir, &spec, &cgroups) {
         Ok(mut running) => {
             announce("started");
-            let record = running.attend(&cgroups);
+            let record = running.supervise(&cgroups);
             dir.write_exit(&record)?;
             let json = serde_json::to_vec(&record).map_err(io::Error::other)?;
             running.hub.finish(&json);
@@ -78,7 +78,7 @@ pub(super) fn run(path: &Path) -> io::Result<()> {
 }
 
 /// The lock. An agent that asks whether a supervisor lives holds it for a moment itself.
-fn patient_lock(dir: &ContainerDir) -> io::Result<Option<nix::fcntl::Flock<File>>> {
+fn lock_with_retry(dir: &ContainerDir) -> io::Result<Option<nix::fcntl::Flock<File>>> {
     for _ in 0..50 {
         if let Some(lock) = dir.try_lock()? {
             return Ok(Some(lock));
@@ -110,9 +110,9 @@ struct Running {
 }
 
 fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Result<Running> {
-    let shared = mounts::take_along(&spec.shared)?;
+    let shared = mounts::clone_mounts(&spec.shared)?;
     mounts::own_mount_namespace()?;
-    shared.put_back()?;
+    shared.attach_all()?;
     if let Some(point) = &spec.cover {
         mounts::cover(point)?;
     }
@@ -158,7 +158,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
 
 impl Running {
     /// Moves bytes until the container is over.
-    fn attend(&mut self, cgroups: &Cgroups) -> ExitRecord {
+    fn supervise(&mut self, cgroups: &Cgroups) -> ExitRecord {
         while self.exited.is_none() {
             let output_ready = self.wait(None);
             self.serve(output_ready);
@@ -203,8 +203,8 @@ impl Running {
         if let Some(stdin) = self.stdin.as_ref().filter(|_| !self.stdin_queue.is_empty()) {
             fds.push(PollFd::new(stdin.as_fd(), PollFlags::POLLOUT));
         }
-        for (fd, wish) in self.hub.descriptors(self.stdin_queue.len()) {
-            fds.push(PollFd::new(fd, wish));
+        for (fd, interest) in self.hub.descriptors(self.stdin_queue.len()) {
+            fds.push(PollFd::new(fd, interest));
         }
         let tick = deadline.map_or(TICK_MS, |deadline| {
             let left = deadline

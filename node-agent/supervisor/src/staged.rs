@@ -24,7 +24,7 @@ pub const MAPPED: &str = "idmap";
 
 /// Where they are in the supervisor's own mount namespace. A runtime looks for them when it has become the container's root
 /// already, which may not enter the agent's folders but may enter this; and nothing that is here otherwise makes containers.
-const PLACE: &str = "/dev/shm";
+const STAGING_DIR: &str = "/dev/shm";
 
 /// One mount to make ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +109,7 @@ fn users(config: &Value) -> Option<Users> {
 const ROOT: &str = "/dev/shm/rootfs";
 
 fn place(name: &str) -> PathBuf {
-    Path::new(PLACE).join(name)
+    Path::new(STAGING_DIR).join(name)
 }
 
 impl Users {
@@ -140,7 +140,7 @@ pub(super) fn prepare(staged: &[Staged], users: Option<&Users>) -> io::Result<()
     });
     // All before the first is laid down: a source may be in the place itself.
     let made: Vec<(OwnedFd, bool)> = made.collect::<io::Result<_>>()?;
-    make_place()?;
+    make_staging_dir()?;
     for (index, (tree, is_dir)) in made.iter().enumerate() {
         let point = place(&index.to_string());
         if *is_dir {
@@ -154,10 +154,10 @@ pub(super) fn prepare(staged: &[Staged], users: Option<&Users>) -> io::Result<()
 }
 
 /// An empty place, but for the directory of a container's root. Only system calls: also made between fork and exec.
-pub fn make_place() -> io::Result<()> {
+pub fn make_staging_dir() -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = Some("size=1m,mode=755");
-    mount(Some("none"), PLACE, Some("tmpfs"), flags, options)?;
+    mount(Some("none"), STAGING_DIR, Some("tmpfs"), flags, options)?;
     std::fs::create_dir(ROOT)
 }
 

@@ -21,7 +21,7 @@ fn sized(cpu: &str, memory: &str, policy: &str) -> Pod {
     )
 }
 
-async fn promise(worker: &WorkerHandle, pod: &Pod) {
+async fn allocate(worker: &WorkerHandle, pod: &Pod) {
     let verdict = Verdict::Allocated {
         allocation: Allocation::of(pod),
         generation: Some(2),
@@ -68,7 +68,7 @@ async fn a_running_container_is_resized() {
     let process = pid_of(&node, &small, "c", 0);
     let large = sized("200m", "64Mi", "NotRequired");
     for size in [&large, &small, &large] {
-        promise(&worker, size).await;
+        allocate(&worker, size).await;
         node.wait(&small, "resized", |s| has(s, size)).await;
         check_groups(&node, size, 0);
     }
@@ -76,7 +76,7 @@ async fn a_running_container_is_resized() {
     assert_eq!(node.events("ResizeCompleted").len(), 3);
 
     // Less than it uses: refused, and what it has stays.
-    promise(&worker, &sized("200m", "4Ki", "NotRequired")).await;
+    allocate(&worker, &sized("200m", "4Ki", "NotRequired")).await;
     let status = node
         .wait(&small, "refused", |s| {
             let mut conditions = s.conditions.iter().flatten();
@@ -92,20 +92,20 @@ async fn a_running_container_is_resized() {
     check_groups(&node, &large, 0);
 
     // What was promised last counts, whatever became of the one before.
-    promise(&worker, &small).await;
+    allocate(&worker, &small).await;
     node.wait(&small, "resized", |s| has(s, &small)).await;
 
     let again = sized("200m", "64Mi", "RestartContainer");
     worker
         .send(Event::Updated(std::sync::Arc::new(again.clone())))
         .await;
-    promise(&worker, &again).await;
+    allocate(&worker, &again).await;
     let status = node.wait(&small, "restarted", |s| has(s, &again)).await;
     assert_eq!(first(&status).restart_count, 1);
     check_groups(&node, &again, 1);
     // Back to the smaller size, while the group of the run before may still be there.
     let less = sized("50m", "32Mi", "RestartContainer");
-    promise(&worker, &less).await;
+    allocate(&worker, &less).await;
     let status = node.wait(&small, "restarted", |s| has(s, &less)).await;
     assert_eq!(first(&status).restart_count, 2);
     check_groups(&node, &less, 2);

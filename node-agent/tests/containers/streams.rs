@@ -12,7 +12,10 @@ fn words(text: &[&str]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::too_many_lines, reason = "one story, told in order")]
+#[expect(
+    clippy::too_many_lines,
+    reason = "one scenario whose steps share a container"
+)]
 async fn exec_streams() {
     let node = Node::new("exec");
     let pod = pod(
@@ -104,7 +107,10 @@ async fn exec_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::too_many_lines, reason = "one story, told in order")]
+#[expect(
+    clippy::too_many_lines,
+    reason = "one scenario whose steps share a container"
+)]
 async fn attach_streams() {
     let node = Node::new("attach");
     let mut container = shell("c", "while read line; do echo got $line; done");
@@ -233,13 +239,17 @@ async fn an_attached_session_ends_with_its_input() {
         let log = node
             .dir
             .join(format!("logs/test_input_uid-input/{name}/0.log"));
-        let heard = async {
+        let received = async {
             while !std::fs::read_to_string(&log).is_ok_and(|log| log.contains("got two")) {
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
         };
-        let heard = tokio::time::timeout(std::time::Duration::from_secs(10), heard).await;
-        assert!(heard.is_ok(), "{name}: {:?}", std::fs::read_to_string(&log));
+        let received = tokio::time::timeout(std::time::Duration::from_secs(10), received).await;
+        assert!(
+            received.is_ok(),
+            "{name}: {:?}",
+            std::fs::read_to_string(&log)
+        );
     }
     node.delete(&worker, &pod, 1).await;
     node.clean_up();

@@ -133,7 +133,7 @@ pub(super) fn pinned(object: &Value) -> &str {
 }
 
 /// What the plan does, as words; pods are created "for" a node.
-pub(super) fn words(plan: &Plan) -> Vec<String> {
+pub(super) fn summarize(plan: &Plan) -> Vec<String> {
     let all = plan.actions.iter().map(|action| match action {
         Action::Create { target, object } if target.resource == "pods" => {
             format!("create for {}", pinned(object))

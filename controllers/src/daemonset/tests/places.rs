@@ -9,7 +9,7 @@ use super::fixtures::*;
 fn verdict(pod_spec: Value, taints: Value) -> Verdict {
     let set = set(json!({"spec": {"template": {"spec": pod_spec}}}));
     let node = node("n1", json!({"disk": "ssd", "cores": "8"}), taints);
-    Placement::of(&set).judge(&node)
+    Placement::of(&set).evaluate(&node)
 }
 
 #[test]
@@ -52,7 +52,11 @@ fn names_selectors_and_affinity_choose_nodes() {
             true,
         ),
     ] {
-        let expected = if runs { Verdict::Runs } else { Verdict::Goes };
+        let expected = if runs {
+            Verdict::ShouldRun
+        } else {
+            Verdict::MustDelete
+        };
         assert_eq!(verdict(spec.clone(), json!([])), expected, "{spec}");
     }
 }
@@ -64,28 +68,32 @@ fn taints_keep_pods_away() {
     let host = json!({"hostNetwork": true});
     let network = "node.kubernetes.io/network-unavailable";
     for (spec, taints, expected) in [
-        (json!({}), taint("x", "NoSchedule"), Verdict::Stays),
-        (json!({}), taint("x", "NoExecute"), Verdict::Goes),
-        (json!({}), taint("x", "PreferNoSchedule"), Verdict::Runs),
-        (own.clone(), taint("own", "NoSchedule"), Verdict::Runs),
-        (own, taint("x", "NoSchedule"), Verdict::Stays),
+        (json!({}), taint("x", "NoSchedule"), Verdict::MayRemain),
+        (json!({}), taint("x", "NoExecute"), Verdict::MustDelete),
+        (
+            json!({}),
+            taint("x", "PreferNoSchedule"),
+            Verdict::ShouldRun,
+        ),
+        (own.clone(), taint("own", "NoSchedule"), Verdict::ShouldRun),
+        (own, taint("x", "NoSchedule"), Verdict::MayRemain),
         (
             json!({}),
             taint("node.kubernetes.io/unreachable", "NoExecute"),
-            Verdict::Runs,
+            Verdict::ShouldRun,
         ),
         (
             json!({}),
             taint("node.kubernetes.io/unschedulable", "NoSchedule"),
-            Verdict::Runs,
+            Verdict::ShouldRun,
         ),
         (
             json!({}),
             taint("node.kubernetes.io/not-ready", "NoSchedule"),
-            Verdict::Stays,
+            Verdict::MayRemain,
         ),
-        (json!({}), taint(network, "NoSchedule"), Verdict::Stays),
-        (host, taint(network, "NoSchedule"), Verdict::Runs),
+        (json!({}), taint(network, "NoSchedule"), Verdict::MayRemain),
+        (host, taint(network, "NoSchedule"), Verdict::ShouldRun),
     ] {
         assert_eq!(
             verdict(spec.clone(), taints.clone()),
@@ -121,7 +129,7 @@ fn pods_follow_the_verdict() {
     ] {
         let about = format!("{nodes:?} {pods:?}");
         assert_eq!(
-            words(&plan(set(json!({})), nodes, pods)),
+            summarize(&plan(set(json!({})), nodes, pods)),
             expected,
             "{about}"
         );

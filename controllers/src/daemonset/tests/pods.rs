@@ -76,7 +76,7 @@ fn of_several_pods_the_oldest_bound_one_stays() {
     let mut unbound = pod("c", "n", "h2", "unbound");
     unbound.metadata.creation_timestamp = Some(at("2026-01-01T00:00:00Z"));
     let plan = plan(set(json!({})), nodes(&["n"]), vec![young, old, unbound]);
-    assert_eq!(words(&plan), ["delete pods d/a", "delete pods d/c"]);
+    assert_eq!(summarize(&plan), ["delete pods d/a", "delete pods d/c"]);
     assert_eq!(events(&plan), ["Deleted pod: a", "Deleted pod: c"]);
 }
 
@@ -90,7 +90,7 @@ async fn failed_pods_are_replaced_with_back_off() {
         vec![revision("h2", 2, "v2")],
     );
     let plan = plan_of(&all);
-    assert_eq!(words(&plan), ["delete pods d/p1"]);
+    assert_eq!(summarize(&plan), ["delete pods d/p1"]);
     assert_eq!(
         events(&plan)[0],
         "Found failed daemon pod d/p1 on node n, will try to kill it"
@@ -99,10 +99,10 @@ async fn failed_pods_are_replaced_with_back_off() {
     all.pods.remove_for_test("d", "p1").await;
     all.pods.put_for_test(pod("p2", "n", "h2", "failed")).await;
     let plan = plan_of(&all);
-    assert_eq!(words(&plan), [""; 0]);
+    assert_eq!(summarize(&plan), [""; 0]);
     assert_eq!(plan.requeue_after, Some(Duration::from_secs(1)));
     tokio::time::advance(Duration::from_secs(1)).await;
-    assert_eq!(words(&plan_of(&all)), ["delete pods d/p2"]);
+    assert_eq!(summarize(&plan_of(&all)), ["delete pods d/p2"]);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_pod_that_ended_well_is_replaced_too() {
         nodes(&["n"]),
         vec![pod("p", "n", "h2", "done")],
     );
-    assert_eq!(words(&plan), ["delete pods d/p"]);
+    assert_eq!(summarize(&plan), ["delete pods d/p"]);
     assert_eq!(
         events(&plan)[0],
         "Found succeeded daemon pod d/p on node n, will try to delete it"
@@ -127,7 +127,7 @@ fn pods_are_adopted_and_released() {
     stray.metadata.labels = None;
     let plan = plan(set(json!({})), nodes(&["n"]), vec![free, stray]);
     assert_eq!(
-        words(&plan),
+        summarize(&plan),
         [
             "patch pods d/stray",
             "expect daemonsets.apps d/agent",
@@ -139,9 +139,9 @@ fn pods_are_adopted_and_released() {
 #[test]
 fn some_sets_are_left_alone() {
     let all = set(json!({"spec": {"selector": {"matchLabels": null}}}));
-    let told = plan(all, nodes(&["n"]), vec![]);
+    let reported = plan(all, nodes(&["n"]), vec![]);
     assert_eq!(
-        events(&told),
+        events(&reported),
         ["This daemon set is selecting all pods. A non-empty selector is required."]
     );
     let going = set(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:59:00Z"}}));
@@ -158,7 +158,7 @@ fn equal_revisions_become_one() {
     let revisions = vec![bare, revision("h2", 2, "v2")];
     let plan = plan_of(&controller(set(json!({})), nodes(&["n"]), pods, revisions));
     assert_eq!(
-        words(&plan),
+        summarize(&plan),
         [
             "patch controllerrevisions.apps d/h0",
             "patch pods d/p",
@@ -177,7 +177,7 @@ fn the_history_keeps_what_pods_are_of() {
     let set = set(json!({"spec": {"revisionHistoryLimit": 1}}));
     let plan = plan_of(&controller(set, nodes(&["n"]), pods, revisions));
     assert_eq!(
-        words(&plan),
+        summarize(&plan),
         [
             "delete controllerrevisions.apps d/o2",
             "delete controllerrevisions.apps d/o3",
@@ -231,7 +231,7 @@ fn failures_are_told() {
     let view = controller.view(&ObjectName::new("d", "agent"));
     let now = NOW.parse().expect("time");
     let tried = controller.plan(&view, now).actions.remove(0);
-    let told = |cause: &str| {
+    let reported = |cause: &str| {
         let cause = Cause {
             reason: cause.to_owned(),
             ..Cause::default()
@@ -248,6 +248,6 @@ fn failures_are_told() {
         };
         events(&controller.after_failure(&view, &[failed], now))
     };
-    assert_eq!(told(""), ["Error creating: forbidden: no"]);
-    assert_eq!(told("NamespaceTerminating"), [""; 0]);
+    assert_eq!(reported(""), ["Error creating: forbidden: no"]);
+    assert_eq!(reported("NamespaceTerminating"), [""; 0]);
 }

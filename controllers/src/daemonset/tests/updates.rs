@@ -66,7 +66,7 @@ fn old_pods_go_as_far_as_nodes_may_be_without() {
             nodes(&["a", "b", "c"]),
             pods,
         );
-        assert_eq!(words(&plan), expected, "{about}");
+        assert_eq!(summarize(&plan), expected, "{about}");
     }
 }
 
@@ -116,7 +116,7 @@ fn surge_puts_new_pods_beside_old_ones() {
             nodes(&["a", "b"]),
             of(&pods),
         );
-        assert_eq!(words(&plan), expected, "{surge} {pods:?}");
+        assert_eq!(summarize(&plan), expected, "{surge} {pods:?}");
     }
 }
 
@@ -137,7 +137,7 @@ fn with_surge_a_misplaced_pod_stays_until_the_others_suffice() {
         ),
     ] {
         let plan = plan(rolling(json!(0), json!(1)), all.clone(), of(&pods));
-        assert_eq!(words(&plan), expected, "{pods:?}");
+        assert_eq!(summarize(&plan), expected, "{pods:?}");
     }
 }
 
@@ -146,8 +146,11 @@ fn on_delete_waits_for_somebody_to_delete() {
     let strategy = json!({"type": "OnDelete", "rollingUpdate": null});
     let set = || set(json!({"spec": {"updateStrategy": strategy.clone()}}));
     let all = nodes(&["a"]);
-    assert_eq!(words(&plan(set(), all.clone(), of(&["a h1 up"]))), [""; 0]);
-    assert_eq!(words(&plan(set(), all, vec![])), ["create for a"]);
+    assert_eq!(
+        summarize(&plan(set(), all.clone(), of(&["a h1 up"]))),
+        [""; 0]
+    );
+    assert_eq!(summarize(&plan(set(), all, vec![])), ["create for a"]);
 }
 
 #[test]
@@ -158,5 +161,5 @@ fn a_pod_of_the_generation_is_up_to_date() {
     let mut pods = of(&["a h1 up"]);
     let labels = pods[0].metadata.labels.get_or_insert_default();
     labels.insert("pod-template-generation".to_owned(), "3".to_owned());
-    assert_eq!(words(&plan(set, nodes(&["a"]), pods)), [""; 0]);
+    assert_eq!(summarize(&plan(set, nodes(&["a"]), pods)), [""; 0]);
 }

@@ -3,9 +3,9 @@
 use super::*;
 
 /// What a plan tells: the conditions, then the actions.
-fn told(spec: Value, status: Value, pods: Vec<Pod>) -> (Vec<String>, Vec<String>) {
+fn reported(spec: Value, status: Value, pods: Vec<Pod>) -> (Vec<String>, Vec<String>) {
     let plan = plan(job(spec, status), pods);
-    (conditions(&plan), words(&plan))
+    (conditions(&plan), summarize(&plan))
 }
 
 fn condition(kind: &str, reason: &str) -> Value {
@@ -15,14 +15,14 @@ fn condition(kind: &str, reason: &str) -> Value {
 #[test]
 fn success_is_told_and_sealed_when_all_is_counted() {
     let done = || vec![pod("a", "Succeeded", json!({}))];
-    let (conditions, words) = told(json!({}), json!({"active": 1}), done());
+    let (conditions, words) = reported(json!({}), json!({"active": 1}), done());
     assert_eq!(conditions, ["SuccessCriteriaMet=True CompletionsReached"]);
     assert_eq!(words, ["status", "untrack a"]);
     let met = json!([condition("SuccessCriteriaMet", "CompletionsReached")]);
     let named = json!({"conditions": met, "uncountedTerminatedPods": {"succeeded": ["a"]}});
     // Not before the finalizer is off.
     let plan = plan(job(json!({}), named.clone()), done());
-    assert_eq!(super::words(&plan), ["untrack a"]);
+    assert_eq!(super::summarize(&plan), ["untrack a"]);
     let sealed = super::plan(job(json!({}), named), vec![]);
     assert_eq!(
         super::conditions(&sealed),
@@ -31,7 +31,7 @@ fn success_is_told_and_sealed_when_all_is_counted() {
             "Complete=True CompletionsReached"
         ]
     );
-    assert_eq!(super::words(&sealed), ["status", "event Completed"]);
+    assert_eq!(super::summarize(&sealed), ["status", "event Completed"]);
     assert_eq!(status(&sealed)["completionTime"], NOW);
     assert_eq!(status(&sealed)["succeeded"], 1);
 }
@@ -39,7 +39,7 @@ fn success_is_told_and_sealed_when_all_is_counted() {
 #[test]
 fn too_many_successes_are_told() {
     let met = json!([condition("SuccessCriteriaMet", "CompletionsReached")]);
-    let (_, words) = told(
+    let (_, words) = reported(
         json!({}),
         json!({"conditions": met, "succeeded": 2}),
         vec![],
@@ -61,7 +61,7 @@ fn a_job_that_failed_ends_its_pods_and_is_sealed_when_they_are_gone() {
         ["FailureTarget=True BackoffLimitExceeded"]
     );
     assert_eq!(
-        words(&first),
+        summarize(&first),
         ["status", "untrack a", "delete b", "untrack b"]
     );
     assert_eq!(
@@ -83,7 +83,7 @@ fn a_job_that_failed_ends_its_pods_and_is_sealed_when_they_are_gone() {
     );
     assert_eq!(status(&waits)["terminating"], 1);
     let sealed = plan(job(spec(), state), vec![]);
-    assert_eq!(words(&sealed), ["status", "event BackoffLimitExceeded"]);
+    assert_eq!(summarize(&sealed), ["status", "event BackoffLimitExceeded"]);
     let expected = [
         "FailureTarget=True BackoffLimitExceeded",
         "Failed=True BackoffLimitExceeded",
@@ -175,7 +175,7 @@ fn the_failure_policy_decides() {
         vec![pod]
     };
     let ignored = plan(job(rule("Ignore"), json!({"active": 1})), exited());
-    assert_eq!(words(&ignored), ["status", "untrack a", "create"]);
+    assert_eq!(summarize(&ignored), ["status", "untrack a", "create"]);
     assert_eq!(status(&ignored)["uncountedTerminatedPods"], json!({}));
     let counted = plan(job(rule("Count"), json!({})), exited());
     assert_eq!(
@@ -196,7 +196,7 @@ fn the_failure_policy_decides() {
 
 #[test]
 fn a_suspended_job_stops_and_starts_anew() {
-    let (conditions, words) = told(
+    let (conditions, words) = reported(
         json!({"suspend": true}),
         json!({"active": 1}),
         vec![pod("a", "Running", json!({}))],
@@ -217,7 +217,7 @@ fn a_suspended_job_stops_and_starts_anew() {
     let resumed = plan(job(json!({"activeDeadlineSeconds": 60}), suspended), vec![]);
     assert_eq!(super::conditions(&resumed), ["Suspended=False JobResumed"]);
     assert_eq!(
-        super::words(&resumed),
+        super::summarize(&resumed),
         ["status", "event Resumed", "create"]
     );
     assert_eq!(status(&resumed)["startTime"], NOW);

@@ -67,7 +67,7 @@ fn successes_are_kept_by_index() {
     assert_eq!(status["completedIndexes"], "0-2");
     assert_eq!(status["succeeded"], 3);
     assert_eq!(status["uncountedTerminatedPods"], json!({}));
-    let untracked = words(&plan)
+    let untracked = summarize(&plan)
         .iter()
         .filter(|word| word.starts_with("untrack"))
         .count();
@@ -86,7 +86,7 @@ fn pods_without_an_index_of_their_own_go() {
         of_index("odd", "x", "Running", None),
     ];
     let plan = plan(indexed(json!({}), json!({"active": 4})), pods);
-    let mut found = words(&plan);
+    let mut found = summarize(&plan);
     found.retain(|word| word.starts_with("delete"));
     found.sort();
     assert_eq!(found, ["delete beyond", "delete late", "delete odd"]);
@@ -101,7 +101,11 @@ fn an_index_has_a_limit_of_its_own() {
         indexed(spec(), json!({})),
         vec![of_index("a", "0", "Failed", Some(0))],
     );
-    assert!(!words(&first).iter().any(|word| word.starts_with("untrack")));
+    assert!(
+        !summarize(&first)
+            .iter()
+            .any(|word| word.starts_with("untrack"))
+    );
     assert_eq!(created_indexes(&first), ["0", "1", "2"]);
     let count = "batch.kubernetes.io/job-index-failure-count";
     assert_eq!(created(&first)[0]["metadata"]["annotations"][count], "1");
@@ -111,7 +115,7 @@ fn an_index_has_a_limit_of_its_own() {
         of_index("a2", "0", "Running", Some(1)),
     ];
     let second = plan(indexed(spec(), json!({})), replaced);
-    assert!(words(&second).contains(&"untrack a".to_owned()));
+    assert!(summarize(&second).contains(&"untrack a".to_owned()));
     assert_eq!(
         status(&second)["uncountedTerminatedPods"],
         json!({"failed": ["a"]})
@@ -123,7 +127,7 @@ fn an_index_has_a_limit_of_its_own() {
     );
     assert_eq!(status(&third)["failedIndexes"], "0");
     assert_eq!(created_indexes(&third), ["1", "2"]);
-    assert!(words(&third).contains(&"untrack a2".to_owned()));
+    assert!(summarize(&third).contains(&"untrack a2".to_owned()));
 }
 
 #[test]
@@ -215,7 +219,7 @@ fn pods_that_the_success_policy_ends_do_not_fail() {
     ];
     let plan = plan(indexed(rules, json!({"active": 2})), pods);
     assert_eq!(
-        words(&plan),
+        summarize(&plan),
         ["status", "untrack a", "delete b", "untrack b"]
     );
     assert_eq!(status(&plan)["uncountedTerminatedPods"], json!({}));

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 #[derive(Debug, Default)]
-struct Known {
+struct Timestamps {
     /// By node, then by key and value of the taint.
     taints: HashMap<String, BTreeMap<String, Instant>>,
     pods: HashMap<String, Instant>,
@@ -16,7 +16,7 @@ struct Known {
 
 /// What was seen, and when first.
 #[derive(Debug, Default)]
-pub struct Seen(Mutex<Known>);
+pub struct FirstSeen(Mutex<Timestamps>);
 
 fn name(taint: &Taint) -> String {
     format!(
@@ -26,7 +26,7 @@ fn name(taint: &Taint) -> String {
     )
 }
 
-impl Seen {
+impl FirstSeen {
     /// A node has these taints now.
     pub(super) fn node<'a>(&self, node: &str, taints: impl Iterator<Item = &'a Taint>) {
         let now = Instant::now();

@@ -39,7 +39,7 @@ fn controller(pods: Vec<Pod>) -> TaintEviction {
     TaintEviction {
         nodes: Cache::fixed([tainted()], CacheOptions::all()),
         pods: Cache::fixed(pods, CacheOptions::all().index(BY_NODE, node_of)),
-        seen: Seen::default(),
+        seen: FirstSeen::default(),
     }
 }
 

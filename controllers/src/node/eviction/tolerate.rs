@@ -7,26 +7,30 @@ use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
 
 /// How much longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Patience {
-    Endless,
+pub(super) enum TolerationTime {
+    Forever,
     Left(Duration),
 }
 
 /// The shortest patience over all taints. `age` is how long the pod is on the node.
-pub(super) fn patience(pod: &Pod, age: Duration, taints: &[(Taint, Duration)]) -> Patience {
+pub(super) fn remaining_time(
+    pod: &Pod,
+    age: Duration,
+    taints: &[(Taint, Duration)],
+) -> TolerationTime {
     let tolerations: Vec<&Toleration> = pod
         .spec
         .iter()
         .flat_map(|spec| spec.tolerations.iter().flatten())
         .collect();
-    let mut shortest = Patience::Endless;
+    let mut shortest = TolerationTime::Forever;
     for (taint, taint_age) in taints {
         let bearing: Vec<&&Toleration> = tolerations
             .iter()
             .filter(|toleration| tolerates(toleration, taint))
             .collect();
         if bearing.is_empty() {
-            return Patience::Left(Duration::ZERO);
+            return TolerationTime::Left(Duration::ZERO);
         }
         // Of several tolerations the shortest counts; one without seconds sets no limit.
         let Some(seconds) = bearing
@@ -39,8 +43,8 @@ pub(super) fn patience(pod: &Pod, age: Duration, taints: &[(Taint, Duration)]) -
         let limit = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
         let left = limit.saturating_sub(age.min(*taint_age));
         shortest = match shortest {
-            Patience::Left(before) => Patience::Left(before.min(left)),
-            Patience::Endless => Patience::Left(left),
+            TolerationTime::Left(before) => TolerationTime::Left(before.min(left)),
+            TolerationTime::Forever => TolerationTime::Left(left),
         };
     }
     shortest

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct LastHeartbeat {
     lease: Option<Timestamp>,
     node: Option<Timestamp>,
     at: Instant,
@@ -17,33 +17,33 @@ struct Heard {
 
 /// Last signs of life, by node.
 #[derive(Debug, Default)]
-pub struct Heartbeats(Mutex<HashMap<String, Heard>>);
+pub struct Heartbeats(Mutex<HashMap<String, LastHeartbeat>>);
 
 impl Heartbeats {
     /// A node's lease says this.
     pub(super) fn lease(&self, name: &str, renewed: Option<Timestamp>) {
-        self.note(name, |heard| {
-            std::mem::replace(&mut heard.lease, renewed) != renewed
+        self.note(name, |last| {
+            std::mem::replace(&mut last.lease, renewed) != renewed
         });
     }
 
     /// A node's status says this.
     pub(super) fn node(&self, name: &str, heartbeat: Option<Timestamp>) {
-        self.note(name, |heard| {
-            std::mem::replace(&mut heard.node, heartbeat) != heartbeat
+        self.note(name, |last| {
+            std::mem::replace(&mut last.node, heartbeat) != heartbeat
         });
     }
 
-    fn note(&self, name: &str, is_news: impl FnOnce(&mut Heard) -> bool) {
+    fn note(&self, name: &str, has_changed: impl FnOnce(&mut LastHeartbeat) -> bool) {
         let now = Instant::now();
         let mut all = self.0.lock();
-        let heard = all.entry(name.to_owned()).or_insert(Heard {
+        let last = all.entry(name.to_owned()).or_insert(LastHeartbeat {
             lease: None,
             node: None,
             at: now,
         });
-        if is_news(heard) {
-            heard.at = now;
+        if has_changed(last) {
+            last.at = now;
         }
     }
 
@@ -56,11 +56,11 @@ impl Heartbeats {
     pub(super) fn silent(&self, name: &str) -> Duration {
         let now = Instant::now();
         let mut all = self.0.lock();
-        let heard = all.entry(name.to_owned()).or_insert(Heard {
+        let last = all.entry(name.to_owned()).or_insert(LastHeartbeat {
             lease: None,
             node: None,
             at: now,
         });
-        now.saturating_duration_since(heard.at)
+        now.saturating_duration_since(last.at)
     }
 }

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod, PodCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::super::{condition, truth};
+use super::super::{condition, condition_status};
 
 /// Conditions that a node reports and that nobody can know when it is silent.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
@@ -86,21 +86,21 @@ pub(super) fn not_ready(pod: &Pod, now: Timestamp) -> Pod {
 }
 
 /// The taints that the node shall have: others' as they are, ours after its conditions. One that stays keeps its time.
-pub(super) fn taints(node: &Node, spare: bool, now: Timestamp) -> Vec<Taint> {
+pub(super) fn taints(node: &Node, skip_no_execute: bool, now: Timestamp) -> Vec<Taint> {
     let mut wanted: Vec<(&str, &str)> = Vec::new();
-    let of_ready = match truth(node, "Ready") {
+    let of_ready = match condition_status(node, "Ready") {
         "True" => None,
         "False" => Some(NOT_READY),
         _ => Some(UNREACHABLE),
     };
     if let Some(key) = of_ready {
         wanted.push((key, NO_SCHEDULE));
-        if !spare {
+        if !skip_no_execute {
             wanted.push((key, NO_EXECUTE));
         }
     }
     for (kind, key) in PRESSURES {
-        if truth(node, kind) == "True" {
+        if condition_status(node, kind) == "True" {
             wanted.push((key, NO_SCHEDULE));
         }
     }

@@ -43,7 +43,7 @@ fn controller(nodes: Vec<Node>) -> NodeLifecycle {
 fn plan(node: Node, silent: u64, all_silent: bool) -> Plan {
     let controller = controller(vec![node]);
     let mut view = controller.view(&ObjectName::new("", "n1"));
-    view.news = None;
+    view.node_event = None;
     view.silent = Duration::from_secs(silent);
     view.all_silent = all_silent;
     controller.plan(&view, NOW.parse().expect("time"))
@@ -93,7 +93,7 @@ fn a_silent_node_becomes_unknown_with_an_event() {
 
 #[test]
 fn a_node_is_told_of_once_when_it_comes_and_once_when_it_goes() {
-    let told = |controller: &NodeLifecycle| {
+    let reported = |controller: &NodeLifecycle| {
         let view = controller.view(&ObjectName::new("", "n1"));
         let actions = controller.plan(&view, NOW.parse().expect("time")).actions;
         let events = actions.into_iter().filter_map(|action| match action {
@@ -116,12 +116,12 @@ fn a_node_is_told_of_once_when_it_comes_and_once_when_it_goes() {
     };
     let mut controller = controller(vec![node("n1", "True", json!({}))]);
     let came = event("RegisteredNode", "Registered Node n1 in Controller");
-    assert_eq!(told(&controller), came);
-    assert!(told(&controller).is_empty());
+    assert_eq!(reported(&controller), came);
+    assert!(reported(&controller).is_empty());
     controller.nodes = Cache::fixed([], CacheOptions::all());
     let went = event("RemovingNode", "Removing Node n1 from Controller");
-    assert_eq!(told(&controller), went);
-    assert!(told(&controller).is_empty());
+    assert_eq!(reported(&controller), went);
+    assert!(reported(&controller).is_empty());
 }
 
 #[test]

@@ -111,7 +111,7 @@ pub(super) fn plan(set: StatefulSet, pods: Vec<Pod>) -> Plan {
 }
 
 /// What the plan does to pods and claims, as words.
-pub(super) fn words(plan: &Plan) -> Vec<String> {
+pub(super) fn summarize(plan: &Plan) -> Vec<String> {
     let all = plan.actions.iter().map(ToString::to_string);
     all.filter(|word| !word.contains("(status)") && !word.starts_with("event"))
         .map(|word| word.replace("persistentvolumeclaims", "claims"))

@@ -10,7 +10,7 @@ fn a_new_set_gets_its_revision_and_its_first_pod() {
     let mut fresh = set(json!({}));
     fresh.status = None;
     let plan = plan_of(&controller(fresh, vec![], vec![], vec![]));
-    let words = words(&plan);
+    let words = summarize(&plan);
     assert!(
         words[0].starts_with("create controllerrevisions.apps d/web-"),
         "{words:?}"
@@ -90,7 +90,7 @@ fn an_ordered_set_waits_for_each_pod() {
         ),
     ] {
         let set = set(json!({"spec": {"minReadySeconds": min_ready}}));
-        assert_eq!(words(&plan(set, row(&states))), expected, "{states:?}");
+        assert_eq!(summarize(&plan(set, row(&states))), expected, "{states:?}");
     }
 }
 
@@ -115,7 +115,7 @@ fn a_parallel_set_waits_for_nothing() {
         ),
     ] {
         let set = set(json!({"spec": {"podManagementPolicy": "Parallel"}}));
-        assert_eq!(words(&plan(set, row(&states))), expected, "{states:?}");
+        assert_eq!(summarize(&plan(set, row(&states))), expected, "{states:?}");
     }
 }
 
@@ -139,7 +139,7 @@ fn the_start_of_ordinals_moves_pods() {
         json!({"spec": {"replicas": 2, "ordinals": {"start": 1}, "podManagementPolicy": "Parallel"}}),
     );
     assert_eq!(
-        words(&plan(moved, row(&["up", "up"]))),
+        summarize(&plan(moved, row(&["up", "up"]))),
         ["create pods d/web-2", "delete pods d/web-0"]
     );
 }
@@ -155,7 +155,7 @@ fn pods_are_kept_by_labels_and_name() {
     stray.metadata.labels = None;
     let pods = vec![free, misnamed, foreign, stray];
     assert_eq!(
-        words(&plan(set(json!({})), pods.clone())),
+        summarize(&plan(set(json!({})), pods.clone())),
         [
             "patch pods d/else-0",
             "patch pods d/web-7",
@@ -165,7 +165,7 @@ fn pods_are_kept_by_labels_and_name() {
         ]
     );
     let going = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:59:00Z"}});
-    assert_eq!(words(&plan(set(going), pods)), [""; 0]);
+    assert_eq!(summarize(&plan(set(going), pods)), [""; 0]);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn a_pod_gets_its_label_back() {
         labels.remove("statefulset.kubernetes.io/pod-name");
     }
     let plan = plan(set(json!({})), pods);
-    assert_eq!(words(&plan), ["patch pods d/web-1"]);
+    assert_eq!(summarize(&plan), ["patch pods d/web-1"]);
     assert_eq!(
         events(&plan),
         ["Update Pod web-1 in StatefulSet web successful"]
@@ -228,7 +228,7 @@ fn a_settled_set_writes_nothing() {
 fn a_set_that_is_being_deleted_only_tells_its_status() {
     let going = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:59:00Z"}});
     let plan = plan(set(going), row(&["up", "failed"]));
-    assert_eq!(words(&plan), [""; 0]);
+    assert_eq!(summarize(&plan), [""; 0]);
     assert_eq!(status(&plan)["replicas"], json!(2));
 }
 
@@ -244,7 +244,7 @@ fn failures_are_told_with_their_pod() {
     let view = controller.view(&ObjectName::new("d", "web"));
     let now = NOW.parse().expect("time");
     let tried = controller.plan(&view, now).actions;
-    let told = |action: &Action, taken: bool| {
+    let reported = |action: &Action, taken: bool| {
         let failure = Box::new(Failure {
             message: "no".to_owned(),
             ..Failure::default()
@@ -263,17 +263,17 @@ fn failures_are_told_with_their_pod() {
     let creates = tried.iter().filter(|a| matches!(a, Action::Create { .. }));
     let creates: Vec<&Action> = creates.collect();
     assert_eq!(
-        told(creates[0], false),
+        reported(creates[0], false),
         [
             "Create Claim data-web-0 for Pod web-0 in StatefulSet web failed error: forbidden: no",
             "Create Pod web-0 in StatefulSet web failed error: failed to create PVC data-web-0: forbidden: no"
         ]
     );
     assert_eq!(
-        told(creates[1], false),
+        reported(creates[1], false),
         ["Create Pod web-0 in StatefulSet web failed error: forbidden: no"]
     );
-    assert_eq!(told(creates[1], true), [""; 0]);
+    assert_eq!(reported(creates[1], true), [""; 0]);
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn claims_come_before_their_pod() {
     }
     let plan = plan_of(&controller(set, vec![], vec![], vec![]));
     assert_eq!(
-        words(&plan)[1..],
+        summarize(&plan)[1..],
         ["create claims d/data-web-0", "create pods d/web-0"]
     );
     assert_eq!(
@@ -99,7 +99,7 @@ fn claims_are_used_again_unless_they_are_about_to_go() {
     let mut going = claim(0, json!([]));
     going.metadata.deletion_timestamp =
         Some(serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("time"));
-    for (policy, claim, expected, told) in [
+    for (policy, claim, expected, reported) in [
         (
             keep(),
             claim(0, json!([])),
@@ -121,8 +121,8 @@ fn claims_are_used_again_unless_they_are_about_to_go() {
         ),
     ] {
         let plan = plan(stored(policy), vec![], vec![claim]);
-        assert_eq!(words(&plan), expected, "{told}");
-        assert_eq!(events(&plan).join(""), told);
+        assert_eq!(summarize(&plan), expected, "{reported}");
+        assert_eq!(events(&plan).join(""), reported);
     }
 }
 
@@ -133,14 +133,17 @@ fn a_pending_pod_gets_a_claim_that_was_deleted() {
         vec![mounting("web-0", "pending")],
         vec![],
     );
-    assert_eq!(words(&plan), ["create claims d/data-web-0"]);
+    assert_eq!(summarize(&plan), ["create claims d/data-web-0"]);
 }
 
 #[test]
 fn a_pod_without_its_volumes_is_written_anew() {
     let claims = (0..3).map(|ordinal| claim(ordinal, json!([]))).collect();
     let plan = plan(stored(json!({})), row(&["up"]), claims);
-    assert_eq!(words(&plan), ["update pods d/web-0", "create pods d/web-1"]);
+    assert_eq!(
+        summarize(&plan),
+        ["update pods d/web-0", "create pods d/web-1"]
+    );
 }
 
 /// The owners of the first claim that the plan writes, as kind and uid.

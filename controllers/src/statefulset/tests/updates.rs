@@ -68,7 +68,7 @@ fn outdated_pods_go_from_the_top() {
         ),
     ] {
         let set = set(json!({"spec": {"updateStrategy": strategy.clone()}}));
-        assert_eq!(words(&plan(set, pods)), expected, "{strategy}");
+        assert_eq!(summarize(&plan(set, pods)), expected, "{strategy}");
     }
 }
 
@@ -96,14 +96,21 @@ fn a_parallel_set_counts_what_is_missing() {
         let spec =
             json!({"podManagementPolicy": "Parallel", "updateStrategy": rolling(0, json!(max))});
         let set = set(json!({"spec": spec}));
-        assert_eq!(words(&plan(set, pods.clone())), expected, "{max} {pods:?}");
+        assert_eq!(
+            summarize(&plan(set, pods.clone())),
+            expected,
+            "{max} {pods:?}"
+        );
     }
 }
 
 #[test]
 fn scaling_comes_before_updating() {
     let pods = of(&["r1", "r1", "r1", "r1"]);
-    assert_eq!(words(&plan(set(json!({})), pods)), ["delete pods d/web-3"]);
+    assert_eq!(
+        summarize(&plan(set(json!({})), pods)),
+        ["delete pods d/web-3"]
+    );
 }
 
 #[test]
@@ -149,7 +156,7 @@ fn an_undo_uses_the_old_revision_again() {
     let undone = set(json!({"spec": {"template": template}, "status": {"currentRevision": "r2"}}));
     let plan = plan(undone, row(&["up", "up", "up"]));
     assert_eq!(
-        words(&plan),
+        summarize(&plan),
         ["patch controllerrevisions.apps d/r1", "delete pods d/web-2"]
     );
     assert_eq!(status(&plan)["updateRevision"], json!("r1"));
@@ -186,6 +193,6 @@ fn the_history_keeps_what_is_used_and_a_few() {
     ] {
         let set = set(json!({"spec": {"revisionHistoryLimit": limit}}));
         let plan = plan_of(&controller(set, pods(), vec![], revisions()));
-        assert_eq!(words(&plan), expected, "{limit}");
+        assert_eq!(summarize(&plan), expected, "{limit}");
     }
 }

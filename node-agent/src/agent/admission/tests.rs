@@ -20,7 +20,7 @@ fn asking(requests: Value) -> Pod {
 }
 
 /// The answer of a node with these taints to a pod.
-fn judge_on(taints: Value, pressures: Pressures, others: &[&Pod], pod: &Pod) -> String {
+fn evaluate_on(taints: Value, pressures: Pressures, others: &[&Pod], pod: &Pod) -> String {
     let node: Node = serde_json::from_value(json!({
         "metadata": {"name": "n1", "labels": {"disk": "ssd"}},
         "spec": {"taints": taints},
@@ -34,22 +34,22 @@ fn judge_on(taints: Value, pressures: Pressures, others: &[&Pod], pod: &Pod) -> 
         ("hugepages-2Mi", 0),
     ];
     let own: Capacity = own.map(|(name, amount)| (name.to_owned(), amount)).into();
-    let place = Place {
+    let node_state = NodeState {
         node: &node,
         allocatable: with_extended(&own, &node),
         pressures,
         sysctls: &Allowed::default(),
         apparmor: false,
     };
-    match place.judge(others, pod) {
-        Ok(lacks) if lacks.is_empty() => "runs".to_owned(),
-        Ok(lacks) => format!("needs {}", lacks[0].name),
+    match node_state.evaluate(others, pod) {
+        Ok(shortfalls) if shortfalls.is_empty() => "runs".to_owned(),
+        Ok(shortfalls) => format!("needs {}", shortfalls[0].name),
         Err(refusal) => refusal.reason,
     }
 }
 
-fn judge(others: &[&Pod], pod: &Pod) -> String {
-    judge_on(json!([]), Pressures::default(), others, pod)
+fn evaluate(others: &[&Pod], pod: &Pod) -> String {
+    evaluate_on(json!([]), Pressures::default(), others, pod)
 }
 
 #[test]
@@ -76,14 +76,14 @@ fn a_node_refuses_pods_that_do_not_belong_on_it() {
             "SysctlForbidden",
         ),
     ] {
-        assert_eq!(judge(&[], &pod(spec.clone())), expected, "{spec}");
+        assert_eq!(evaluate(&[], &pod(spec.clone())), expected, "{spec}");
     }
     for (system, expected) in [
         ("linux", "runs"),
         ("windows", "PodOSSelectorNodeLabelDoesNotMatch"),
     ] {
         let labels = json!({"labels": {"kubernetes.io/os": system}});
-        assert_eq!(judge(&[], &pod_with(labels, json!({}))), expected);
+        assert_eq!(evaluate(&[], &pod_with(labels, json!({}))), expected);
     }
 }
 
@@ -115,12 +115,12 @@ fn a_node_gives_no_more_than_it_has_of_any_resource() {
         (vec![&small; 3], json!({}), "OutOfpods"),
     ] {
         assert_eq!(
-            judge(&others, &asking(wanted.clone())),
+            evaluate(&others, &asking(wanted.clone())),
             expected,
             "{wanted}"
         );
     }
-    let refusal = lacks(&[("cpu".to_owned(), 1000)].into(), &[&small], &small);
+    let refusal = shortfalls(&[("cpu".to_owned(), 1000)].into(), &[&small], &small);
     assert_eq!(
         refusal[0].to_string(),
         "Node didn't have enough resource: cpu, requested: 600, used: 600, capacity: 1000"
@@ -147,7 +147,7 @@ fn a_port_of_the_host_is_given_to_one_pod_only() {
         (sidecar(json!("Always")), on(80, ""), "NodePorts"),
         (on(80, ""), sidecar(Value::Null), "runs"),
     ] {
-        assert_eq!(judge(&[&there], &new), expected, "{new:?}");
+        assert_eq!(evaluate(&[&there], &new), expected, "{new:?}");
     }
 }
 
@@ -160,7 +160,10 @@ fn taints_that_end_pods_keep_them_out() {
         ("NoExecute", &tolerant, "runs"),
     ] {
         let taints = json!([{"key": "a", "effect": effect}]);
-        assert_eq!(judge_on(taints, Pressures::default(), &[], pod), expected);
+        assert_eq!(
+            evaluate_on(taints, Pressures::default(), &[], pod),
+            expected
+        );
     }
 }
 
@@ -187,7 +190,7 @@ fn a_node_under_pressure_takes_only_what_it_must() {
         (disk, &burstable, "Evicted"),
         (disk, &critical, "runs"),
     ] {
-        assert_eq!(judge_on(json!([]), pressures, &[], pod), expected);
+        assert_eq!(evaluate_on(json!([]), pressures, &[], pod), expected);
     }
 }
 
@@ -202,7 +205,7 @@ fn a_critical_pod_is_refused_for_want_of_anything_but_room() {
         }
         pod(spec)
     };
-    assert_eq!(judge(&[&full], &critical(json!({}))), "needs cpu");
+    assert_eq!(evaluate(&[&full], &critical(json!({}))), "needs cpu");
     let elsewhere = critical(json!({"nodeSelector": {"disk": "hdd"}}));
-    assert_eq!(judge(&[&full], &elsewhere), "NodeAffinity");
+    assert_eq!(evaluate(&[&full], &elsewhere), "NodeAffinity");
 }

@@ -48,7 +48,7 @@ impl PodMachine {
     /// Whether a container must wait for another one: they start one by one, each once the postStart hook of the one before has
     /// ended or its start has failed, and those that have not run yet before those that run again. Ephemeral containers neither
     /// wait nor are waited for: one may be there to find out why a hook hangs.
-    fn is_held(&self, at: usize, now: Now) -> bool {
+    fn is_blocked(&self, at: usize, now: Now) -> bool {
         let container = &self.containers[at];
         if container.kind == ContainerKind::Ephemeral {
             return false;
@@ -67,7 +67,7 @@ impl PodMachine {
     /// Starts or restarts one container when its time has come.
     fn plan_container(&mut self, at: usize, now: Now) {
         let policy = self.restart_policy().to_owned();
-        let is_held = self.is_held(at, now);
+        let is_blocked = self.is_blocked(at, now);
         let container = &self.containers[at];
         let name = container.name().to_owned();
         match &container.state {
@@ -78,7 +78,7 @@ impl PodMachine {
                 ..
             } => {
                 if *retry_at <= now.mono {
-                    if !is_held {
+                    if !is_blocked {
                         self.begin(at);
                     }
                 } else if *pull_failed
@@ -99,7 +99,7 @@ impl PodMachine {
             }
             State::Ended(ended) if container.restarts(&policy, ended.exit.exit_code) => {
                 if container.restart_at(ended) <= now.mono {
-                    if is_held {
+                    if is_blocked {
                         return;
                     }
                     let ended = ended.clone();
@@ -146,7 +146,7 @@ impl PodMachine {
                 ProbeKind::Liveness,
                 ProbeKind::Readiness,
             ]
-            .map(|kind| self.asks(&self.containers[at], kind));
+            .map(|kind| self.should_probe(&self.containers[at], kind));
             let container = &mut self.containers[at];
             let (name, attempt) = (container.name().to_owned(), container.restart_count);
             let Some(run) = container.run_mut() else {
@@ -173,7 +173,7 @@ impl PodMachine {
 
     /// Whether a container's probes of this kind are made now. The startup probe holds the others. Of what is being ended only
     /// readiness is of interest, and it is to the end: a program may still serve, or say that it takes no more.
-    pub(super) fn asks(&self, container: &ContainerMachine, kind: ProbeKind) -> bool {
+    pub(super) fn should_probe(&self, container: &ContainerMachine, kind: ProbeKind) -> bool {
         let Some(run) = container.run().filter(|run| !run.post_start_pending) else {
             return false;
         };

@@ -8,10 +8,10 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{PodCondition, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::{Part, PodMachine};
+use super::{PodMachine, SetupState};
 use crate::cgroup::GroupLimits;
 use crate::pod::resize::{
-    ERROR, IN_PROGRESS, PENDING, Pending, Progress, Sizing, Verdict, is_sized, message,
+    ContainerResize, ERROR, IN_PROGRESS, PENDING, Pending, Progress, Verdict, is_sized, message,
     must_restart, same_size,
 };
 use crate::pod::types::{Action, Now, Severity};
@@ -60,7 +60,7 @@ impl Resize {
     }
 
     /// An earlier agent may have ended in the middle of a change.
-    pub fn doubt_group(&mut self) {
+    pub fn invalidate_cgroup(&mut self) {
         self.group = None;
     }
 
@@ -129,7 +129,7 @@ impl PodMachine {
     }
 
     /// The pod's group is made anew, of the size that is promised now.
-    pub(super) fn group_is_made(&mut self) {
+    pub(super) fn cgroup_created(&mut self) {
         self.resize.group = Some(of_pod(&self.pod, None));
     }
 
@@ -155,16 +155,16 @@ impl PodMachine {
     fn is_resized(&self, at: usize) -> bool {
         let container = &self.containers[at];
         let stays = container.run().is_some_and(|run| run.stop.is_none());
-        let promised = container.spec.resources.clone().unwrap_or_default();
-        stays && is_sized(container.kind) && !same_size(&container.resources, &promised)
+        let allocated = container.spec.resources.clone().unwrap_or_default();
+        stays && is_sized(container.kind) && !same_size(&container.resources, &allocated)
     }
 
     /// Starts a try where one is due, and notes that all is done where it is.
     pub(super) fn plan_resize(&mut self, now: Now) {
         let resized = (0..self.containers.len()).filter(|at| self.is_resized(*at));
-        let sizings: Vec<Sizing> = resized.map(|at| self.sizing(at)).collect();
+        let sizings: Vec<ContainerResize> = resized.map(|at| self.sizing(at)).collect();
         let group =
-            self.sandbox == Part::Ready && self.resize.group != Some(of_pod(&self.pod, None));
+            self.sandbox == SetupState::Ready && self.resize.group != Some(of_pod(&self.pod, None));
         if sizings.is_empty() && !group {
             if !self.resize.working && !self.containers.iter().any(|c| c.again) {
                 self.resize_done();
@@ -177,7 +177,7 @@ impl PodMachine {
                 error: None,
             });
         }
-        let ready = self.sandbox == Part::Ready && self.resize.retry_at <= now.mono;
+        let ready = self.sandbox == SetupState::Ready && self.resize.retry_at <= now.mono;
         if ready && !self.resize_holds() {
             self.resize.working = true;
             self.actions.push(Action::Resize {
@@ -186,9 +186,9 @@ impl PodMachine {
         }
     }
 
-    fn sizing(&self, at: usize) -> Sizing {
+    fn sizing(&self, at: usize) -> ContainerResize {
         let container = &self.containers[at];
-        Sizing {
+        ContainerResize {
             container: container.name().to_owned(),
             attempt: container.restart_count,
             from: container.resources.clone(),

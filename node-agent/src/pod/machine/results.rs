@@ -168,11 +168,11 @@ impl PodMachine {
         let verdict = probe.verdict;
         let grace = probe.probe.termination_grace_period_seconds;
         let stopping = run.stop.is_some() || ends;
-        let told = !stopping || kind == ProbeKind::Readiness;
-        if !ok && told {
+        let reported = !stopping || kind == ProbeKind::Readiness;
+        if !ok && reported {
             let text = format!("{} probe failed: {output}", kind.title());
             self.report(Severity::Warning, "Unhealthy", text, Some(name));
-        } else if ok && !output.is_empty() && told {
+        } else if ok && !output.is_empty() && reported {
             let text = format!("{} probe warning: {output}", kind.title());
             self.report(Severity::Warning, "ProbeWarning", text, Some(name));
         }
@@ -181,7 +181,7 @@ impl PodMachine {
             let grace = grace.map_or_else(|| self.grace(), positive_seconds);
             let policy = self.restart_policy().to_owned();
             let container = &mut self.containers[at];
-            container.unwell = true;
+            container.probe_failed = true;
             let then = match container.restarts(&policy, 0) {
                 true => ", will be restarted",
                 false => "",

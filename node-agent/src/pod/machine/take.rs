@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{PART_RETRY, Part, PodMachine};
+use super::{PART_RETRY, PodMachine, SetupState};
 use crate::eviction::REASON as EVICTED;
 use crate::pod::container::{CONFIG_RETRY, ContainerMachine, State};
 use crate::pod::types::{Event, Now, Severity};
@@ -50,35 +50,37 @@ impl PodMachine {
             Event::Warning { reason, message } => {
                 self.report(Severity::Warning, reason, message, None);
             }
-            Event::VolumesReady if self.volumes == Part::Making => self.volumes = Part::Ready,
-            Event::VolumesFailed { message } if self.volumes == Part::Making => {
-                self.volumes = Part::Absent {
+            Event::VolumesReady if self.volumes == SetupState::Making => {
+                self.volumes = SetupState::Ready
+            }
+            Event::VolumesFailed { message } if self.volumes == SetupState::Making => {
+                self.volumes = SetupState::Absent {
                     retry_at: now.mono + PART_RETRY,
                 };
                 self.report(Severity::Warning, "FailedMount", message, None);
             }
-            Event::VolumesGone { error: None } => self.volumes = Part::Gone,
+            Event::VolumesGone { error: None } => self.volumes = SetupState::Gone,
             Event::VolumesGone { error: Some(_) } => {
-                self.volumes = Part::Absent {
+                self.volumes = SetupState::Absent {
                     retry_at: now.mono + PART_RETRY,
                 };
             }
-            Event::SandboxReady { ips } if self.sandbox == Part::Making => {
-                self.sandbox = Part::Ready;
+            Event::SandboxReady { ips } if self.sandbox == SetupState::Making => {
+                self.sandbox = SetupState::Ready;
                 self.ips = ips;
             }
-            Event::SandboxFailed { message } if self.sandbox == Part::Making => {
-                self.sandbox = Part::Absent {
+            Event::SandboxFailed { message } if self.sandbox == SetupState::Making => {
+                self.sandbox = SetupState::Absent {
                     retry_at: now.mono + PART_RETRY,
                 };
                 let message = format!("Failed to create pod sandbox: {message}");
                 self.report(Severity::Warning, "FailedCreatePodSandBox", message, None);
             }
-            Event::SandboxGone { error: None } => self.sandbox = Part::Gone,
+            Event::SandboxGone { error: None } => self.sandbox = SetupState::Gone,
             Event::SandboxGone {
                 error: Some(message),
             } => {
-                self.sandbox = Part::Absent {
+                self.sandbox = SetupState::Absent {
                     retry_at: now.mono + PART_RETRY,
                 };
                 let message = format!("error killing pod: {message}");

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{PodCondition, ResourceRequirements};
 
 use super::*;
 use crate::pod::machine::Resized;
-use crate::pod::resize::{Allocation, Pending, Reason, Sizing, Verdict};
+use crate::pod::resize::{Allocation, ContainerResize, Pending, Reason, Verdict};
 use crate::spec::resources::of_pod;
 
 fn amounts(cpu: &str) -> Value {
@@ -23,14 +23,14 @@ fn resources(cpu: &str) -> ResourceRequirements {
 }
 
 /// A running pod of one container with 1 cpu.
-fn running(policy: &str) -> Bench {
-    let mut bench = Bench::ready(spec("1", policy));
-    bench.sandbox();
-    bench.run("c", 0);
-    bench
+fn running(policy: &str) -> Fixture {
+    let mut fixture = Fixture::ready(spec("1", policy));
+    fixture.sandbox();
+    fixture.run("c", 0);
+    fixture
 }
 
-fn promise(cpu: &str, generation: i64) -> Event {
+fn allocate(cpu: &str, generation: i64) -> Event {
     Event::Resize(Verdict::Allocated {
         allocation: Allocation::of(&pod(spec(cpu, "NotRequired"))),
         generation: Some(generation),
@@ -39,7 +39,7 @@ fn promise(cpu: &str, generation: i64) -> Event {
 
 fn sizing(attempt: u32, from: &str, to: &str) -> Action {
     Action::Resize {
-        containers: vec![Sizing {
+        containers: vec![ContainerResize {
             container: "c".to_owned(),
             attempt,
             from: resources(from),
@@ -48,16 +48,16 @@ fn sizing(attempt: u32, from: &str, to: &str) -> Action {
     }
 }
 
-fn result(bench: &Bench, attempt: u32, cpu: &str, error: Option<&str>) -> Event {
+fn result(fixture: &Fixture, attempt: u32, cpu: &str, error: Option<&str>) -> Event {
     Event::Resized(Box::new(Resized {
         present: [(("c".to_owned(), attempt), resources(cpu))].into(),
-        group: of_pod(&bench.machine.pod, None),
+        group: of_pod(&fixture.machine.pod, None),
         error: error.map(str::to_owned),
     }))
 }
 
 /// What people are told, and what is done.
-fn told(actions: Vec<Action>) -> Vec<String> {
+fn reported(actions: Vec<Action>) -> Vec<String> {
     let reasons = actions.into_iter().filter_map(|action| match action {
         Action::Report { reason, .. } => Some(reason.into_owned()),
         _ => None,
@@ -65,16 +65,16 @@ fn told(actions: Vec<Action>) -> Vec<String> {
     reasons.collect()
 }
 
-fn conditions(bench: &mut Bench) -> Vec<PodCondition> {
-    let status = bench.status();
-    bench.machine.remember(&status);
+fn conditions(fixture: &mut Fixture) -> Vec<PodCondition> {
+    let status = fixture.status();
+    fixture.machine.remember(&status);
     let all = status.conditions.expect("conditions").into_iter();
     all.filter(|c| c.type_.starts_with("PodResize")).collect()
 }
 
 /// The promised request and the present one, in the status.
-fn shown(bench: &Bench) -> (String, String) {
-    let status = bench
+fn shown(fixture: &Fixture) -> (String, String) {
+    let status = fixture
         .status()
         .container_statuses
         .expect("statuses")
@@ -90,10 +90,10 @@ fn shown(bench: &Bench) -> (String, String) {
 
 #[test]
 fn a_container_is_resized_while_it_runs() {
-    let mut bench = running("NotRequired");
-    assert_eq!(bench.tell(promise("2", 7)), [sizing(0, "1", "2")]);
-    assert_eq!(shown(&bench), ("2".to_owned(), "1".to_owned()));
-    let found = conditions(&mut bench);
+    let mut fixture = running("NotRequired");
+    assert_eq!(fixture.send(allocate("2", 7)), [sizing(0, "1", "2")]);
+    assert_eq!(shown(&fixture), ("2".to_owned(), "1".to_owned()));
+    let found = conditions(&mut fixture);
     assert_eq!(
         (
             found.len(),
@@ -102,16 +102,16 @@ fn a_container_is_resized_while_it_runs() {
         ),
         (1, "PodResizeInProgress", Some(7))
     );
-    let done = result(&bench, 0, "2", None);
-    assert_eq!(told(bench.tell_all(done)), ["ResizeCompleted"]);
-    assert_eq!(shown(&bench), ("2".to_owned(), "2".to_owned()));
-    assert_eq!(conditions(&mut bench), []);
-    assert_eq!(bench.later(60), [], "nothing is left to do");
+    let done = result(&fixture, 0, "2", None);
+    assert_eq!(reported(fixture.send_all(done)), ["ResizeCompleted"]);
+    assert_eq!(shown(&fixture), ("2".to_owned(), "2".to_owned()));
+    assert_eq!(conditions(&mut fixture), []);
+    assert_eq!(fixture.later(60), [], "nothing is left to do");
 }
 
 #[test]
 fn the_wish_alone_changes_nothing() {
-    let mut bench = running("NotRequired");
+    let mut fixture = running("NotRequired");
     let pending = |reason, generation| {
         Event::Resize(Verdict::Pending(Pending {
             reason,
@@ -119,12 +119,12 @@ fn the_wish_alone_changes_nothing() {
             generation,
         }))
     };
-    assert_eq!(bench.tell(pending(Reason::Deferred, Some(2))), []);
-    let mut wish = pod(spec("9", "NotRequired"));
-    wish.metadata.generation = Some(2);
-    assert_eq!(bench.tell(Event::Updated(Arc::new(wish))), []);
-    assert_eq!(shown(&bench), ("1".to_owned(), "1".to_owned()));
-    let first = conditions(&mut bench).remove(0);
+    assert_eq!(fixture.send(pending(Reason::Deferred, Some(2))), []);
+    let mut desired = pod(spec("9", "NotRequired"));
+    desired.metadata.generation = Some(2);
+    assert_eq!(fixture.send(Event::Updated(Arc::new(desired))), []);
+    assert_eq!(shown(&fixture), ("1".to_owned(), "1".to_owned()));
+    let first = conditions(&mut fixture).remove(0);
     assert_eq!(
         (
             first.type_.as_str(),
@@ -133,113 +133,117 @@ fn the_wish_alone_changes_nothing() {
         ),
         ("PodResizePending", Some("Deferred"), Some("no room"))
     );
-    bench.later(5);
-    assert_eq!(conditions(&mut bench), std::slice::from_ref(&first));
-    bench.tell(pending(Reason::Infeasible, Some(3)));
-    let second = conditions(&mut bench).remove(0);
+    fixture.later(5);
+    assert_eq!(conditions(&mut fixture), std::slice::from_ref(&first));
+    fixture.send(pending(Reason::Infeasible, Some(3)));
+    let second = conditions(&mut fixture).remove(0);
     assert_eq!(second.reason.as_deref(), Some("Infeasible"));
     assert_ne!(second.last_transition_time, first.last_transition_time);
-    assert_eq!(bench.tell(Event::Resize(Verdict::Settled)), []);
-    assert_eq!(conditions(&mut bench), []);
+    assert_eq!(fixture.send(Event::Resize(Verdict::Settled)), []);
+    assert_eq!(conditions(&mut fixture), []);
 }
 
 #[test]
 fn a_container_restarts_where_its_policy_says_so() {
-    let mut bench = running("RestartContainer");
-    let actions = bench.tell_all(promise("2", 2));
-    assert_eq!(told(actions.clone()), ["Killing"]);
+    let mut fixture = running("RestartContainer");
+    let actions = fixture.send_all(allocate("2", 2));
+    assert_eq!(reported(actions.clone()), ["Killing"]);
     assert!(actions.contains(&terminate("c-0")), "{actions:?}");
     // Its group grows before the next run, which a good end does not prevent.
     let empty = Action::Resize { containers: vec![] };
-    assert_eq!(bench.exit("c", 0, 0), [empty]);
-    assert_eq!(bench.phase(), "Running");
+    assert_eq!(fixture.exit("c", 0, 0), [empty]);
+    assert_eq!(fixture.phase(), "Running");
     let grown = Event::Resized(Box::new(Resized {
         present: [].into(),
-        group: of_pod(&bench.machine.pod, None),
+        group: of_pod(&fixture.machine.pod, None),
         error: None,
     }));
-    assert_eq!(bench.tell(grown), [pull("c")]);
-    assert_eq!(conditions(&mut bench).len(), 1, "it is not through yet");
-    bench.run("c", 1);
-    assert_eq!(shown(&bench), ("2".to_owned(), "2".to_owned()));
-    assert_eq!(conditions(&mut bench), []);
-    let status = bench
+    assert_eq!(fixture.send(grown), [pull("c")]);
+    assert_eq!(conditions(&mut fixture).len(), 1, "it is not through yet");
+    fixture.run("c", 1);
+    assert_eq!(shown(&fixture), ("2".to_owned(), "2".to_owned()));
+    assert_eq!(conditions(&mut fixture), []);
+    let status = fixture
         .status()
         .container_statuses
         .expect("statuses")
         .remove(0);
     assert_eq!(status.restart_count, 1);
     // The restart was no failure: the next one has no back-off to wait for.
-    assert_eq!(bench.exit("c", 1, 1).last(), Some(&pull("c")));
+    assert_eq!(fixture.exit("c", 1, 1).last(), Some(&pull("c")));
 }
 
 #[test]
 fn a_failed_try_is_told_and_made_again() {
-    let mut bench = running("NotRequired");
-    bench.tell(promise("100m", 2));
-    let failed = result(&bench, 0, "1", Some("in use"));
-    assert_eq!(told(bench.tell_all(failed)), ["ResizeError"]);
-    let found = conditions(&mut bench).remove(0);
+    let mut fixture = running("NotRequired");
+    fixture.send(allocate("100m", 2));
+    let failed = result(&fixture, 0, "1", Some("in use"));
+    assert_eq!(reported(fixture.send_all(failed)), ["ResizeError"]);
+    let found = conditions(&mut fixture).remove(0);
     assert_eq!(
         (found.reason.as_deref(), found.message.as_deref()),
         (Some("Error"), Some("in use"))
     );
-    assert_eq!(shown(&bench), ("100m".to_owned(), "1".to_owned()));
+    assert_eq!(shown(&fixture), ("100m".to_owned(), "1".to_owned()));
     assert_eq!(
-        bench.machine.wake_at(bench.now()),
+        fixture.machine.wake_at(fixture.now()),
         Some(Duration::from_secs(10_010))
     );
-    assert_eq!(bench.later(9), []);
-    assert_eq!(bench.later(1), [sizing(0, "1", "100m")]);
-    let failed = result(&bench, 0, "1", Some("in use"));
-    assert_eq!(told(bench.tell_all(failed)), [""; 0], "it was told before");
+    assert_eq!(fixture.later(9), []);
+    assert_eq!(fixture.later(1), [sizing(0, "1", "100m")]);
+    let failed = result(&fixture, 0, "1", Some("in use"));
+    assert_eq!(
+        reported(fixture.send_all(failed)),
+        [""; 0],
+        "already reported"
+    );
     // Something else is promised: at once, and the fault was not about that.
-    assert_eq!(bench.tell(promise("2", 3)), [sizing(0, "1", "2")]);
-    let found = conditions(&mut bench).remove(0);
+    assert_eq!(fixture.send(allocate("2", 3)), [sizing(0, "1", "2")]);
+    let found = conditions(&mut fixture).remove(0);
     assert_eq!((found.reason, found.observed_generation), (None, Some(3)));
 }
 
 #[test]
 fn a_new_promise_during_a_try_makes_another() {
-    let mut bench = running("NotRequired");
-    bench.tell(promise("2", 2));
-    assert_eq!(bench.tell(promise("3", 3)), []);
-    let outdated = result(&bench, 0, "2", Some("late"));
-    assert_eq!(bench.tell(outdated), [sizing(0, "2", "3")]);
-    assert_eq!(conditions(&mut bench)[0].reason, None);
+    let mut fixture = running("NotRequired");
+    fixture.send(allocate("2", 2));
+    assert_eq!(fixture.send(allocate("3", 3)), []);
+    let outdated = result(&fixture, 0, "2", Some("late"));
+    assert_eq!(fixture.send(outdated), [sizing(0, "2", "3")]);
+    assert_eq!(conditions(&mut fixture)[0].reason, None);
 }
 
 #[test]
 fn what_does_not_run_begins_with_the_new_size() {
-    let mut bench = Bench::ready(spec("1", "NotRequired"));
-    bench.sandbox();
+    let mut fixture = Fixture::ready(spec("1", "NotRequired"));
+    fixture.sandbox();
     // The image is being pulled; no run may begin while the pod's group changes.
     let empty = Action::Resize { containers: vec![] };
-    assert_eq!(bench.tell(promise("2", 2)), [empty]);
+    assert_eq!(fixture.send(allocate("2", 2)), [empty]);
     let image = Event::ImageReady {
         container: "c".to_owned(),
         image: Box::default(),
         pulled: None,
     };
-    assert_eq!(bench.tell(image), []);
+    assert_eq!(fixture.send(image), []);
     let done = Event::Resized(Box::new(Resized {
         present: [].into(),
-        group: of_pod(&bench.machine.pod, None),
+        group: of_pod(&fixture.machine.pod, None),
         error: None,
     }));
-    assert_eq!(bench.tell(done), [pull("c")]);
-    bench.run("c", 0);
-    assert_eq!(shown(&bench), ("2".to_owned(), "2".to_owned()));
+    assert_eq!(fixture.send(done), [pull("c")]);
+    fixture.run("c", 0);
+    assert_eq!(shown(&fixture), ("2".to_owned(), "2".to_owned()));
 }
 
 /// An agent that ended in the middle leaves a group that nobody knows, and a container of the old size.
 #[test]
 fn the_next_agent_goes_on() {
-    let mut bench = running("NotRequired");
-    bench.machine.resize.doubt_group();
-    assert_eq!(bench.later(1), [Action::Resize { containers: vec![] }]);
-    assert_eq!(conditions(&mut bench), [], "the pod has what it asks for");
-    let done = result(&bench, 0, "500m", None);
-    assert_eq!(bench.tell(done), [sizing(0, "500m", "1")]);
-    assert_eq!(conditions(&mut bench).len(), 1);
+    let mut fixture = running("NotRequired");
+    fixture.machine.resize.invalidate_cgroup();
+    assert_eq!(fixture.later(1), [Action::Resize { containers: vec![] }]);
+    assert_eq!(conditions(&mut fixture), [], "the pod has what it asks for");
+    let done = result(&fixture, 0, "500m", None);
+    assert_eq!(fixture.send(done), [sizing(0, "500m", "1")]);
+    assert_eq!(conditions(&mut fixture).len(), 1);
 }

@@ -5,15 +5,15 @@ use serde_json::{Value, json};
 use super::*;
 
 /// A pod that never restarts by itself, with one container whose fields these are.
-fn never(fields: &Value) -> Bench {
+fn never(fields: &Value) -> Fixture {
     let mut container = json!({"name": "c", "image": "x"});
     if let (Some(container), Some(fields)) = (container.as_object_mut(), fields.as_object()) {
         container.extend(fields.clone());
     }
-    let mut bench = Bench::ready(json!({"restartPolicy": "Never", "containers": [container]}));
-    bench.sandbox();
-    bench.run("c", 0);
-    bench
+    let mut fixture = Fixture::ready(json!({"restartPolicy": "Never", "containers": [container]}));
+    fixture.sandbox();
+    fixture.run("c", 0);
+    fixture
 }
 
 #[test]
@@ -36,14 +36,14 @@ fn rules_for_exit_codes_come_before_policies() {
         ("Always", json!([]), 0, true),
     ];
     for (policy, rules, code, again) in table {
-        let mut bench = never(&json!({"restartPolicy": policy, "restartPolicyRules": rules}));
+        let mut fixture = never(&json!({"restartPolicy": policy, "restartPolicyRules": rules}));
         // The first restart waits for nothing.
-        let then = bench.exit("c", 0, code);
+        let then = fixture.exit("c", 0, code);
         let pulls = [Action::PullImage {
             container: "c".to_owned(),
         }];
         assert_eq!(then == pulls, again, "{policy} {rules} {code}: {then:?}");
-        let phase = bench.phase();
+        let phase = fixture.phase();
         assert_eq!(
             phase == "Running",
             again,
@@ -55,29 +55,29 @@ fn rules_for_exit_codes_come_before_policies() {
 #[test]
 fn a_container_that_a_probe_ended_runs_again_though_it_left_in_peace() {
     for (policy, again) in [("OnFailure", true), ("Never", false)] {
-        let mut bench = never(&json!({
+        let mut fixture = never(&json!({
             "restartPolicy": policy,
             "livenessProbe": {"exec": {"command": ["x"]}, "failureThreshold": 1},
         }));
-        bench.later(10);
-        let told = bench.tell_all(Event::Probed {
+        fixture.later(10);
+        let reported = fixture.send_all(Event::Probed {
             container: "c".to_owned(),
             attempt: 0,
             kind: ProbeKind::Liveness,
             ok: false,
             output: "no".to_owned(),
         });
-        let killing = told.iter().find_map(|action| match action {
+        let killing = reported.iter().find_map(|action| match action {
             Action::Report {
                 reason, message, ..
             } if reason == "Killing" => Some(message.as_str()),
             _ => None,
         });
-        let killing = killing.expect("told why");
+        let killing = killing.expect("an event");
         assert_eq!(killing.ends_with("will be restarted"), again, "{killing}");
-        bench.exit("c", 0, 0);
-        bench.later(11);
+        fixture.exit("c", 0, 0);
+        fixture.later(11);
         let phase = if again { "Running" } else { "Succeeded" };
-        assert_eq!(bench.phase(), phase, "{policy}");
+        assert_eq!(fixture.phase(), phase, "{policy}");
     }
 }

@@ -21,7 +21,7 @@ fn dictionary() -> &'static [u8] {
     static BYTES: OnceLock<Vec<u8>> = OnceLock::new();
     BYTES.get_or_init(|| {
         let mut bytes = BytesMut::new();
-        for word in WORDS.split('|') {
+        for word in HEADER_NAMES.split('|') {
             bytes.put_u32(u32::try_from(word.len()).expect("short words"));
             bytes.put_slice(word.as_bytes());
         }
@@ -30,7 +30,7 @@ fn dictionary() -> &'static [u8] {
     })
 }
 
-const WORDS: &str = "options|head|post|put|delete|trace|accept|accept-charset|accept-encoding|accept-language|\
+const HEADER_NAMES: &str = "options|head|post|put|delete|trace|accept|accept-charset|accept-encoding|accept-language|\
 accept-ranges|age|allow|authorization|cache-control|connection|content-base|content-encoding|content-language|\
 content-length|content-location|content-md5|content-range|content-type|date|etag|expect|expires|from|host|if-match|\
 if-modified-since|if-none-match|if-range|if-unmodified-since|last-modified|location|max-forwards|pragma|\

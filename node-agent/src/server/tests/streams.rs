@@ -155,7 +155,7 @@ async fn ports_are_forwarded_over_channels() {
             refusal.contains("failed to connect to localhost:1 "),
             "{refusal}"
         );
-        for (channel, said, answer) in [
+        for (channel, sent, answer) in [
             (2, "second", "SECOND"),
             (0, "bye", "BYE"),
             (2, "bye", "BYE"),
@@ -163,10 +163,10 @@ async fn ports_are_forwarded_over_channels() {
             let message = match protocol.contains("base64") {
                 true => {
                     use base64::Engine as _;
-                    let data = base64::engine::general_purpose::STANDARD.encode(said);
+                    let data = base64::engine::general_purpose::STANDARD.encode(sent);
                     Message::text(format!("{channel}{data}"))
                 }
-                false => Message::binary([&[channel], said.as_bytes()].concat()),
+                false => Message::binary([&[channel], sent.as_bytes()].concat()),
             };
             client.send(message).await.expect("sent");
             assert_eq!(next(&mut client, protocol).await, (channel, answer.into()));

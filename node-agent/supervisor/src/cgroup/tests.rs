@@ -26,7 +26,7 @@ fn layouts_are_told_apart() {
 }
 
 fn v2() -> (tempfile::TempDir, Cgroups) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("cgroup.controllers"), "cpu memory pids\n").expect("a file");
     let root = dir.path().to_owned();
     (dir, Cgroups::V2 { root })
@@ -99,7 +99,7 @@ fn limits_read_as_they_were_written() {
 
 #[test]
 fn v1_shows_no_limit_as_a_number() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let controllers = ["cpu", "memory"].map(|name| (name.to_owned(), dir.path().to_owned()));
     let cgroups = Cgroups::V1 {
         controllers: controllers.into(),
