@@ -1,5 +1,5 @@
-//! Builds the binary that the agent carries for its supervisors, small and optimised whatever the agent itself is built as:
-//! docs/decisions/0013. Cargo cannot make one binary part of another, so this asks a second cargo.
+//! Builds the supervisor binary that the agent embeds, optimised for size in every profile: docs/decisions/0013. Cargo
+//! cannot embed one binary in another, so this runs a nested cargo.
 
 use std::env;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ fn main() {
     }
     let variable = |name: &str| env::var(name).unwrap_or_else(|_| panic!("cargo sets {name}"));
     let target = variable("TARGET");
-    // One folder beside those of the profiles, so that a check, a test and a release build it once.
+    // One directory shared by all profiles, so that check, test and release builds compile it once.
     let own = PathBuf::from(variable("OUT_DIR"));
     let out = own.ancestors().nth(4).unwrap_or(&own).join("carried");
     let status = Command::new(variable("CARGO"))
@@ -27,7 +27,7 @@ fn main() {
         .args(["--target", &target])
         .arg("--target-dir")
         .arg(&out)
-        // A folder that the outer cargo holds the lock of would never become free.
+        // Using a directory that the outer cargo has locked would deadlock.
         .env("CARGO_BUILD_BUILD_DIR", &out)
         // Clippy runs as such a wrapper.
         .env_remove("RUSTC_WORKSPACE_WRAPPER")

@@ -4,9 +4,9 @@
 //! watch ──▶ reflector (one task) ──▶ store (lock, short) ──▶ subscribers (bounded channels)
 //! ```
 //!
-//! It is not a way to write, and never ahead of the server. Invariants: objects are immutable `Arc`s; a subscriber sees
-//! every change once and in order, and only after the store holds it; a subscriber that does not read holds the
-//! reflector back instead of filling memory.
+//! A cache is read-only and may lag behind the server. Invariants: objects are immutable `Arc`s; a subscriber sees
+//! every change once, in order, and only after the store holds it; a slow subscriber applies backpressure to the
+//! reflector.
 
 mod caches;
 mod changes;
@@ -30,7 +30,7 @@ use crate::object::{Cached, Object, ObjectName, PartialObject, Revision, Target}
 /// Computes the index keys of an object.
 pub type IndexFn<T> = Arc<dyn Fn(&T) -> Vec<String> + Send + Sync>;
 
-/// What to hold and how to index it.
+/// Which objects to cache and how to index them.
 pub struct CacheOptions<T> {
     select: ListOptions,
     indexes: Vec<(&'static str, IndexFn<T>)>,
@@ -71,7 +71,7 @@ impl<T: Cached> CacheOptions<T> {
         self
     }
 
-    /// Drops what this cache's readers never look at, before the object is kept. `managedFields` always goes.
+    /// Drops unused fields from each object before it is cached. `managedFields` is always dropped.
     #[must_use]
     pub fn strip(mut self, strip: fn(&mut T)) -> Self {
         self.strip = Some(strip);
@@ -86,7 +86,7 @@ struct Shared<T> {
     progress: watch::Sender<Progress>,
 }
 
-/// How far a cache is.
+/// Whether a cache is synced, and its latest revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
     synced: bool,
@@ -116,19 +116,19 @@ impl<T: Cached> std::fmt::Debug for Cache<T> {
 }
 
 impl<K: Object> Cache<K> {
-    /// Starts to copy a typed kind, until `shutdown`.
+    /// Starts watching a typed kind, until `shutdown`.
     pub fn start(client: &Client, options: CacheOptions<K>, shutdown: &Shutdown) -> Self {
         Self::start_target(client, Target::of::<K>(), options, shutdown)
     }
 
-    /// A cache that holds these objects and follows nothing: for tests of views. It counts as synced.
+    /// A synced cache with these objects and no watch, for tests.
     pub fn fixed(objects: impl IntoIterator<Item = K>, options: CacheOptions<K>) -> Self {
         Self::fixed_target(Target::of::<K>(), objects, options)
     }
 }
 
 impl MetaCache {
-    /// Starts to copy the metadata of any kind, until `shutdown`.
+    /// Starts watching the metadata of any kind, until `shutdown`.
     pub fn start_for(
         client: &Client,
         target: &Target,
@@ -138,7 +138,7 @@ impl MetaCache {
         Self::start_target(client, target.collection(), options, shutdown)
     }
 
-    /// A metadata cache that holds these objects and follows nothing: for tests.
+    /// A metadata cache with these objects and no watch, for tests.
     pub fn fixed_for(
         target: &Target,
         objects: impl IntoIterator<Item = PartialObject>,
@@ -228,8 +228,7 @@ impl<T: Cached> Cache<T> {
             .collect()
     }
 
-    /// All objects that an index files under `key`, in order of namespace and name. An index that was not registered
-    /// is a programming fault and panics.
+    /// All objects that `index` maps to `key`, sorted by namespace and name. Panics if the index is not registered.
     pub fn by_index(&self, index: &'static str, key: &str) -> Vec<Arc<T>> {
         self.shared.store.read().by_index(index, key)
     }
@@ -266,14 +265,14 @@ impl<T: Cached> Cache<T> {
         let _ = progress.wait_for(|progress| progress.synced).await;
     }
 
-    /// Returns when the cache holds everything up to `revision`, or after `limit`; whether it does.
+    /// Waits until the cache reaches `revision`. Returns false if `limit` elapses first.
     pub async fn wait_revision(&self, revision: Revision, limit: Duration) -> bool {
         let mut progress = self.shared.progress.subscribe();
         let reached = progress.wait_for(|progress| progress.revision >= revision);
         tokio::time::timeout(limit, reached).await.is_ok()
     }
 
-    /// Returns when `holds` is true of this cache, or after `limit`; whether it is. Asked again at every change.
+    /// Waits until `holds` is true, checking after every change. Returns false if `limit` elapses first.
     pub async fn wait_until(&self, limit: Duration, holds: impl Fn(&Self) -> bool) -> bool {
         let mut progress = self.shared.progress.subscribe();
         let reached = progress.wait_for(|_| holds(self));

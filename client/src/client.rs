@@ -19,7 +19,7 @@ use crate::object::{Object, Revision, Target};
 use crate::raw::{Deleted, decode};
 use crate::watch::WatchStream;
 
-/// How long a call may take unless the caller says otherwise; upstream's clients and server agree on a like value.
+/// The default timeout of one call, similar to upstream's.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest message we accept: a page of objects of the largest size that the server stores.
 const MESSAGE_LIMIT: usize = 256 << 20;
@@ -28,7 +28,7 @@ const MESSAGE_LIMIT: usize = 256 << 20;
 #[derive(Clone, Debug)]
 pub struct Client {
     calls: ResourcesClient<Channel>,
-    /// Apart from calls, so that a slow reader of a watch never uses up the window that calls need.
+    /// A separate channel, so that a slow watch reader cannot exhaust the HTTP/2 flow-control window of unary calls.
     watches: ResourcesClient<Channel>,
     timeout: Duration,
     field_manager: Arc<str>,
@@ -85,7 +85,7 @@ pub enum Patch {
     Json(Value),
     /// RFC 7386.
     Merge(Value),
-    /// Kubernetes' own merge, which knows the keys of lists. Built-in kinds only.
+    /// Strategic merge patch. Built-in kinds only.
     Strategic(Value),
     /// Server-side apply by this client's field manager.
     Apply {
@@ -96,14 +96,14 @@ pub enum Patch {
     },
 }
 
-/// What becomes of the dependents of a deleted object.
+/// The deletion propagation policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Propagation {
-    /// They stay and lose their owner.
+    /// Dependents are kept and lose their owner reference.
     Orphan,
-    /// They go later; the owner goes now.
+    /// The owner is deleted now, its dependents afterwards.
     Background,
-    /// They go first.
+    /// Dependents are deleted before the owner.
     Foreground,
 }
 
@@ -166,7 +166,7 @@ impl DeleteOptions {
 }
 
 impl Client {
-    /// A client over mTLS. Nothing is connected before the first call; broken connections are remade, to the next server.
+    /// A client over mTLS. It connects on the first call, and fails over to the next server when a connection breaks.
     pub fn connect(config: &ClientConfig) -> Result<Self> {
         Ok(Self::over(
             connect::channel(config)?,
@@ -174,7 +174,7 @@ impl Client {
         ))
     }
 
-    /// A client over a channel made by the caller, as one in process.
+    /// A client over the caller's channel, such as an in-process one.
     pub fn from_channel(channel: Channel) -> Self {
         Self::over(channel.clone(), channel)
     }

@@ -1,5 +1,4 @@
-//! Where the API servers are and who we are to them: one struct for TOML and flags. It resolves nothing and opens
-//! nothing; `connect` does.
+//! API server addresses and client credentials: one struct for TOML and flags. No IO; see `connect`.
 
 use std::path::PathBuf;
 
@@ -17,7 +16,7 @@ pub struct ClientConfig {
         id = "servers"
     )]
     pub servers: Vec<String>,
-    /// PEM file of the authority that signed the API servers' certificates.
+    /// PEM file of the CA that signed the API servers' certificates.
     #[arg(long = "ca", id = "ca")]
     pub ca: Option<PathBuf>,
     /// PEM file of our client certificate.
@@ -29,7 +28,7 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
-    /// This configuration with whatever `flags` set put over it.
+    /// This configuration overridden by the values set in `flags`.
     pub fn overridden_by(mut self, flags: &Self) -> Self {
         if !flags.servers.is_empty() {
             self.servers.clone_from(&flags.servers);

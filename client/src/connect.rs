@@ -18,12 +18,12 @@ use tonic::transport::{Channel, Endpoint};
 use crate::config::ClientConfig;
 use crate::error::{Error, Result};
 
-/// TCP and TLS to one server. Long enough for another continent, short enough to move on.
+/// Timeout for the TCP and TLS handshakes with one server: enough for intercontinental latency, yet quick to fail over.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A peer that vanished without a FIN is noticed after this and `KEEP_ALIVE_TIMEOUT`.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// One watch may be this far ahead of its reader; all of one connection together eight times as far.
+/// HTTP/2 flow-control window of one watch, in bytes. The connection's window is eight times as large.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
@@ -60,7 +60,7 @@ struct Connector {
 }
 
 impl Connector {
-    /// One round over the servers, starting behind the one used last: whoever broke a connection is asked last.
+    /// Tries each server once, round-robin, so the server whose connection broke is tried last.
     async fn connect(&self) -> io::Result<TlsStream<TcpStream>> {
         let start = self.next.fetch_add(1, Ordering::Relaxed);
         let mut failures = Vec::new();

@@ -1,5 +1,4 @@
-//! What a call can end in, read from the metav1.Status that the server sends beside its gRPC status. Callers branch on
-//! variants, never on text.
+//! Errors of API calls, decoded from the metav1.Status in the gRPC trailers. Callers match on variants, never on text.
 
 use std::time::Duration;
 
@@ -11,16 +10,16 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// Trailing metadata that carries the metav1.Status as JSON.
 pub const STATUS_METADATA: &str = "corten-status-bin";
 
-/// What the server said about a call that it refused.
+/// The contents of an error Status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failure {
-    /// The HTTP code that REST would answer.
+    /// The equivalent HTTP status code.
     pub code: u16,
     /// The machine-readable reason, as in `NotFound`.
     pub reason: String,
-    /// The text for people.
+    /// The human-readable message.
     pub message: String,
-    /// When to come back, where the server said so.
+    /// The server's Retry-After, if any.
     pub retry_after: Option<Duration>,
     /// Single causes, as (reason, field, message).
     pub causes: Vec<Cause>,
@@ -33,7 +32,7 @@ pub struct Cause {
     pub reason: String,
     /// The field's path, or empty.
     pub field: String,
-    /// The text for people.
+    /// The human-readable message.
     pub message: String,
 }
 
@@ -55,28 +54,28 @@ pub enum Error {
     /// 409 on a write: the object changed since it was read, or a precondition does not hold.
     #[error("conflict: {0}")]
     Conflict(Box<Failure>),
-    /// 403: we may not, or an admission step refused it.
+    /// 403: denied by authorization or admission.
     #[error("forbidden: {0}")]
     Forbidden(Box<Failure>),
-    /// 401: the server does not know us.
+    /// 401: authentication failed.
     #[error("unauthorized: {0}")]
     Unauthorized(Box<Failure>),
     /// 422: the object is not valid.
     #[error("invalid: {0}")]
     Invalid(Box<Failure>),
-    /// 400: the request makes no sense.
+    /// 400: the request is malformed.
     #[error("bad request: {0}")]
     BadRequest(Box<Failure>),
     /// 410: the revision asked for is compacted away; start over.
     #[error("gone: {0}")]
     Gone(Box<Failure>),
-    /// 429: later, please (also an eviction that a disruption budget forbids).
+    /// 429: retry later. Also returned for an eviction that a disruption budget forbids.
     #[error("too many requests: {0}")]
     TooManyRequests(Box<Failure>),
     /// The server cannot be reached or cannot serve now. The call may or may not have been carried out.
     #[error("unavailable: {0}")]
     Unavailable(Box<Failure>),
-    /// No answer in time. The call may or may not have been carried out.
+    /// No response in time. The call may or may not have taken effect.
     #[error("timed out: {0}")]
     Timeout(Box<Failure>),
     /// 500.
@@ -85,12 +84,12 @@ pub enum Error {
     /// Any other refusal.
     #[error("refused ({code} {reason}): {0}", code = .0.code, reason = .0.reason)]
     Other(Box<Failure>),
-    /// The server's answer is not what the type says. Permanent: the versions do not fit.
+    /// The response does not match the expected type. Not retryable: the versions are incompatible.
     #[error("cannot decode {what}: {reason}")]
     Decode {
         /// What was being read.
         what: String,
-        /// Why it could not be.
+        /// The cause.
         reason: String,
     },
     /// The object given cannot be written as JSON, or lacks its name.
@@ -98,7 +97,7 @@ pub enum Error {
     Encode {
         /// What was being written.
         what: String,
-        /// Why it could not be.
+        /// The cause.
         reason: String,
     },
     /// The configuration cannot work.
@@ -130,7 +129,7 @@ impl Error {
         matches!(self, Self::AlreadyExists(_))
     }
 
-    /// What the server said, where it was the server.
+    /// The error Status; `None` for local encoding, decoding and configuration errors.
     pub fn failure(&self) -> Option<&Failure> {
         match self {
             Self::NotFound(failure)
@@ -150,7 +149,7 @@ impl Error {
         }
     }
 
-    /// When the server asked us to come back.
+    /// The server's Retry-After, if any.
     pub fn retry_after(&self) -> Option<Duration> {
         self.failure().and_then(|failure| failure.retry_after)
     }
@@ -259,7 +258,7 @@ fn describe(status: &tonic::Status) -> String {
     text
 }
 
-/// What REST would have said: for servers (and proxies) that send no Status.
+/// Maps a gRPC code to an HTTP code and reason, for servers and proxies that send no Status.
 fn http_of(code: tonic::Code) -> (i32, &'static str) {
     match code {
         tonic::Code::NotFound => (404, "NotFound"),

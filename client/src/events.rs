@@ -1,6 +1,5 @@
-//! Events for people: `kubectl describe` shows them. Recording never waits and never fails its caller: what is too much
-//! is dropped and counted. Repeats become one Event with a count. Invariant: all events about one object go through one
-//! task, in order.
+//! Records Kubernetes Events. Recording never blocks or fails: excess events are dropped and counted. Repeats become
+//! one Event with a count. Invariant: all events about one object go through one task, in order.
 
 mod correlate;
 
@@ -28,15 +27,15 @@ use correlate::{Correlator, Decision};
 const WRITERS: usize = 8;
 /// Events waiting per writer; beyond that they are dropped.
 const BACKLOG: usize = 512;
-/// How often one event is tried when the server cannot take it now.
+/// Maximum attempts to write one event on retryable errors.
 const ATTEMPTS: u32 = 5;
 
-/// Whether an event says that something is wrong.
+/// An Event's `type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventKind {
-    /// As it should be.
+    /// Expected behaviour.
     Normal,
-    /// Someone may have to look.
+    /// A problem that may need attention.
     Warning,
 }
 
@@ -66,7 +65,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts the writers, until `shutdown`. `component` is who reports, `host` where (may be empty).
+    /// Starts the writers, until `shutdown`. `component` and `host` (may be empty) are the events' source.
     pub fn start(client: &Client, component: &str, host: &str, shutdown: &Shutdown) -> Self {
         let dropped = Arc::new(AtomicU64::new(0));
         let writers = (0..WRITERS)
@@ -206,7 +205,7 @@ impl Writer {
         }
     }
 
-    /// Tries a few times while the server cannot serve; whether the event is stored.
+    /// Writes with retries; returns whether the event was stored.
     async fn persist<F: Future<Output = Result<()>>>(
         &self,
         call: impl Fn(Client) -> F,
@@ -253,7 +252,7 @@ impl Writer {
     }
 }
 
-/// Counts an event up; stores it anew if the server has forgotten it by now.
+/// Increments an Event's count, or recreates it if it has expired.
 async fn repeat(client: &Client, event: Event) -> Result<()> {
     let patch = json!({"count": event.count, "lastTimestamp": event.last_timestamp, "message": event.message});
     let namespace = event.metadata.namespace.clone().unwrap_or_default();

@@ -1,6 +1,6 @@
-//! Who of several replicas acts: one coordination.k8s.io Lease, renewed by its holder. It never trusts another host's
-//! clock: a lease has run out when it was not seen to change for its duration, by our own monotonic time. Invariant:
-//! whoever cannot renew stops leading (`renew_deadline`) well before anyone else may begin (`lease_duration`).
+//! Leader election over a coordination.k8s.io Lease. Other hosts' clocks are never trusted: a lease expires when it has
+//! not changed for its duration on the local monotonic clock. Invariant: a leader that cannot renew steps down
+//! (`renew_deadline`) well before another replica may acquire the lease (`lease_duration`).
 
 use std::time::Duration;
 
@@ -15,23 +15,23 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::outage::Outage;
 
-/// How long giving the lease back may take at shutdown.
+/// Timeout for releasing the lease at shutdown.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Which lease, and how fast.
+/// The lease and the timing of an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderConfig {
     /// The lease's namespace.
     pub namespace: String,
     /// The lease's name.
     pub name: String,
-    /// Who we are; unique among the replicas.
+    /// The holder identity; unique among the replicas.
     pub identity: String,
     /// How long the others wait after the last renewal they saw.
     pub lease_duration: Duration,
     /// How long the holder goes on without a successful renewal.
     pub renew_deadline: Duration,
-    /// How often the holder renews and the others look.
+    /// How often the leader renews and candidates poll.
     pub retry_period: Duration,
 }
 
@@ -60,12 +60,12 @@ impl LeaderConfig {
 pub struct Leadership(watch::Receiver<bool>);
 
 impl Leadership {
-    /// For a process that has no rivals.
+    /// Always leading, for a process without leader election.
     pub fn always() -> Self {
         Self(watch::channel(true).1)
     }
 
-    /// A leadership that the caller moves: for tests.
+    /// Leadership that the caller controls, for tests.
     pub fn manual(leading: bool) -> (watch::Sender<bool>, Self) {
         let (sender, receiver) = watch::channel(leading);
         (sender, Self(receiver))
@@ -101,7 +101,7 @@ pub struct LeaderElector {
     observed: Option<Observed>,
 }
 
-/// The lease as last seen, and when it was first seen so.
+/// The latest version of the lease, and when it was first observed.
 #[derive(Clone, Debug)]
 struct Observed {
     lease: Lease,
@@ -109,7 +109,7 @@ struct Observed {
 }
 
 impl LeaderElector {
-    /// An elector and what it decides. Nothing happens before [`LeaderElector::run`].
+    /// An elector and a handle on its result. Nothing happens before [`LeaderElector::run`].
     pub fn new(client: Client, config: LeaderConfig) -> (Self, Leadership) {
         let (leading, receiver) = watch::channel(false);
         let client = client.with_timeout(config.renew_deadline);
@@ -124,7 +124,7 @@ impl LeaderElector {
         )
     }
 
-    /// Campaigns and renews until shutdown, then gives the lease back.
+    /// Campaigns and renews until shutdown, then releases the lease.
     pub async fn run(mut self, shutdown: Shutdown) {
         while let Some(renewed) = self.campaign(&shutdown).await {
             tracing::info!(lease = %self.config.name, identity = %self.config.identity, "leading");
@@ -139,7 +139,7 @@ impl LeaderElector {
         self.release().await;
     }
 
-    /// Tries until the lease is ours; when the attempt began that got it, or nothing at shutdown.
+    /// Retries until the lease is acquired. Returns the start of the successful attempt, or `None` at shutdown.
     async fn campaign(&mut self, shutdown: &Shutdown) -> Option<Instant> {
         let mut outage = Outage::default();
         while !shutdown.is_triggered() {
@@ -155,7 +155,7 @@ impl LeaderElector {
                     tracing::warn!(lease = %self.config.name, %error, "cannot acquire the leader lease")
                 }
             }
-            // A spread of a fifth keeps replicas from colliding for ever.
+            // Up to 20% jitter keeps replicas from colliding repeatedly.
             let spread = rand::random_range(1.0..1.2);
             tokio::select! {
                 biased;
@@ -166,8 +166,8 @@ impl LeaderElector {
         None
     }
 
-    /// An attempt that shutdown does not cut off: its write may already have made the lease ours, and then it is to
-    /// be given back. Nothing when it does not end soon after shutdown.
+    /// An attempt that shutdown does not cancel: its write may already have acquired the lease, which must then be
+    /// released. Returns `None` if it does not finish soon after shutdown.
     async fn finished_attempt(&mut self, shutdown: &Shutdown) -> Option<Result<bool>> {
         let attempt = self.attempt();
         tokio::pin!(attempt);
@@ -200,7 +200,7 @@ impl LeaderElector {
         }
     }
 
-    /// One look, and one write if the lease is ours to take or renew; whether it is ours now.
+    /// Reads the lease, and acquires or renews it if possible. Returns whether this process now holds it.
     async fn attempt(&mut self) -> Result<bool> {
         let config = &self.config;
         let Some(lease) = self
@@ -236,7 +236,7 @@ impl LeaderElector {
         self.written(updated)
     }
 
-    /// Another replica that was faster is no failure.
+    /// Losing the race to another replica is not an error.
     fn written(&mut self, result: Result<Lease>) -> Result<bool> {
         match result {
             Ok(lease) => {

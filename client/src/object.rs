@@ -1,4 +1,4 @@
-//! The words of the crate: what an object is, where it lives, and the revisions that order its states. No IO.
+//! Basic types: object traits, request targets, names and revisions. No IO.
 
 use std::fmt;
 
@@ -78,7 +78,7 @@ impl Cached for PartialObject {
     }
 }
 
-/// What the path of a REST request says. Build one with [`Target::of`] or [`Target::resource`].
+/// The parts of a REST request's path. Build one with [`Target::of`] or [`Target::resource`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Target {
     /// The group, "" for the core group.
@@ -226,7 +226,7 @@ impl fmt::Display for ObjectName {
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// Reads a `resourceVersion`; what is not a number (or is absent) is before everything.
+    /// Parses a `resourceVersion`. An empty or non-numeric one is revision 0.
     pub fn parse(text: &str) -> Self {
         Self(text.parse().unwrap_or(0))
     }

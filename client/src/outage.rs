@@ -1,7 +1,7 @@
-//! How loudly a failing loop complains. A server that starts, or moves to another host, refuses for some seconds, and everything
-//! that talks to it comes back by itself: that is no news. One that stays away is.
+//! Chooses the log level for a failing retry loop. An API server restart or failover causes a few seconds of errors
+//! that resolve themselves; only a longer outage deserves a warning.
 //!
-//! It does not retry. Invariant: faults that time alone does not mend are told at once.
+//! Invariant: errors that are not retryable are reported at once.
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use crate::error::Error;
 /// Longer than a server needs to start, or another to take over.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
-/// Since when something fails.
+/// Tracks when the current series of failures began.
 #[derive(Debug, Default)]
 pub(crate) struct Outage {
     since: Option<Instant>,
 }
 
 impl Outage {
-    /// It worked again.
+    /// Records a success.
     pub(crate) fn over(&mut self) {
         self.since = None;
     }
 
-    /// It failed; whether a person should hear of it.
+    /// Records a failure; returns whether to log it as a warning.
     pub(crate) fn should_warn(&mut self, error: &Error) -> bool {
         let since = *self.since.get_or_insert_with(Instant::now);
         !error.is_retryable() || since.elapsed() >= WARN_AFTER
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_short_outage_is_no_news_and_a_long_one_is() {
+    async fn only_a_long_outage_is_a_warning() {
         let away = Error::Unavailable(Box::default());
         let mut outage = Outage::default();
         assert!(!outage.should_warn(&away));

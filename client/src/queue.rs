@@ -1,8 +1,7 @@
-//! A queue of keys for reconcilers: deduplicated, first come first served, never one key in two hands at once, with
-//! back-off per key and delayed keys. It holds keys, never reasons. Invariant: a key is in at most one of *ready* and
-//! *in hand*; a key added while in hand comes again when it is handed back.
+//! The work queue of reconcilers: FIFO and deduplicated, with delays and per-key back-off. Invariant: a key is never
+//! processed by two workers at once; a key added while it is being processed is requeued afterwards.
 //!
-//! Bounded by the number of distinct keys, which is bounded by the objects of the caches that feed it.
+//! Its size is limited by the number of distinct keys, and so by the objects in the caches that feed it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::fmt::Debug;
@@ -28,7 +27,7 @@ pub struct RetryPolicy {
 }
 
 impl Default for RetryPolicy {
-    /// Quick for a lost race, slow for what is broken for good.
+    /// Retries a conflict quickly and a persistent failure slowly.
     fn default() -> Self {
         Self {
             min: Duration::from_millis(10),
@@ -50,7 +49,7 @@ struct State<K> {
     ready: VecDeque<(K, Instant)>,
     waiting_ready: HashSet<K>,
     processing: HashSet<K>,
-    /// Added while in hand.
+    /// Keys that were added while being processed.
     dirty: HashSet<K>,
     /// Delayed keys in order of time, and where to find each.
     delayed: BTreeSet<(Instant, K)>,
@@ -84,7 +83,7 @@ impl<K: Key> Default for WorkQueue<K> {
     }
 }
 
-/// A key taken from a queue; handing it back (or dropping it) lets it be taken again.
+/// A key that a worker is processing. Dropping it lets the key be taken again.
 #[derive(Debug)]
 pub struct ActiveKey<K: Key> {
     queue: WorkQueue<K>,
@@ -114,12 +113,12 @@ impl<K: Key> ActiveKey<K> {
         self.queue.forget(&self.key);
     }
 
-    /// Comes again after its back-off. Returns the wait.
+    /// Requeues the key with back-off. Returns the delay.
     pub fn failed(self) -> Duration {
         self.queue.add_failed(self.key.clone())
     }
 
-    /// Done, and comes again after this time. Forgets the key's failures.
+    /// Resets the key's back-off and requeues it after `delay`.
     pub fn requeue_after(self, delay: Duration) {
         self.queue.forget(&self.key);
         self.queue.add_after(self.key.clone(), delay);
@@ -155,7 +154,7 @@ impl<K: Key> WorkQueue<K> {
         }
     }
 
-    /// Makes a key ready, unless it is already. A delay that it was under ends.
+    /// Enqueues a key unless it is already queued. Cancels any pending delay.
     pub fn add(&self, key: K) {
         let mut state = self.inner.state.lock();
         state.make_ready(key, Instant::now());
@@ -225,7 +224,7 @@ impl<K: Key> WorkQueue<K> {
             .unwrap_or(0)
     }
 
-    /// Keys that are ready.
+    /// The number of keys that are ready.
     pub fn len(&self) -> usize {
         self.inner.state.lock().ready.len()
     }
@@ -235,12 +234,12 @@ impl<K: Key> WorkQueue<K> {
         self.len() == 0
     }
 
-    /// Keys that are in hand now.
+    /// The number of keys being processed.
     pub fn processing(&self) -> usize {
         self.inner.state.lock().processing.len()
     }
 
-    /// Ends the queue: [`WorkQueue::take`] returns `None` from now on.
+    /// Closes the queue: [`WorkQueue::take`] returns `None` from now on.
     pub fn close(&self) {
         self.inner.state.lock().closed = true;
         self.inner.changed.notify_waiters();

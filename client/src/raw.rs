@@ -25,12 +25,12 @@ pub struct RawList {
     pub items: Vec<Bytes>,
 }
 
-/// What became of an object that was to be deleted.
+/// The result of a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deleted {
     /// It is gone.
     Gone,
-    /// It is marked, and goes when its grace period and finalizers are through.
+    /// It has a deletion timestamp and waits for its grace period or finalizers.
     Terminating(Revision),
 }
 
@@ -183,7 +183,7 @@ impl Client {
         }
     }
 
-    /// A request that tells the server how long we wait.
+    /// A request that carries the client's timeout as its gRPC deadline.
     fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(self.timeout());

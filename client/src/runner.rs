@@ -44,7 +44,7 @@ use crate::queue::{ActiveKey, RetryPolicy, WorkQueue};
 /// How long a key waits for its own writes to show up before it is planned regardless. Reached only when a write is
 /// outside of what the cache selects, or the watch hangs.
 const OWN_WRITES_TIMEOUT: Duration = Duration::from_secs(10);
-/// Every key is looked at again this often: a net under lost wake-ups, not a mechanism.
+/// The resync period. It is a safety net for missed changes; no controller should depend on it.
 const RESYNC: Duration = Duration::from_secs(30 * 60);
 /// Workers of one controller unless it asks for another number.
 const WORKERS: usize = 8;
@@ -52,10 +52,10 @@ const WORKERS: usize = 8;
 /// Turns a cache's changes into keys, for as long as the cache lives.
 type Feed<C> =
     dyn Fn(Arc<C>, WorkQueue<<C as Reconciler>::Key>) -> BoxFuture<'static, ()> + Send + Sync;
-/// Wakes the keys of all objects of a cache.
+/// Enqueues the keys of all objects of a cache.
 type EnqueueAll<C> = dyn Fn(&C, &WorkQueue<<C as Reconciler>::Key>) + Send + Sync;
 
-/// Something that wakes keys: one watched cache.
+/// One watched cache, with its type erased.
 struct Source<C: Reconciler> {
     synced: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
     revision: Box<dyn Fn() -> Revision + Send + Sync>,
@@ -79,7 +79,7 @@ pub struct Runner<C: Reconciler> {
 }
 
 impl<C: Reconciler> Runner<C> {
-    /// A runner that watches nothing yet, always leads, and counts for itself.
+    /// A runner without watches, leader election or registered metrics.
     pub fn new(controller: C, client: &Client) -> Self {
         let name = controller.name();
         let executor = Executor::new(client.clone().with_field_manager(name));
@@ -98,8 +98,8 @@ impl<C: Reconciler> Runner<C> {
         }
     }
 
-    /// Wakes the keys that `keys` names at each change of `cache`. The cache must also hold what the controller writes
-    /// of this kind: the runner waits for its revision.
+    /// Enqueues the result of `keys` for each change of `cache`. The cache must also select the controller's own writes
+    /// of this kind, because the runner waits for them there.
     #[must_use]
     pub fn watch<T: Cached>(
         mut self,
@@ -151,21 +151,21 @@ impl<C: Reconciler> Runner<C> {
         self
     }
 
-    /// At most so many keys at once.
+    /// Sets the maximum number of concurrent reconciles.
     #[must_use]
     pub fn workers(mut self, workers: usize) -> Self {
         self.workers = workers.max(1);
         self
     }
 
-    /// Another back-off for failing keys.
+    /// Sets the back-off for failing keys.
     #[must_use]
     pub fn retry(mut self, policy: RetryPolicy) -> Self {
         self.queue = WorkQueue::new(policy);
         self
     }
 
-    /// Looks at every key this often.
+    /// Sets the resync period.
     #[must_use]
     pub fn resync(mut self, every: Duration) -> Self {
         self.resync = every;
@@ -186,19 +186,19 @@ impl<C: Reconciler> Runner<C> {
         self
     }
 
-    /// The queue, for what wakes keys beside caches. Take it after [`Runner::retry`].
+    /// The work queue, to enqueue keys from other sources than caches. Call it after [`Runner::retry`].
     pub fn queue(&self) -> WorkQueue<C::Key> {
         self.queue.clone()
     }
 
-    /// Shows among these loops how the runner does.
+    /// Publishes the runner's state at `/debug/loops`.
     #[must_use]
     pub fn loops(mut self, loops: &Loops) -> Self {
         self.loops = Some(loops.clone());
         self
     }
 
-    /// Runs until shutdown; returns when the keys in hand are done.
+    /// Runs until shutdown, then waits for the reconciles in flight.
     pub async fn run(self, shutdown: Shutdown) {
         let name = self.controller.name();
         let synced = futures::future::join_all(self.sources.iter().map(|source| (source.synced)()));
@@ -388,7 +388,7 @@ impl<C: Reconciler> Runner<C> {
     }
 }
 
-/// Failures that a look at newer state cures.
+/// Whether the error should disappear once the cache has caught up.
 fn is_stale_cache_error(error: &Error) -> bool {
     matches!(
         error,

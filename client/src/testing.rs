@@ -27,7 +27,7 @@ pub(crate) enum Step {
     Send(wire::WatchReply),
     /// Ends the stream with a Status of this code.
     Fail(i32),
-    /// Keeps the stream open for ever.
+    /// Keeps the stream open forever.
     Hang,
 }
 
@@ -116,7 +116,7 @@ impl Script {
             .push((verb.to_owned(), code, reason.to_owned()));
     }
 
-    /// From now on an object is created at once, and the answer follows this much later.
+    /// From now on creates take effect at once, but their responses are delayed.
     pub(crate) fn delay_responses(&self, slowness: Duration) {
         self.state.lock().slowness = slowness;
     }

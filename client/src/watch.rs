@@ -21,7 +21,7 @@ pub enum RawEvent {
     Modified(Bytes),
     /// The object went away or ceased to match; its last state, and the revision at which that happened.
     Deleted(Bytes, Revision),
-    /// Nothing newer than this revision is missing. After the initial state, `initial_end` is set once.
+    /// All changes up to this revision were sent. `initial_end` is set once, after the initial state.
     Bookmark {
         /// All changes up to here were sent.
         revision: Revision,

@@ -1,8 +1,9 @@
-//! Account tokens: fills Secrets of type `kubernetes.io/service-account-token` with a token of the account that they name, and
-//! deletes those whose account is not there. Watches these Secrets and ServiceAccounts; writes Secrets, and takes deleted ones
-//! off the accounts' lists. `cleaner` removes what nobody uses.
+//! Token controller: populates Secrets of type `kubernetes.io/service-account-token`, and deletes those whose
+//! ServiceAccount does not exist. Watches these Secrets and ServiceAccounts; writes Secrets, and removes deleted ones
+//! from a ServiceAccount's `secrets`. `cleaner` removes unused tokens.
 //!
-//! Facts: `pkg/controller/serviceaccount/tokens_controller.go` upstream. Invariant: nothing is deleted because a cache is behind.
+//! Behaviour follows upstream's `pkg/controller/serviceaccount/tokens_controller.go`. Invariant: a stale cache never
+//! causes a deletion.
 
 pub mod cleaner;
 
@@ -27,15 +28,15 @@ use crate::rootca::Bundle;
 /// Index of Secrets by the account that they name, as `NAMESPACE/NAME`.
 pub const BY_ACCOUNT: &str = "account";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct AccountTokens {
     /// Secrets, at least those of the type, indexed by [`BY_ACCOUNT`].
     pub secrets: Cache<Secret>,
     /// All accounts.
     pub accounts: Cache<ServiceAccount>,
-    /// Signs.
+    /// The token signing keys.
     pub keys: Arc<Keys>,
-    /// The certificates by which the API server is trusted; without them `ca.crt` is left alone.
+    /// The API server's CA bundle; without it `ca.crt` is left unchanged.
     pub bundle: Option<Bundle>,
 }
 
@@ -63,25 +64,25 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one run is about.
+/// The work queue's key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
-    /// A Secret that is to be filled in, or to go.
+    /// A Secret to populate or delete.
     Secret(ObjectName),
     /// An account that may still list a Secret which is gone.
     Listed {
         /// The account.
         account: ObjectName,
-        /// Its uid, as far as the Secret said it.
+        /// The account's uid from the Secret's annotation, if any.
         uid: String,
         /// The Secret's name.
         secret: String,
     },
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 pub enum View {
-    /// The object is gone, or another one.
+    /// The object was deleted or replaced.
     Nothing,
     /// A Secret, its account, and the certificates.
     Secret(
@@ -115,7 +116,7 @@ pub fn accounts_of(secret: &Secret) -> Vec<String> {
 }
 
 impl AccountTokens {
-    /// Keys to wake for a changed Secret.
+    /// Keys to enqueue for a changed Secret.
     pub fn of_secret(&self, change: &Change<Secret>) -> Vec<Key> {
         let secret = change.object();
         let Some(account) = account_of(secret) else {
@@ -132,7 +133,7 @@ impl AccountTokens {
         }]
     }
 
-    /// Keys to wake for a changed account: all Secrets that name it.
+    /// Keys to enqueue for a changed account: all Secrets that name it.
     pub fn of_account(&self, change: &Change<ServiceAccount>) -> Vec<Key> {
         let account = ObjectName::of(&**change.object()).to_string();
         let secrets = self.secrets.by_index(BY_ACCOUNT, &account);

@@ -1,5 +1,5 @@
-//! The controllers as a whole: config, then build (checks, reads files), then run until shutdown. Every replica watches
-//! and plans; only the holder of the lease acts.
+//! The controller manager: the list of controllers, their configuration and leader election. Every replica keeps its
+//! caches and queues current; only the leader reconciles.
 
 mod starter;
 
@@ -72,26 +72,26 @@ pub enum StartError {
     /// The certificates for pods could not be read.
     #[error("cannot read the root certificates {path}")]
     RootCa {
-        /// The file named.
+        /// The configured path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The authority that signs certificates could not be read.
+    /// The signing CA could not be read.
     #[error("cannot read the signing CA")]
     Authority(#[from] corten_base::pki::PkiError),
     /// The key for service accounts could not be read.
     #[error("cannot read the service-account key {path}")]
     TokenKeyFile {
-        /// The file named.
+        /// The configured path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// The key for service accounts cannot sign.
     #[error("cannot use the service-account key {path}")]
     TokenKey {
-        /// The file named.
+        /// The configured path.
         path: PathBuf,
         /// What is wrong with it.
         source: KeyError,
@@ -101,7 +101,7 @@ pub enum StartError {
     Bind {
         /// The address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
 }
@@ -154,7 +154,7 @@ impl Controllers {
         })
     }
 
-    /// The process's admin face, to register more on it.
+    /// The process's admin server, to register further checks and metrics.
     pub fn admin(&self) -> &AdminServer {
         &self.admin
     }
@@ -166,7 +166,7 @@ impl Controllers {
         self
     }
 
-    /// Runs until `shutdown`, then lets the keys in hand come to their end and gives the lease back.
+    /// Runs until `shutdown`, then waits for reconciles in flight and releases the lease.
     pub async fn run(self, shutdown: Shutdown) -> Result<(), StartError> {
         if let Some(addr) = self.config.bind_address {
             let bind = |source| StartError::Bind { addr, source };
@@ -200,14 +200,14 @@ impl Controllers {
             .check("caches", move || caches.check_synced());
         futures::future::join_all(starter.running).await;
         if let Some(election) = election {
-            // It gives the lease back, so that the next holder need not wait for it to run out. A panic in it has
-            // already ended the process.
+            // The elector releases the lease, so the next leader need not wait for it to expire. A panic in it has
+            // already stopped the process.
             let _ = election.await;
         }
         Ok(())
     }
 
-    /// Takes part in the election, or leads at once when there are no rivals.
+    /// Starts leader election, or leads at once if it is disabled.
     fn elect(&self, shutdown: &Shutdown) -> (Leadership, Option<JoinHandle<()>>) {
         if !self.checked.leader_elect {
             return (Leadership::always(), None);

@@ -1,5 +1,5 @@
-//! CertificateSigningRequests: `approver` approves those of kubelets that may ask, `cleaner` removes old ones. Who
-//! signs them is `signing`.
+//! CertificateSigningRequests: `approver` approves authorized kubelet requests and `cleaner` deletes old requests. The
+//! signer is in `signing`.
 
 pub mod approver;
 pub mod cleaner;

@@ -1,4 +1,4 @@
-//! What the controllers need to know, from a TOML file and flags over it. Nothing is opened here.
+//! Configuration of the controllers: a TOML file, overridden by flags. No IO.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,28 +17,28 @@ pub struct Config {
     /// How to reach the API server.
     #[command(flatten)]
     pub client: ClientConfig,
-    /// Addresses of all pods; every node gets a part. Default 10.244.0.0/16.
+    /// The cluster's pod CIDR, from which each node gets a subnet. Default 10.244.0.0/16.
     #[arg(long)]
     pub cluster_cidr: Option<Ipv4Net>,
-    /// Length of the prefix of a node's part. Default 24.
+    /// Prefix length of a node's pod CIDR. Default 24.
     #[arg(long)]
     pub node_cidr_mask_size: Option<u8>,
-    /// PEM file of the authority that pods shall trust; without it no ConfigMap kube-root-ca.crt is published.
+    /// PEM file of the CA that pods trust; without it the ConfigMap kube-root-ca.crt is not published.
     #[arg(long)]
     pub root_ca_file: Option<PathBuf>,
-    /// PEM file of the authority that signs approved certificate requests; without it none is signed.
+    /// PEM file of the CA that signs approved certificate requests; without it none is signed.
     #[arg(long)]
     pub cluster_signing_cert_file: Option<PathBuf>,
-    /// PEM file of that authority's key.
+    /// PEM file of the signing CA's key.
     #[arg(long)]
     pub cluster_signing_key_file: Option<PathBuf>,
-    /// PEM file of the key that the API server trusts for service accounts; without it Secrets get no tokens of them.
+    /// PEM file of the key that signs service account tokens; without it token Secrets are not populated.
     #[arg(long)]
     pub service_account_private_key_file: Option<PathBuf>,
-    /// Seconds that a node may be silent before it counts as unreachable, with or without an `s`. Default 50.
+    /// Seconds without a heartbeat before a node is unreachable, as `50` or `50s`. Default 50.
     #[arg(long)]
     pub node_monitor_grace_period: Option<String>,
-    /// Act only while holding the lease; off for controllers that have no rivals. Default true.
+    /// Reconcile only while holding the leader lease; may be off for a single replica. Default true.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub leader_elect: Option<bool>,
     /// Where health and metrics are served; none serves nothing.
@@ -49,18 +49,18 @@ pub struct Config {
 /// The configuration with its defaults, checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatedConfig {
-    /// Addresses of all pods.
+    /// The cluster's pod CIDR.
     pub cluster_cidr: Ipv4Net,
-    /// Length of the prefix of a node's part.
+    /// Prefix length of a node's pod CIDR.
     pub node_prefix: u8,
-    /// How long a node may be silent.
+    /// Time without a heartbeat before a node is unreachable.
     pub grace: Duration,
-    /// Whether rivals are to be expected.
+    /// Whether leader election is enabled.
     pub leader_elect: bool,
 }
 
 impl Config {
-    /// This configuration with whatever `flags` set put over it.
+    /// This configuration overridden by the values set in `flags`.
     #[must_use]
     pub fn overridden_by(mut self, flags: &Self) -> Self {
         self.client = self.client.overridden_by(&flags.client);
@@ -81,7 +81,7 @@ impl Config {
         self
     }
 
-    /// Fills in defaults and reports all faults at once.
+    /// Applies defaults and reports all validation errors at once.
     pub fn check(&self) -> Result<ValidatedConfig, ConfigError> {
         let mut faults = Vec::new();
         let default = Ipv4Net::new([10, 244, 0, 0].into(), 16).expect("16 is a prefix length");
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_come_together() {
+    fn all_validation_errors_are_reported_together() {
         let config = Config {
             node_cidr_mask_size: Some(8),
             node_monitor_grace_period: Some("soon".to_owned()),

@@ -1,9 +1,8 @@
-//! CronJob: owns Jobs that are made at scheduled times. Watches CronJobs and Jobs; creates and deletes Jobs, writes
+//! CronJob controller: creates Jobs on a schedule. Watches CronJobs and Jobs; creates and deletes Jobs, writes
 //! `cronjobs/status`.
 //!
-//! A Job's name is made of the minute that it is for, so that none is made twice. Its uid is known only when it is there:
-//! the run after a creation finds the Job by its name and puts it into the status, and so does the next leader if this one
-//! ends in between.
+//! A Job is named after its scheduled minute, so it cannot be created twice. Its uid is known only after creation: the
+//! next reconcile, possibly on a new leader, finds the Job by name and adds it to the status.
 
 mod children;
 mod history;
@@ -32,16 +31,16 @@ use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
 use moment::ScheduleWindow;
 
-/// A run comes so much after the scheduled time, for clocks that are a little apart. Upstream's number.
+/// Added to the scheduled time to allow for clock skew. Same as upstream.
 const CLOCK_SKEW: Duration = Duration::from_millis(100);
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct CronJobs {
     /// All CronJobs.
     pub cron_jobs: Cache<CronJob>,
     /// All Jobs, indexed by [`BY_CONTROLLER`].
     pub jobs: Cache<Job>,
-    /// When the schedule was last changed, by uid: times of the new one that were before are not missed.
+    /// When the schedule last changed, by uid. Earlier times of the new schedule do not count as missed.
     pub rescheduled: Mutex<HashMap<String, Timestamp>>,
 }
 
@@ -58,21 +57,21 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// The CronJob, unless it is gone.
+    /// The CronJob; `None` if it is deleted.
     pub cron_job: Option<Arc<CronJob>>,
     /// Jobs that it manages.
     pub jobs: Vec<Arc<Job>>,
-    /// Names in its namespace that Jobs of others have.
+    /// Job names in its namespace that belong to other owners.
     pub taken: Vec<String>,
     /// When its schedule was last changed, if this process saw it.
     pub rescheduled: Option<Timestamp>,
 }
 
 impl CronJobs {
-    /// Keys to wake for a changed CronJob.
+    /// Keys to enqueue for a changed CronJob.
     pub fn of_cron_job(&self, change: &Change<CronJob>) -> Vec<ObjectName> {
         let new = change.object();
         let uid = || new.metadata.uid.clone().unwrap_or_default();
@@ -91,7 +90,7 @@ impl CronJobs {
         vec![ObjectName::of(&**new)]
     }
 
-    /// Keys to wake for a changed Job: its CronJob before and after.
+    /// Keys to enqueue for a changed Job: its CronJob before and after.
     pub fn of_job(&self, change: &Change<Job>) -> Vec<ObjectName> {
         let mut keys: Vec<ObjectName> = std::iter::once(change.object())
             .chain(change.old())
@@ -178,8 +177,8 @@ impl Controller for CronJobs {
         let reported = failed.iter().filter_map(|failure| {
             let error = &failure.error;
             let (reason, what) = match failure.tried {
-                // A Job that the cache did not show yet is found by the next run, and in a namespace that goes there is
-                // nothing to tell.
+                // No event: the next reconcile finds an existing Job, and failures in a terminating namespace are
+                // expected.
                 Action::Create { .. }
                     if !error.is_already_exists() && !error.has_cause("NamespaceTerminating") =>
                 {
@@ -196,7 +195,7 @@ impl Controller for CronJobs {
     }
 }
 
-/// One run.
+/// The state of one reconcile.
 struct Run<'a> {
     cron_job: &'a CronJob,
     spec: &'a CronJobSpec,
@@ -205,7 +204,7 @@ struct Run<'a> {
     /// The status as it is going to be.
     status: CronJobStatus,
     plan: Plan,
-    /// What is told once the writes before it are done.
+    /// Events to record once the preceding writes have succeeded.
     events: Vec<Action>,
 }
 
@@ -231,7 +230,7 @@ impl Run<'_> {
         self.record_event(EventKind::Normal, "SuccessfulDelete", message);
     }
 
-    /// The schedule and its time zone, if both can be understood. Says so if not.
+    /// Parses the schedule and time zone; records a warning if either is invalid.
     fn schedule(&mut self) -> Option<(Schedule, TimeZone)> {
         let zone = match self.spec.time_zone.as_deref() {
             None | Some("") => TimeZone::UTC,
@@ -266,7 +265,7 @@ impl Run<'_> {
         }
     }
 
-    /// The Job that is due. Asks to be woken for the next one.
+    /// Returns the Job that is due, and requeues for the next scheduled time.
     fn start(&mut self) -> Option<Job> {
         if self.cron_job.metadata.deletion_timestamp.is_some() {
             return None;
@@ -300,7 +299,7 @@ impl Run<'_> {
         self.start_at(due.at, &zone)
     }
 
-    /// From when on times count.
+    /// Only scheduled times after this one are considered.
     fn since(&self) -> Timestamp {
         let created = self.cron_job.metadata.creation_timestamp.as_ref();
         let last = self.status.last_schedule_time.as_ref().or(created);

@@ -1,4 +1,4 @@
-//! DaemonSet: owns one pod on every node that fits, and the ControllerRevisions that tell them apart. Watches DaemonSets,
+//! DaemonSet controller: runs one pod on every eligible node, versioned by ControllerRevisions. Watches DaemonSets,
 //! pods, revisions and nodes; creates, deletes, adopts and releases pods, writes `daemonsets/status`.
 //!
 //! ```text
@@ -7,8 +7,7 @@
 //!                         ── prune history ── status
 //! ```
 //!
-//! Invariant: which node a pod is for is said in the pod, by `spec.nodeName` or by its affinity to the node's name; binding
-//! is the scheduler's.
+//! Invariant: each pod names its target node in `spec.nodeName` or in its node affinity. The scheduler binds it.
 
 mod failures;
 mod manage;
@@ -39,7 +38,7 @@ use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
 use crate::pods::{self, BY_CONTROLLER};
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct DaemonSets {
     /// All DaemonSets.
     pub sets: Cache<DaemonSet>,
@@ -49,7 +48,7 @@ pub struct DaemonSets {
     pub nodes: Cache<Node>,
     /// All ControllerRevisions, indexed by [`BY_CONTROLLER`].
     pub revisions: Cache<ControllerRevision>,
-    /// How long failed pods stay.
+    /// Back-off for replacing failed pods.
     pub failures: FailedPods,
 }
 
@@ -70,20 +69,20 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// The set, unless it is gone.
+    /// The set; `None` if it is deleted.
     pub set: Option<Arc<DaemonSet>>,
     /// Pods that it manages.
     pub owned: Vec<Arc<Pod>>,
-    /// Pods that match and nobody manages.
+    /// Matching pods without a controller.
     pub orphans: Vec<Arc<Pod>>,
     /// Its revisions.
     pub revisions: Revisions,
     /// All nodes.
     pub nodes: Vec<Arc<Node>>,
-    /// How long failed pods are to stay yet, by uid.
+    /// Remaining back-off of failed pods, by uid.
     pub waits: BTreeMap<String, Duration>,
 }
 
@@ -122,7 +121,7 @@ fn selects_all(set: &DaemonSet) -> bool {
     selector.is_none_or(|selector| *selector == LabelSelector::default())
 }
 
-/// What a plan knows of the world: the pods by the node that they are for, and where pods belong.
+/// The pods grouped by target node, and the placement verdict for each node.
 struct Snapshot<'a> {
     set: &'a DaemonSet,
     /// Every node, by name.
@@ -157,7 +156,7 @@ impl Snapshot<'_> {
 }
 
 impl DaemonSets {
-    /// Keys to wake for a changed DaemonSet.
+    /// Keys to enqueue for a changed DaemonSet.
     pub fn of_set(&self, change: &Change<DaemonSet>) -> Vec<ObjectName> {
         let set = change.object();
         if change.is_removed() {
@@ -167,22 +166,22 @@ impl DaemonSets {
         vec![ObjectName::of(&**set)]
     }
 
-    /// Keys to wake for a changed pod: its manager before and after, or whoever might adopt it.
+    /// Keys to enqueue for a changed pod: its old and new controller, or the owners that may adopt it.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         ownership::affected_keys(&self.sets, change, matches)
     }
 
-    /// Keys to wake for a changed revision.
+    /// Keys to enqueue for a changed revision.
     pub fn of_revision(&self, change: &Change<ControllerRevision>) -> Vec<ObjectName> {
         history::affected_keys(&self.sets, change)
     }
 
-    /// Keys to wake for a node that comes, goes, or suits other sets than before.
+    /// Keys to enqueue for a node that was added or deleted, or whose eligibility changed.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let node = change.object();
         let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
         let old = change.old();
-        // Heartbeats are by far the most changes, and say nothing here.
+        // Most node updates are heartbeats, which do not affect placement.
         if old.is_some_and(|old| {
             old.metadata.labels == node.metadata.labels && taints(old) == taints(node)
         }) {
@@ -243,7 +242,7 @@ impl Controller for DaemonSets {
             return Plan::of([event]);
         }
         if set.metadata.deletion_timestamp.is_some() {
-            // Its history may go before its pods: their numbers would be wrong.
+            // A terminating set's revisions may be deleted before its pods, which would make the counts wrong.
             return plan;
         }
         let history = History::keep(set, &view.revisions, &mut plan);
@@ -254,7 +253,7 @@ impl Controller for DaemonSets {
             return plan;
         };
         if merge_equal(&history, &current, &mine, &mut plan) {
-            // The pods' labels are read again when they are right.
+            // Continue in the next reconcile, once the pods are relabelled.
             return plan;
         }
         let nodes = view.nodes.iter();
@@ -293,7 +292,7 @@ impl Controller for DaemonSets {
                 Action::Delete { target, .. } => (target, "FailedDelete", "deleting"),
                 _ => continue,
             };
-            // In a namespace that goes there is nothing to tell.
+            // Failures in a terminating namespace are expected and need no event.
             if target.resource == "pods" && !failure.error.has_cause("NamespaceTerminating") {
                 let message = format!("Error {verb}: {}", failure.error);
                 plan.push(Action::event(set, EventKind::Warning, reason, message));
@@ -303,7 +302,7 @@ impl Controller for DaemonSets {
     }
 }
 
-/// The pods that count, by the node that they are for. A finished one that is on its way out is not ours to wait for.
+/// Groups pods by target node, ignoring those that are both finished and terminating.
 fn by_node(mine: &[Arc<Pod>]) -> BTreeMap<String, Vec<&Arc<Pod>>> {
     let mut by_node: BTreeMap<String, Vec<&Arc<Pod>>> = BTreeMap::new();
     for pod in mine {
@@ -339,7 +338,7 @@ fn label(history: &History, plan: &mut Plan) {
     }
 }
 
-/// Of several revisions of the same template one remains, and pods of the others become its pods; whether there were any.
+/// Keeps one of several identical revisions and relabels the others' pods. Returns whether there were duplicates.
 fn merge_equal(
     history: &History,
     current: &ControllerRevision,
@@ -364,7 +363,7 @@ fn merge_equal(
     any
 }
 
-/// Drops old revisions beyond `revisionHistoryLimit` that no pod is of.
+/// Deletes unused revisions beyond `revisionHistoryLimit`.
 fn prune(
     set: &DaemonSet,
     history: &History,

@@ -31,7 +31,7 @@ use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
 use sets::Sets;
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct Deployments {
     /// All Deployments.
     pub deployments: Cache<Deployment>,
@@ -55,26 +55,26 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// The Deployment, unless it is gone.
+    /// The Deployment; `None` if it is deleted.
     pub deployment: Option<Arc<Deployment>>,
     /// ReplicaSets that it manages.
     pub owned: Vec<Arc<ReplicaSet>>,
-    /// ReplicaSets that match and nobody manages.
+    /// ReplicaSets that match and have no controller.
     pub orphans: Vec<Arc<ReplicaSet>>,
     /// Uids of ReplicaSets that still have pods which may run, terminating ones included.
     pub with_pods: Vec<String>,
 }
 
 impl Deployments {
-    /// Keys to wake for a changed Deployment.
+    /// Keys to enqueue for a changed Deployment.
     pub fn of_deployment(&self, change: &Change<Deployment>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed ReplicaSet.
+    /// Keys to enqueue for a changed ReplicaSet.
     pub fn of_set(&self, change: &Change<ReplicaSet>) -> Vec<ObjectName> {
         let set = change.object();
         let mut keys: Vec<ObjectName> = std::iter::once(set)
@@ -95,7 +95,7 @@ impl Deployments {
         keys
     }
 
-    /// Keys to wake for a pod that went or ended: `Recreate` waits for the last one.
+    /// Keys to enqueue for a deleted or finished pod: `Recreate` waits for the last one.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let pod = change.object();
         if matches!(change, Change::Added(_))
@@ -221,7 +221,7 @@ impl Controller for Deployments {
         });
         let namespace = deployment.metadata.namespace.as_deref().unwrap_or_default();
         let rival = taken.and_then(|name| self.replica_sets.get(namespace, name));
-        // A set that the cache does not show yet may be our own: only one that cannot be is a collision.
+        // A ReplicaSet that is not cached yet may be our own. Only one that is known to differ is a hash collision.
         match rival.filter(|set| !Sets::is_for(deployment, set)) {
             Some(_) => Plan::of([create::count_collision(deployment)]),
             None => not_created(deployment, view, failed, now),
@@ -229,7 +229,7 @@ impl Controller for Deployments {
     }
 }
 
-/// A ReplicaSet that the server refuses (by a quota, an admission step, its own validation) is told on the Deployment.
+/// Reports on the Deployment that its ReplicaSet was rejected by quota, admission or validation.
 fn not_created(
     deployment: &Arc<Deployment>,
     view: &View,
@@ -237,7 +237,7 @@ fn not_created(
     now: Timestamp,
 ) -> Plan {
     let refused = failed.iter().find_map(|failure| match &failure.tried {
-        // Lost races end by themselves, and in a namespace that goes there is nothing to tell.
+        // Races resolve on retry, and failures in a terminating namespace are expected.
         Action::Create { object, .. }
             if !failure.error.is_already_exists()
                 && !failure.error.has_cause("NamespaceTerminating") =>
@@ -261,7 +261,7 @@ fn not_created(
 fn adopt(deployment: &Deployment, view: &View, plan: &mut Plan) {
     let owner = controller_reference(deployment);
     if !view.orphans.is_empty() {
-        // The cache may not know yet that the Deployment is gone or going: its sets would go with it.
+        // Confirm with a live GET: ReplicaSets adopted by a deleted Deployment would be garbage collected.
         plan.push(Action::expect_alive(deployment));
     }
     for set in &view.orphans {

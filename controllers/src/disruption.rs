@@ -1,7 +1,7 @@
-//! Disruption: owns the status of PodDisruptionBudgets. Watches budgets, pods, ReplicaSets, Deployments and
-//! StatefulSets; writes `poddisruptionbudgets/status`. The eviction handler of the API server spends `disruptionsAllowed`, and notes what it
-//! let go in `disruptedPods`; both are weighed by the revision, so neither overwrites the other. `stale` takes back what was said
-//! of pods that were to go and did not.
+//! Disruption controller: computes the status of PodDisruptionBudgets. Watches budgets, pods, ReplicaSets, Deployments
+//! and StatefulSets; writes `poddisruptionbudgets/status`. The API server's eviction handler decrements
+//! `disruptionsAllowed` and adds to `disruptedPods`; both writers use optimistic concurrency. `stale` resets outdated
+//! `DisruptionTarget` conditions.
 
 mod expected;
 pub mod stale;
@@ -22,7 +22,7 @@ use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
 pub use expected::Scale;
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct Disruptions {
     /// All budgets.
     pub budgets: Cache<PodDisruptionBudget>,
@@ -54,10 +54,10 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// The budget, unless it is gone.
+    /// The budget; `None` if it is deleted.
     pub budget: Option<Arc<PodDisruptionBudget>>,
     /// The pods that it covers, each with the scale of what manages it.
     pub pods: Vec<(Arc<Pod>, Scale)>,
@@ -70,12 +70,12 @@ fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 }
 
 impl Disruptions {
-    /// Keys to wake for a changed budget.
+    /// Keys to enqueue for a changed budget.
     pub fn of_budget(&self, change: &Change<PodDisruptionBudget>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed pod: the budgets that cover it, before or after.
+    /// Keys to enqueue for a changed pod: the budgets that cover it, before or after.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let pod = change.object();
         let budgets = self
@@ -87,7 +87,7 @@ impl Disruptions {
         concerned.map(|budget| ObjectName::of(&**budget)).collect()
     }
 
-    /// Keys to wake for a resized ReplicaSet.
+    /// Keys to enqueue for a resized ReplicaSet.
     pub fn of_set(&self, change: &Change<ReplicaSet>) -> Vec<ObjectName> {
         let set = change.object();
         let size = |set: &ReplicaSet| set.spec.as_ref().and_then(|spec| spec.replicas);
@@ -97,7 +97,7 @@ impl Disruptions {
         self.covering_pods_of(set.metadata.uid.as_deref().unwrap_or_default())
     }
 
-    /// Keys to wake for a resized StatefulSet.
+    /// Keys to enqueue for a resized StatefulSet.
     pub fn of_stateful_set(&self, change: &Change<StatefulSet>) -> Vec<ObjectName> {
         let set = change.object();
         let size = |set: &StatefulSet| set.spec.as_ref().and_then(|spec| spec.replicas);
@@ -120,7 +120,7 @@ impl Disruptions {
         keys
     }
 
-    /// Keys to wake for a resized Deployment: the budgets of its namespace, which are few.
+    /// Keys to enqueue for a resized Deployment: the budgets of its namespace, which are few.
     pub fn of_deployment(&self, change: &Change<Deployment>) -> Vec<ObjectName> {
         let deployment = change.object();
         let size =

@@ -17,12 +17,12 @@ use crate::services::{self, HEADLESS_LABEL};
 
 /// Marks what this controller made, and may remove with its Service.
 pub const MANAGED_BY_LABEL: &str = "endpoints.kubernetes.io/managed-by";
-/// Us, under upstream's name.
+/// This controller's label value, same as upstream.
 pub const MANAGED_BY: &str = "endpoint-controller";
-/// Tells clients that there are more endpoints than shown.
+/// Annotation that marks a truncated address list.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct EndpointsController {
     /// All Services.
     pub services: Cache<Service>,
@@ -46,10 +46,10 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// The Service, unless it is gone.
+    /// The Service; `None` if it is deleted.
     pub service: Option<Arc<Service>>,
     /// The pods that it selects.
     pub pods: Vec<Arc<Pod>>,
@@ -58,17 +58,17 @@ pub struct View {
 }
 
 impl EndpointsController {
-    /// Keys to wake for a changed Service.
+    /// Keys to enqueue for a changed Service.
     pub fn of_service(&self, change: &Change<Service>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed pod.
+    /// Keys to enqueue for a changed pod.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         services::of_pod(&self.services, change)
     }
 
-    /// Keys to wake for changed Endpoints.
+    /// Keys to enqueue for changed Endpoints.
     pub fn of_endpoints(&self, change: &Change<Endpoints>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }

@@ -27,14 +27,14 @@ use crate::{pods, truncated};
 
 /// Names the Service of a slice.
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-/// Names who looks after a slice.
+/// Label that names a slice's controller.
 pub const MANAGED_BY_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
-/// Us, under upstream's name: clients look for it.
+/// This controller's label value; clients expect upstream's.
 pub const MANAGED_BY: &str = "endpointslice-controller.k8s.io";
 /// Index of slices by namespace and Service.
 pub const BY_SERVICE: &str = "service";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct EndpointSlices {
     /// All Services.
     pub services: Cache<Service>,
@@ -84,10 +84,10 @@ fn managed_by(slice: &EndpointSlice, manager: &str) -> Option<ObjectName> {
     ))
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// The Service, unless it is gone.
+    /// The Service; `None` if it is deleted.
     pub service: Option<Arc<Service>>,
     /// The pods that it selects.
     pub pods: Vec<Arc<Pod>>,
@@ -98,17 +98,17 @@ pub struct View {
 }
 
 impl EndpointSlices {
-    /// Keys to wake for a changed Service.
+    /// Keys to enqueue for a changed Service.
     pub fn of_service(&self, change: &Change<Service>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed pod.
+    /// Keys to enqueue for a changed pod.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         services::of_pod(&self.services, change)
     }
 
-    /// Keys to wake for a changed slice: someone may have tampered with it.
+    /// Keys to enqueue for a changed slice: someone may have tampered with it.
     pub fn of_slice(&self, change: &Change<EndpointSlice>) -> Vec<ObjectName> {
         change
             .old()
@@ -158,7 +158,7 @@ impl Controller for EndpointSlices {
     }
 
     fn plan(&self, view: &View, _now: Timestamp) -> Plan {
-        // Slices of a Service that is gone are the garbage collector's: they name it as their owner.
+        // The garbage collector removes the slices of a deleted Service through their owner reference.
         let Some(service) = view
             .service
             .as_ref()
@@ -207,8 +207,8 @@ impl Controller for EndpointSlices {
     }
 }
 
-/// A name out of the owner's that none of its slices has. The same state gives the same name, so that a repeated create fails
-/// instead of making a second slice.
+/// An unused slice name, derived from the owner's. It is deterministic, so a repeated create fails instead of adding a
+/// second slice.
 fn free_name(meta: &ObjectMeta, taken: &mut Vec<String>) -> String {
     let (base, uid) = (
         meta.name.as_deref().unwrap_or_default(),

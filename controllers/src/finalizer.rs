@@ -1,4 +1,4 @@
-//! One finalizer put on an object or taken off, whatever else holds it.
+//! Patches that add or remove one finalizer and preserve the others.
 
 use corten_client::client::Patch;
 use corten_client::object::Object;
@@ -11,12 +11,12 @@ pub(crate) fn contains<K: Object>(object: &K, finalizer: &str) -> bool {
     held.into_iter().any(|name| name == finalizer)
 }
 
-/// Puts it on.
+/// Adds the finalizer.
 pub(crate) fn add<K: Object>(object: &K, finalizer: &str) -> Action {
     patch(object, "finalizers", finalizer)
 }
 
-/// Takes it off.
+/// Removes the finalizer.
 pub(crate) fn remove<K: Object>(object: &K, finalizer: &str) -> Action {
     patch(object, "$deleteFromPrimitiveList/finalizers", finalizer)
 }

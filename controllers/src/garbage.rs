@@ -1,14 +1,14 @@
-//! Garbage: carries out what owner references ask for. Watches the metadata of every stored kind that can be deleted;
-//! deletes dependents whose owners are all gone, drops references that dangle, and works off the finalizers
-//! `foregroundDeletion` and `orphan`. An event tells of references into another namespace, which no owner can hold.
+//! Garbage collector. Watches the metadata of every stored kind that can be deleted; deletes dependents whose owners
+//! are all gone, removes dangling owner references, and processes the `foregroundDeletion` and `orphan` finalizers.
+//! Invalid cross-namespace references get a warning event.
 //!
 //! ```text
 //!  metadata caches ──▶ graph (owners, dependents by uid) ──▶ verdict (pure) ──▶ one write, with preconditions
 //!                          └── an owner that no cache shows: a live GET decides
 //! ```
 //!
-//! Invariant: nothing is deleted on a cache's word that its owner is absent, and every delete and patch names the uid, a
-//! delete by absence the revision too. Owners of unknown kinds count as present.
+//! Invariant: a live GET confirms an owner's absence before any deletion. Every write has a uid precondition, and a
+//! delete also a resourceVersion precondition. Owners of unknown kinds count as present.
 
 mod graph;
 mod verdict;
@@ -33,12 +33,12 @@ use crate::app::Starter;
 
 /// The controller's name, in logs and events.
 pub const NAME: &str = "garbage-collector-controller";
-/// Held by an owner whose dependents go first.
+/// Finalizer of an owner whose dependents are deleted first.
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
-/// Held by an owner whose dependents stay.
+/// Finalizer of an owner whose dependents are kept.
 pub(crate) const ORPHAN: &str = "orphan";
 
-/// Owners, by place and uid, that the server said are gone. Bounded: beyond it the memory starts anew, at the price of some GETs.
+/// Maximum entries in the cache of owners that are confirmed absent. A full cache is cleared, which costs some GETs.
 const ABSENT_MAX: usize = 16_384;
 /// How long the caches may need to show dependents that were made before their owner was deleted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,7 +109,7 @@ impl Reconciler for GarbageCollector {
 }
 
 impl GarbageCollector {
-    /// An object that is not being deleted: do its owners still hold it?
+    /// Checks the owners of an object that is not terminating, and deletes or patches it if needed.
     async fn dependent(&self, node: &Node, object: &PartialObject) -> Result<Step> {
         let references = object.metadata.owner_references.clone().unwrap_or_default();
         let mut owners = Vec::with_capacity(references.len());
@@ -137,7 +137,8 @@ impl GarbageCollector {
         }
     }
 
-    /// Why an object goes although its owner is there; or, outside of all namespaces, stays when its owner goes.
+    /// Warns of an owner in another namespace. A namespaced dependent is then deleted; a cluster-scoped one is never
+    /// collected.
     fn warn_invalid_namespace(&self, node: &Node, object: &PartialObject, owner: &OwnerReference) {
         let namespace = &node.name.namespace;
         let (version, kind, name, uid) = (&owner.api_version, &owner.kind, &owner.name, &owner.uid);
@@ -150,10 +151,10 @@ impl GarbageCollector {
             .record(regarding, EventKind::Warning, reason, message);
     }
 
-    /// Whether an owner is there, asked of the caches first and of the server before anyone is harmed.
+    /// Looks an owner up in the caches, and confirms its absence with a live GET.
     async fn owner(&self, node: &Node, reference: &OwnerReference) -> Result<Owner> {
         let Some(owner) = self.graph.owner(node, reference) else {
-            return Ok(Owner::Present); // a kind that nobody here knows, or out of reach: never a reason to delete
+            return Ok(Owner::Present); // an unknown kind or invalid scope never causes a deletion
         };
         if let Some(held) = self
             .graph
@@ -188,7 +189,7 @@ impl GarbageCollector {
         Ok(Owner::Absent)
     }
 
-    /// Foreground: the dependents are woken by this owner's deletion and go; it goes when none is left that blocks it.
+    /// Foreground deletion: removes the finalizer once no blocking dependent is left.
     async fn foreground(&self, node: &Node, object: &PartialObject) -> Result<Step> {
         self.graph
             .catch_up(&object.metadata, CATCH_UP_TIMEOUT)
@@ -201,13 +202,13 @@ impl GarbageCollector {
             })
         };
         if dependents.iter().any(blocks) {
-            return Ok(Step::Done); // their going wakes us
+            return Ok(Step::Done); // their deletion enqueues this owner again
         }
         self.drop_finalizer(node, FOREGROUND).await?;
         Ok(Step::Done)
     }
 
-    /// Orphan: the dependents lose this owner, then it may go.
+    /// Orphan deletion: removes the owner reference from all dependents, then the finalizer.
     async fn orphan(&self, node: &Node, object: &PartialObject) -> Result<Step> {
         self.graph
             .catch_up(&object.metadata, CATCH_UP_TIMEOUT)
@@ -225,7 +226,7 @@ impl GarbageCollector {
         Ok(Step::Done)
     }
 
-    /// Dependents that are deleted in the foreground themselves would wait for this object, and it for them.
+    /// Prevents a deadlock between this object and dependents that are in foreground deletion themselves.
     async fn break_cycles(
         &self,
         object: &PartialObject,
@@ -237,7 +238,7 @@ impl GarbageCollector {
         if !dependents.iter().any(|(_, held)| waits(held)) {
             return Ok(());
         }
-        // The cycle may lead over many: whichever owner it leads through must not wait for this object.
+        // The cycle may pass through any owner, so unblock all of them.
         if let (Some(own), Some(references)) = (
             self.graph.node_of(object),
             verdict::unblocked(&object.metadata),
@@ -294,7 +295,7 @@ impl GarbageCollector {
             .await
         {
             Ok(_) | Err(Error::NotFound(_)) => Ok(Step::Done),
-            // It changed since the cache saw it, maybe its owners did: judge it anew.
+            // The object, and possibly its owners, changed since it was cached: evaluate it again.
             Err(Error::Conflict(_)) => Ok(Step::Retry),
             Err(error) => Err(error),
         }

@@ -1,5 +1,5 @@
-//! The ControllerRevisions of an owner: what its template was before, so that pods can be told apart and
-//! `kubectl rollout history` and `undo` work. Pure; StatefulSets and DaemonSets plan with it.
+//! The template history of StatefulSets and DaemonSets, kept in ControllerRevisions. It identifies each pod's version
+//! and supports `kubectl rollout history` and `undo`. Pure.
 //!
 //! ```text
 //! owned and free revisions ── keep ── History ── current: the newest equal one, raised if it is not the last, else a new one
@@ -28,9 +28,9 @@ use crate::pods::{BY_CONTROLLER, short_name};
 
 /// Letters of the hash in a revision's name.
 const HASH_LETTERS: usize = 10;
-/// The owner's share of a revision's name at most, in bytes: what is left of 253 holds a hyphen and the hash.
+/// Maximum bytes of the owner's name in a revision's name; the rest of the 253 is for a hyphen and the hash.
 const PREFIX_MAX: usize = 223;
-/// Old revisions that are kept where the owner does not say how many.
+/// The default `revisionHistoryLimit`.
 pub(crate) const LIMIT: i32 = 10;
 
 /// A kind that has a history.
@@ -38,13 +38,13 @@ pub(crate) trait Versioned: Object {
     /// The label of a revision that holds its hash.
     const HASH_LABEL: &'static str;
 
-    /// What is recorded.
+    /// The pod template to record.
     fn template(&self) -> Option<&PodTemplateSpec>;
 
-    /// Whose revisions, by their labels, are its own.
+    /// The selector that its revisions must match.
     fn selector(&self) -> Option<&LabelSelector>;
 
-    /// How often a name was taken by something else.
+    /// `status.collisionCount`.
     fn collisions(&self) -> i32;
 }
 
@@ -61,7 +61,7 @@ fn fits<K: Versioned>(owner: &K, revision: &ControllerRevision) -> bool {
 pub struct Revisions {
     /// Those that the owner manages.
     pub owned: Vec<Arc<ControllerRevision>>,
-    /// Those that fit and nobody manages.
+    /// Those that match and have no controller.
     pub orphans: Vec<Arc<ControllerRevision>>,
 }
 
@@ -77,7 +77,7 @@ impl Revisions {
     }
 }
 
-/// Keys to wake for a changed revision.
+/// Keys to enqueue for a changed revision.
 pub(crate) fn affected_keys<K: Versioned>(
     owners: &Cache<K>,
     change: &Change<ControllerRevision>,
@@ -92,7 +92,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// What the owner has after adoption and release.
+    /// Plans adoption and release, and returns the resulting history.
     pub(crate) fn keep<K: Versioned>(owner: &K, revisions: &Revisions, plan: &mut Plan) -> Self {
         let fits = |revision: &ControllerRevision| fits(owner, revision);
         let mut all = ownership::keep(owner, &revisions.owned, &revisions.orphans, fits, plan);
@@ -121,7 +121,7 @@ impl History {
         newest_first.find(|revision| data::is_same(revision, &wanted))
     }
 
-    /// The revision of the owner's template, with the highest number. It may only be planned yet.
+    /// The revision of the current template, with the highest number. Its creation may still be only in the plan.
     pub(crate) fn current<K: Versioned>(
         &self,
         owner: &K,
@@ -197,7 +197,7 @@ fn hash<K: Versioned>(data: &serde_json::Value, collisions: i32) -> String {
     short_name(text.as_bytes(), HASH_LETTERS)
 }
 
-/// The write after which the next revision has another name, if creating one failed because its name is something else's.
+/// Increments `status.collisionCount` if a create failed because a different revision has the name.
 pub(crate) fn collision<K: Versioned>(
     owner: &K,
     failed: &[Failed],
@@ -212,7 +212,7 @@ pub(crate) fn collision<K: Versioned>(
         _ => None,
     })?;
     let namespace = owner.metadata().namespace.as_deref().unwrap_or_default();
-    // What the cache does not show yet may be our own: only one that cannot be is a collision.
+    // A revision that is not cached yet may be our own. Only one that is known to differ is a collision.
     let rival = cache.get(namespace, name)?;
     let wanted = data::of(owner.template()?);
     let managed = controller_of(&rival.metadata);

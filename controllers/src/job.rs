@@ -1,15 +1,16 @@
-//! Job: owns pods that run to their end. Watches Jobs and Pods; creates, deletes, adopts and releases pods, takes the
-//! tracking finalizer off them, writes `jobs/status`.
+//! Job controller: runs pods to completion. Watches Jobs and Pods; creates, deletes, adopts and releases pods, removes
+//! their tracking finalizer, writes `jobs/status`.
 //!
 //! ```text
 //!  pods ── adopt, release ── is it decided? ──┬── no:  fewer or more pods (`manage`)
-//!                                             └── yes: the active pods go
-//!       ── status (`track`): name ended pods in uncountedTerminatedPods ── take their finalizers off
-//!       ── in a later run: what is named and has no finalizer goes into the counters; last, Complete or Failed
+//!                                             └── yes: delete the active pods
+//!       ── status (`track`): list finished pods in uncountedTerminatedPods ── remove their finalizers
+//!       ── in a later reconcile: count listed pods without a finalizer; finally Complete or Failed
 //! ```
 //!
-//! Invariant: an ended pod keeps its finalizer until the status names it, and is named until it is counted; so each pod is
-//! counted once, whenever this process ends. The status tells what is there now, not what the run is about to do.
+//! Invariant: a finished pod keeps its finalizer until it is listed in `uncountedTerminatedPods`, and stays listed
+//! until it is counted. So each pod is counted exactly once, even across crashes. The status reports the observed
+//! state, not the planned one.
 
 mod sync;
 
@@ -46,18 +47,18 @@ pub(crate) use self::conditions::finished;
 use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
 
-/// Keeps a pod until its end is counted.
+/// Keeps a finished pod until it is counted.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 /// Stands for this controller in `spec.managedBy`.
 const NAME: &str = "kubernetes.io/job-controller";
 
-/// A lost race is tried again soon; pods that the server refuses need no more than upstream's minute.
+/// Retries conflicts quickly, and rejected pods at least once a minute, as upstream does.
 pub const RETRY: RetryPolicy = RetryPolicy {
     min: Duration::from_millis(10),
     max: Duration::from_secs(60),
 };
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct Jobs {
     /// All Jobs.
     pub jobs: Cache<Job>,
@@ -81,7 +82,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one run is about.
+/// The work queue's key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
     /// A Job and its pods.
@@ -90,7 +91,7 @@ pub enum Key {
     Orphan(ObjectName),
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 pub struct View(Inputs);
 
 enum Inputs {
@@ -100,7 +101,7 @@ enum Inputs {
 }
 
 impl Jobs {
-    /// Keys to wake for a changed Job. One that is over counts no more pods: they must not wait for it.
+    /// Keys to enqueue for a changed Job, including the pods of a finished Job, whose finalizers must be removed.
     pub fn of_job(&self, change: &Change<Job>) -> Vec<Key> {
         let job = change.object();
         let mut keys = vec![Key::Job(ObjectName::of(&**job))];
@@ -117,7 +118,7 @@ impl Jobs {
         keys
     }
 
-    /// Keys to wake for a changed pod: its Job before and after, or whoever might adopt it, or itself.
+    /// Keys to enqueue for a changed pod: its Job before and after, or the Jobs that may adopt it, or itself.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<Key> {
         let mut keys: Vec<Key> = std::iter::once(change.object())
             .chain(change.old())
@@ -140,7 +141,7 @@ impl Jobs {
         keys
     }
 
-    /// Jobs that would take this pod, which nobody manages.
+    /// The Jobs that would adopt this orphan.
     fn adopters(&self, pod: &Pod) -> impl Iterator<Item = Arc<Job>> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let jobs = match pod.metadata.deletion_timestamp {
@@ -170,7 +171,7 @@ fn has_finalizer(pod: &Pod) -> bool {
     finalizers.iter().any(|finalizer| finalizer == FINALIZER)
 }
 
-/// Whether another controller has the Job.
+/// Whether `spec.managedBy` names another controller.
 fn is_external(job: &Job) -> bool {
     let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_ref());
     manager.is_some_and(|manager| manager != NAME)
@@ -219,7 +220,7 @@ impl Controller for Jobs {
         };
         let reported = failed.iter().filter_map(|failure| {
             let (reason, doing) = match failure.tried {
-                // In a namespace that goes there is nothing to tell.
+                // Failures in a terminating namespace are expected and need no event.
                 Action::Create { .. } if !failure.error.has_cause("NamespaceTerminating") => {
                     ("FailedCreate", "creating")
                 }

@@ -1,4 +1,4 @@
-//! Job TTL: deletes Jobs that are over, `ttlSecondsAfterFinished` after their end. Watches Jobs; writes nothing else.
+//! TTL-after-finished controller: watches Jobs, and deletes them `ttlSecondsAfterFinished` after they finish.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use k8s_openapi::api::batch::v1::Job;
 use crate::app::Starter;
 use crate::job::finished;
 
-/// The controller over its cache.
+/// The controller and the cache that it reads.
 pub struct JobTtl {
     /// All Jobs.
     pub jobs: Cache<Job>,
@@ -28,7 +28,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 }
 
 impl JobTtl {
-    /// Keys to wake for a changed Job: only those that end by time.
+    /// Enqueues a finished Job that has a TTL.
     pub fn of_job(&self, change: &Change<Job>) -> Vec<ObjectName> {
         let job = change.object();
         let due = !change.is_removed() && due(job).is_some();
@@ -36,7 +36,7 @@ impl JobTtl {
     }
 }
 
-/// When the Job is to go.
+/// When the Job's TTL expires.
 fn due(job: &Job) -> Option<Timestamp> {
     if job.metadata.deletion_timestamp.is_some() {
         return None;
@@ -68,7 +68,7 @@ impl Controller for JobTtl {
         match Duration::try_from(due.duration_since(now)) {
             Ok(left) if !left.is_zero() => plan.requeue(left),
             _ => {
-                // Someone may have given it more time since: only what was looked at is deleted.
+                // The precondition fails if the TTL was extended in the meantime.
                 let options = DeleteOptions {
                     resource_version: job.metadata.resource_version.clone(),
                     propagation: Some(Propagation::Foreground),
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_goes_when_its_time_is_up() {
+    fn a_job_is_deleted_when_its_ttl_expires() {
         let ended = |kind: &str, second: u8| json!({"type": kind, "status": "True", "lastTransitionTime": format!("2026-01-01T00:00:{second:02}Z")});
         let none = Value::Null;
         let now = json!("2026-01-01T00:00:50Z");

@@ -6,7 +6,7 @@ use clap::Parser;
 use corten_base::process::Common;
 use corten_controllers::{Config, Controllers};
 
-/// Drives the cluster to what its objects ask for.
+/// Runs the controllers that reconcile the cluster with its desired state.
 #[derive(Debug, Parser)]
 #[command(name = "corten-controllers", version = corten_base::version::LONG)]
 struct Args {

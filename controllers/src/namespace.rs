@@ -1,8 +1,8 @@
-//! Namespace: empties namespaces that are being deleted. Watches Namespaces; deletes everything in them, writes
-//! `namespaces/status` and, when nothing is left, `namespaces/finalize`.
+//! Namespace controller: empties terminating namespaces. Watches Namespaces; deletes their contents, writes
+//! `namespaces/status` and finally `namespaces/finalize`.
 //!
-//! It asks the server and not a cache what is left: an object that a cache has not shown yet would outlive its namespace.
-//! Invariant: the finalizer goes only after a list of every kind came back empty.
+//! It uses live LISTs, because an object that is not cached yet would outlive its namespace. Invariant: the finalizer
+//! is removed only after the list of every kind was empty.
 
 mod conditions;
 
@@ -23,7 +23,7 @@ use crate::app::Starter;
 /// Stands for this controller in `spec.finalizers`.
 const FINALIZER: &str = "kubernetes";
 
-/// Pods that end take seconds; finalizers of others may take for ever.
+/// Pods terminate within seconds, but third-party finalizers may block indefinitely.
 pub const RETRY: RetryPolicy = RetryPolicy {
     min: Duration::from_millis(250),
     max: Duration::from_secs(15),
@@ -31,7 +31,7 @@ pub const RETRY: RetryPolicy = RetryPolicy {
 
 /// The controller.
 pub struct Namespaces {
-    /// The server.
+    /// The API client.
     pub client: Client,
     /// All namespaces.
     pub namespaces: Cache<Namespace>,
@@ -83,7 +83,7 @@ impl Content {
     }
 }
 
-/// Keys to wake for a changed namespace: only those that are going.
+/// Enqueues a terminating namespace.
 pub fn of_namespace(change: &Change<Namespace>) -> Vec<ObjectName> {
     let namespace = change.object();
     let going =
@@ -124,7 +124,8 @@ impl Reconciler for Namespaces {
 }
 
 impl Namespaces {
-    /// Deletes what there is, and says what is left. Pods go first: they may need their Secrets and ConfigMaps to the end.
+    /// Deletes the contents and returns what remains. Pods are deleted first, as they may need Secrets and ConfigMaps
+    /// to terminate.
     async fn empty(&self, namespace: &str) -> Content {
         let mut content = Content::default();
         let pods = Target::resource("", "v1", "pods");
@@ -176,7 +177,7 @@ impl Namespaces {
             .client
             .list_raw(&scope, &ListOptions::namespace(namespace))
             .await?;
-        // What cannot be read still counts: it is there.
+        // An object that cannot be decoded still counts as remaining.
         Ok(list
             .items
             .iter()
@@ -192,7 +193,7 @@ impl Namespaces {
             .and_then(|status| status.conditions.clone())
             .unwrap_or_default();
         let new = conditions::of(&old, content, jiff::Timestamp::now());
-        // An empty namespace that never had to wait goes without a word.
+        // A namespace that is empty on the first pass needs no conditions.
         if new == old || (old.is_empty() && content.is_empty()) {
             return Ok(());
         }

@@ -1,8 +1,8 @@
 //! Nodes: five controllers over the same caches.
 //!
-//! - `lifecycle` says which nodes are silent, taints nodes after their conditions, and marks the pods of silent ones;
+//! - `lifecycle` detects missing heartbeats, taints nodes by condition, and marks unreachable nodes' pods not ready;
 //! - `eviction` deletes pods that do not tolerate a node's `NoExecute` taints;
-//! - `ipam` gives every node its range of pod addresses;
+//! - `ipam` allocates pod CIDRs;
 //! - `podgc` removes pods that no node will ever report on;
 //! - `role` labels the hosts of the control plane.
 //!

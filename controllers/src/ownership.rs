@@ -1,5 +1,5 @@
-//! Who keeps what: the objects that an owner adopts, those that it lets go, and whom a change of one wakes. Pure but for
-//! cache reads. Invariant: an owner that is being deleted neither adopts nor releases.
+//! Adoption and release through controller references. Only reads caches. Invariant: a terminating owner neither adopts
+//! nor releases.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use corten_client::runner::{Action, Plan};
 
 use crate::pods::{adopt_patch, release_patch};
 
-/// Objects of a namespace that nobody manages, that stay, and that fit.
+/// The matching orphans of a namespace that are not terminating.
 pub(crate) fn free<T: Object>(
     cache: &Cache<T>,
     namespace: &str,
@@ -24,7 +24,7 @@ pub(crate) fn free<T: Object>(
     all
 }
 
-/// What `owner` has from now on: of what it manages all that fits, and the free ones. The others it lets go.
+/// Plans to adopt the orphans and release objects that no longer match. Returns what `owner` then controls.
 pub(crate) fn keep<K: Object, T: Object>(
     owner: &K,
     owned: &[Arc<T>],
@@ -46,7 +46,7 @@ pub(crate) fn keep<K: Object, T: Object>(
     if deleting || orphans.is_empty() {
         return kept;
     }
-    // The cache may not know yet that the owner is gone or going: what it adopts would go with it.
+    // Confirm with a live GET: objects adopted by a deleted owner would be garbage collected.
     plan.push(Action::expect_alive(owner));
     let reference = controller_reference(owner);
     for object in orphans {
@@ -57,7 +57,7 @@ pub(crate) fn keep<K: Object, T: Object>(
     kept
 }
 
-/// Keys to wake for a changed object: its managers before and after, or whoever might adopt it.
+/// Keys to enqueue for a changed object: its old and new controller, or the owners that may adopt it.
 pub(crate) fn affected_keys<K: Object, T: Object>(
     owners: &Cache<K>,
     change: &Change<T>,

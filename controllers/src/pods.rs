@@ -20,7 +20,7 @@ pub fn controller_uid<T: corten_client::object::Cached>(object: &T) -> Vec<Strin
         .collect()
 }
 
-/// The condition that tells owners that a pod is being ended from outside.
+/// The condition type of a pod that is terminated by a disruption.
 pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
 /// [`DISRUPTION_TARGET`] as it is set before a pod is deleted.
@@ -35,7 +35,7 @@ pub fn disruption_target(reason: &str, message: &str, now: Timestamp) -> PodCond
     }
 }
 
-/// The pod with this condition, which speaks of the pod's present generation; or `None` if it has it already.
+/// The pod with this condition set for its current generation; `None` if it already has it.
 pub fn with_condition(pod: &Pod, new: PodCondition) -> Option<Pod> {
     let held = condition(pod, &new.type_);
     if held.is_some_and(|held| held.status == new.status && held.reason == new.reason) {
@@ -67,7 +67,7 @@ pub fn until_available<'a>(
         .min()
 }
 
-/// A pod out of a template, owned.
+/// Builds a pod with an owner reference from a template.
 pub fn from_template(
     template: &PodTemplateSpec,
     namespace: &str,

@@ -1,6 +1,6 @@
-//! Protection of storage in use: a claim, a volume or a class of attributes that is deleted stays until nobody uses it.
-//! Watches PersistentVolumeClaims, PersistentVolumes, VolumeAttributesClasses and pods; writes one finalizer of each.
-//! Admission puts the finalizers on what is new; here they are put on what is older, and taken off.
+//! Storage object in-use protection: a finalizer keeps a deleted PersistentVolumeClaim, PersistentVolume or
+//! VolumeAttributesClass until it is unused. Watches these kinds and pods. Admission adds the finalizer to new objects;
+//! these three controllers add it to older ones and remove it.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ const CLASS: &str = "kubernetes.io/vac-protection";
 /// The claims that a pod on a node uses, as `namespace/name`: its own, and those made for its ephemeral volumes.
 pub fn claims_of(pod: &Pod) -> Vec<String> {
     let Some(spec) = pod.spec.as_ref().filter(|spec| spec.node_name.is_some()) else {
-        // Nobody mounts anything yet, and an agent refuses a claim that is going.
+        // An unscheduled pod mounts nothing, and the node agent rejects a terminating claim.
         return Vec::new();
     };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -43,7 +43,7 @@ pub fn claims_of(pod: &Pod) -> Vec<String> {
     claims.collect()
 }
 
-/// What one plan depends on: the object, and whether somebody uses it.
+/// The inputs of one plan: the object, and whether somebody uses it.
 pub struct View<K> {
     object: Arc<K>,
     used: bool,
@@ -61,7 +61,7 @@ fn plan<K: Object>(view: Option<&View<K>>, name: &str) -> Plan {
     }
 }
 
-/// Claims stay while a pod that is on a node names them.
+/// Protects claims that a scheduled pod uses.
 pub struct Claims {
     /// All claims.
     pub claims: Cache<PersistentVolumeClaim>,
@@ -102,12 +102,12 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 }
 
 impl Claims {
-    /// Keys to wake for a changed claim.
+    /// Keys to enqueue for a changed claim.
     pub fn of_claim(&self, change: &Change<PersistentVolumeClaim>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed pod: the claims it uses, and those it has used.
+    /// Keys to enqueue for a changed pod: the claims it uses, and those it has used.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let now = claims_of(change.object());
         let before = change.old().map(|old| claims_of(old)).unwrap_or_default();
@@ -139,14 +139,14 @@ impl Controller for Claims {
     }
 }
 
-/// Volumes stay while a claim has them.
+/// Protects bound volumes.
 pub struct Volumes {
     /// All volumes.
     pub volumes: Cache<PersistentVolume>,
 }
 
 impl Volumes {
-    /// Keys to wake for a changed volume.
+    /// Keys to enqueue for a changed volume.
     pub fn of_volume(&self, change: &Change<PersistentVolume>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
@@ -172,7 +172,7 @@ impl Controller for Volumes {
     }
 }
 
-/// Classes of attributes stay while a claim or a volume names them.
+/// Protects VolumeAttributesClasses that a claim or volume refers to.
 pub struct Classes {
     /// All classes of attributes.
     pub classes: Cache<VolumeAttributesClass>,
@@ -182,7 +182,7 @@ pub struct Classes {
     pub volumes: Cache<PersistentVolume>,
 }
 
-/// The class that a claim asks for, has, and is on its way to.
+/// A claim's requested, current and target class.
 fn classes_of_claim(claim: &PersistentVolumeClaim) -> Vec<&str> {
     let spec = claim.spec.as_ref();
     let wanted = spec.and_then(|spec| spec.volume_attributes_class_name.as_deref());
@@ -200,19 +200,19 @@ fn class_of_volume(volume: &PersistentVolume) -> Option<&str> {
 }
 
 impl Classes {
-    /// Keys to wake for a changed class.
+    /// Keys to enqueue for a changed class.
     pub fn of_class(&self, change: &Change<VolumeAttributesClass>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed claim.
+    /// Keys to enqueue for a changed claim.
     pub fn of_claim(&self, change: &Change<PersistentVolumeClaim>) -> Vec<ObjectName> {
         let claims = change.old().into_iter().chain([change.object()]);
         let names = claims.flat_map(|claim| classes_of_claim(claim));
         names.map(|name| ObjectName::new("", name)).collect()
     }
 
-    /// Keys to wake for a changed volume.
+    /// Keys to enqueue for a changed volume.
     pub fn of_volume(&self, change: &Change<PersistentVolume>) -> Vec<ObjectName> {
         let volumes = change.old().into_iter().chain([change.object()]);
         let names = volumes.filter_map(|volume| class_of_volume(volume));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_goes_once_no_pod_on_a_node_uses_it() {
+    fn a_claim_is_protected_while_a_scheduled_pod_uses_it() {
         let named = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
         let other = json!({"name": "v", "persistentVolumeClaim": {"claimName": "d"}});
         let own = json!({"name": "c", "ephemeral": {}});
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_goes_once_nobody_names_it() {
+    fn a_class_is_protected_while_it_is_referenced() {
         let class: VolumeAttributesClass = serde_json::from_value(json!({
             "metadata": {"name": "gold", "uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [CLASS]},
             "driverName": "d",

@@ -1,8 +1,8 @@
-//! ResourceQuota: counts what a namespace uses. Watches quotas, Pods, Services, PersistentVolumeClaims and the metadata of
-//! everything else that is counted; writes `resourcequotas/status`.
+//! ResourceQuota controller: recomputes a namespace's usage. Watches quotas, Pods, Services, PersistentVolumeClaims and
+//! the metadata of all other counted kinds; writes `resourcequotas/status`.
 //!
-//! The API server charges a quota before it lets something in; what goes, or came to nothing after it was charged, is taken off
-//! here. Pure but for the caches. Invariant: a plan writes all of `hard` and `used`, under the quota's revision.
+//! Admission only adds usage; this controller releases it for deleted objects and failed creates. Invariant: a plan
+//! writes all of `hard` and `used`, with a resourceVersion precondition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use serde_json::{Value, json};
 use crate::app::Starter;
 use crate::garbage::Graph;
 
-/// Charges for what was never stored are found by then; upstream's takes five minutes.
+/// Period of the full recount, which releases charges for objects that were never stored. Upstream uses five minutes.
 const RECOUNT: Duration = Duration::from_secs(60);
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct Quotas {
     /// All quotas.
     pub quotas: Cache<ResourceQuota>,
@@ -66,14 +66,14 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// The quota, unless it is gone.
+    /// The quota; `None` if it is deleted.
     pub quota: Option<Arc<ResourceQuota>>,
-    /// Objects that are looked into: group, plural name, object.
+    /// Objects whose usage depends on their content: group, resource, object.
     pub objects: Vec<(&'static str, &'static str, Value)>,
-    /// How many there are of those that are only counted, by their names in quotas.
+    /// Object counts of all other kinds, by quota resource name.
     pub counts: BTreeMap<String, i64>,
 }
 
@@ -81,7 +81,7 @@ fn value(object: &impl Serialize) -> Value {
     serde_json::to_value(object).unwrap_or_default()
 }
 
-/// Whether objects of a kind are looked into; of all others only the number is known.
+/// Whether usage depends on the content of a kind's objects. Other kinds are only counted.
 pub(crate) fn needs_full_object(kind: &ResourceDescriptor) -> bool {
     kind.group.is_empty()
         && matches!(
@@ -90,7 +90,7 @@ pub(crate) fn needs_full_object(kind: &ResourceDescriptor) -> bool {
         )
 }
 
-/// Whether a pod that goes on uses another amount, or is another quota's, than before.
+/// Whether an update changed a pod's resource usage or quota scope.
 fn usage_changed(old: &Pod, new: &Pod) -> bool {
     let has_deadline = |pod: &Pod| {
         let spec = pod.spec.as_ref();
@@ -99,7 +99,7 @@ fn usage_changed(old: &Pod, new: &Pod) -> bool {
     has_deadline(old) != has_deadline(new) || is_resized(old, new)
 }
 
-/// Whether a container of a pod has other resources than before. That it has any is no news: it was charged for them.
+/// Whether a container's reported resources changed. The first report is ignored: admission already charged for it.
 fn is_resized(old: &Pod, new: &Pod) -> bool {
     fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
         pod.status.iter().flat_map(|status| {
@@ -118,7 +118,7 @@ fn is_resized(old: &Pod, new: &Pod) -> bool {
 }
 
 impl Quotas {
-    /// Keys to wake for a changed quota: not for its status, which changes with every charge, unless it lacks something.
+    /// Enqueues a quota only if its status is incomplete or its limits changed, not on every charge.
     pub fn of_quota(&self, change: &Change<ResourceQuota>) -> Vec<ObjectName> {
         let quota = change.object();
         let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
@@ -133,7 +133,7 @@ impl Quotas {
         vec![ObjectName::of(&**quota)]
     }
 
-    /// Keys to wake for a changed pod: all quotas of its namespace when it goes, ends, or moves between them.
+    /// Enqueues the namespace's quotas when a pod is deleted, finishes, or changes its usage or scope.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let ended = rules::pod::is_terminal(change.object())
             && change
@@ -149,7 +149,7 @@ impl Quotas {
         }
     }
 
-    /// Keys to wake for a changed Service: an update may free ports.
+    /// Keys to enqueue for a changed Service: an update may free ports.
     pub fn of_service(&self, change: &Change<Service>) -> Vec<ObjectName> {
         if change.old().is_some() || change.is_removed() {
             self.in_namespace_of(&**change.object())
@@ -158,7 +158,7 @@ impl Quotas {
         }
     }
 
-    /// Keys to wake for a changed claim: an update may give storage back, or change its class.
+    /// Keys to enqueue for a changed claim: an update may give storage back, or change its class.
     pub fn of_claim(&self, change: &Change<PersistentVolumeClaim>) -> Vec<ObjectName> {
         if change.old().is_some() || change.is_removed() {
             self.in_namespace_of(&**change.object())
@@ -167,7 +167,7 @@ impl Quotas {
         }
     }
 
-    /// Keys to wake for a change of an object that is only counted.
+    /// Keys to enqueue for a change of an object that is only counted.
     pub fn of_counted(&self, change: &Change<PartialObject>) -> Vec<ObjectName> {
         if change.is_removed() {
             self.in_namespace_of(&**change.object())
@@ -185,7 +185,7 @@ impl Quotas {
             .collect()
     }
 
-    /// Of kinds that the quota counts and nobody looks into.
+    /// Counts objects from the metadata caches, for the kinds that the quota limits.
     fn counts(&self, namespace: &str, hard: &Quantities) -> BTreeMap<String, i64> {
         let mut counts = BTreeMap::new();
         let kinds = self.graph.kinds.iter();
@@ -274,7 +274,7 @@ fn used(spec: &Value, hard: &Quantities, view: &View) -> Quantities {
         }
     }
     for (name, count) in &view.counts {
-        // Scopes speak of pods only.
+        // Scopes apply to pods only.
         if quota::matches_scopes(spec, "", "", &Value::Null)
             && let Some(sum) = used.get_mut(name)
         {
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_is_counted_and_written_once() {
+    fn usage_is_counted_and_written_once() {
         let objects = || {
             vec![
                 pod("500m", "Running"),
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_moves_between_quotas_or_was_resized_is_counted_anew() {
+    fn a_pod_that_moves_between_quotas_or_was_resized_is_counted_again() {
         let pod = |deadline: Value, cpu: &str| -> Pod {
             let resources = json!({"requests": {"cpu": cpu}});
             let container = json!({

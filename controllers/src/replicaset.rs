@@ -21,10 +21,10 @@ pub use self::replicated::Replicated;
 use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
 
-/// At most so many pods are made or removed in one run; the rest follows in the next. Upstream's burst.
+/// Maximum pod creates, and deletes, per reconcile. Same as upstream.
 const BURST: usize = 500;
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct ReplicaSets<K: Replicated> {
     /// All ReplicaSets, or all ReplicationControllers.
     pub sets: Cache<K>,
@@ -49,23 +49,23 @@ fn start_for<K: Replicated>(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 pub struct View<K> {
-    /// The set, unless it is gone.
+    /// The set; `None` if it is deleted.
     pub set: Option<Arc<K>>,
     /// Pods that it manages.
     pub owned: Vec<Arc<Pod>>,
-    /// Pods that match and nobody manages.
+    /// Matching pods without a controller.
     pub orphans: Vec<Arc<Pod>>,
 }
 
 impl<K: Replicated> ReplicaSets<K> {
-    /// Keys to wake for a changed ReplicaSet.
+    /// Keys to enqueue for a changed ReplicaSet.
     pub fn of_set(&self, change: &Change<K>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed pod: its manager before and after, or whoever might adopt it.
+    /// Keys to enqueue for a changed pod: its old and new controller, or the owners that may adopt it.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let mut keys: Vec<ObjectName> = std::iter::once(change.object())
             .chain(change.old())
@@ -156,7 +156,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
         }
         if !deleting {
             if !view.orphans.is_empty() {
-                // The cache may not know yet that the set is gone or going: its pods would go with it.
+                // Confirm with a live GET: pods adopted by a deleted set would be garbage collected.
                 plan.push(Action::expect_alive(&**set));
             }
             for pod in &view.orphans {
@@ -168,7 +168,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
             }
             scale(&**set, &mine, now, &mut plan);
         }
-        // Of what is there now: the pods planned above are counted when they have come.
+        // The status counts observed pods, not those planned above.
         if let Some(action) = status::update(&**set, &mine, &[], now, &mut plan) {
             plan.push(action);
         }
@@ -199,7 +199,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
     }
 }
 
-/// Creates what is missing, or deletes what is too much.
+/// Creates missing pods or deletes excess ones.
 fn scale<K: Replicated>(set: &K, mine: &[&Arc<Pod>], now: Timestamp, plan: &mut Plan) {
     let active: Vec<&Arc<Pod>> = mine
         .iter()

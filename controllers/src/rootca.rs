@@ -1,6 +1,6 @@
-//! Root CA: every active namespace has the ConfigMap `kube-root-ca.crt`, which pods use to trust the API server. Watches
-//! Namespaces, the ConfigMaps of that name and the file; creates them, and restores what others changed. A file that has
-//! become unreadable, or holds no certificate, changes nothing: pods go on trusting what they trusted.
+//! Root CA publisher: keeps the ConfigMap `kube-root-ca.crt`, with which pods verify the API server, in every active
+//! namespace. Watches Namespaces, these ConfigMaps and the CA file. If the file becomes unreadable or has no
+//! certificate, the previous bundle stays in use.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub const NAME: &str = "kube-root-ca.crt";
 const KEY: &str = "ca.crt";
 const DESCRIPTION: &str = "kubernetes.io/description";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct RootCa {
     /// The certificates, PEM, as they are now.
     pub bundle: Bundle,
@@ -61,7 +61,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// The certificates as they were last read, shared with whoever reads them anew.
+/// The current PEM bundle, shared with the task that reloads it.
 pub type Bundle = Arc<ArcSwap<String>>;
 
 /// How soon a changed file is seen.
@@ -89,7 +89,7 @@ impl RootCertificates {
         Arc::clone(&self.bundle)
     }
 
-    /// Reads it again and again until shutdown, and tells when it has changed.
+    /// Polls the file until shutdown, and calls `changed` after each change.
     pub async fn follow(self, shutdown: Shutdown, changed: impl Fn() + Send) {
         loop {
             tokio::select! {
@@ -103,7 +103,7 @@ impl RootCertificates {
         }
     }
 
-    /// Takes over a changed file; whether there was one.
+    /// Reloads the file; returns whether the bundle changed.
     fn reload(&self) -> bool {
         match std::fs::read_to_string(&self.path) {
             Ok(text) if text == **self.bundle.load() => false,
@@ -124,9 +124,9 @@ impl RootCertificates {
     }
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 pub struct View {
-    /// The namespace, unless it is gone or going.
+    /// The namespace; `None` if it is deleted or terminating.
     pub namespace: Option<Arc<Namespace>>,
     /// Its ConfigMap.
     pub map: Option<Arc<ConfigMap>>,
@@ -135,12 +135,12 @@ pub struct View {
 }
 
 impl RootCa {
-    /// Keys to wake for a changed namespace.
+    /// Keys to enqueue for a changed namespace.
     pub fn of_namespace(&self, change: &Change<Namespace>) -> Vec<ObjectName> {
         of_namespace(change)
     }
 
-    /// Keys to wake for a changed ConfigMap.
+    /// Keys to enqueue for a changed ConfigMap.
     pub fn of_map(&self, change: &Change<ConfigMap>) -> Vec<ObjectName> {
         of_namespaced(change, NAME)
     }

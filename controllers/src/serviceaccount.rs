@@ -1,5 +1,5 @@
-//! ServiceAccount: every active namespace has the account `default`, which pods get that name none. Watches Namespaces and
-//! the accounts of that name; creates accounts.
+//! ServiceAccount controller: creates the account `default` in every active namespace. Watches Namespaces and
+//! ServiceAccounts.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::app::Starter;
 /// The account.
 pub const NAME: &str = "default";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct ServiceAccounts {
     /// All namespaces.
     pub namespaces: Cache<Namespace>,
@@ -36,9 +36,9 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 pub struct View {
-    /// The namespace, unless it is gone or going.
+    /// The namespace; `None` if it is deleted or terminating.
     pub namespace: Option<Arc<Namespace>>,
     /// Whether the account is there.
     pub exists: bool,
@@ -69,12 +69,12 @@ pub(crate) fn active(namespaces: &Cache<Namespace>, key: &ObjectName) -> Option<
 }
 
 impl ServiceAccounts {
-    /// Keys to wake for a changed namespace.
+    /// Keys to enqueue for a changed namespace.
     pub fn of_namespace(&self, change: &Change<Namespace>) -> Vec<ObjectName> {
         of_namespace(change)
     }
 
-    /// Keys to wake for a changed account.
+    /// Keys to enqueue for a changed account.
     pub fn of_account(&self, change: &Change<ServiceAccount>) -> Vec<ObjectName> {
         of_namespaced(change, NAME)
     }

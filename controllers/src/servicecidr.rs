@@ -1,5 +1,5 @@
-//! ServiceCIDR: says when a range may give addresses, and keeps one that is deleted until no Service needs it. Watches
-//! ServiceCIDRs and IPAddresses; writes the finalizer and the condition Ready of ServiceCIDRs.
+//! ServiceCIDR controller: marks ranges as Ready, and keeps a deleted range until no Service needs it. Watches
+//! ServiceCIDRs and IPAddresses; writes the finalizer and Ready condition of ServiceCIDRs.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use serde_json::json;
 use crate::app::Starter;
 use crate::finalizer;
 
-/// Upstream's name of it, which people see when a range will not go.
+/// The finalizer, same as upstream.
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// So long the API servers may take to hear that a range is going; until then they may still give addresses of it.
+/// Time for all API servers to see that a range is terminating; until then they may still allocate from it.
 const GRACE: SignedDuration = SignedDuration::from_secs(10);
-/// Who makes the addresses of Services.
+/// The label of IPAddresses that were allocated for Services.
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct ServiceCidrs {
     /// All ranges.
     pub ranges: Cache<ServiceCIDR>,
@@ -43,22 +43,22 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 pub struct View {
     range: Arc<ServiceCIDR>,
-    /// Whether Services have addresses that would be of no range without it. Only looked at when it is going.
+    /// Whether it has Service IPs that no other range covers. Computed only while it is terminating.
     needed: bool,
 }
 
 impl ServiceCidrs {
-    /// Keys to wake for a changed range: those that are going may hang on any other.
+    /// Keys to enqueue for a changed range, including all terminating ranges, which it may overlap.
     pub fn of_range(&self, change: &Change<ServiceCIDR>) -> Vec<ObjectName> {
         let mut keys = vec![ObjectName::of(&**change.object())];
         keys.extend(self.going());
         keys
     }
 
-    /// Keys to wake for an address that has gone: one less for the ranges that wait for that.
+    /// Enqueues the terminating ranges when an address is deleted.
     pub fn of_address(&self, change: &Change<IPAddress>) -> Vec<ObjectName> {
         if change.is_removed() {
             self.going()
@@ -111,7 +111,7 @@ fn nets(range: &ServiceCIDR) -> Vec<IpNet> {
     nets.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Brings the condition Ready to this, unless it is so.
+/// Sets the Ready condition if it differs.
 fn ready(plan: &mut Plan, range: &ServiceCIDR, now: Timestamp, wanted: [&str; 3]) {
     let status = range.status.as_ref();
     let conditions = status.and_then(|status| status.conditions.as_ref());
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_goes_once_nothing_needs_it() {
+    fn a_range_is_released_once_no_service_needs_it() {
         let long_ago = Some("2026-01-01T00:00:00Z");
         let just_now = Some("2026-01-01T00:00:15Z");
         let ours = || address("10.1.0.9", MANAGED_BY.1);

@@ -1,5 +1,4 @@
-//! What the endpoint controllers ask of Services and their pods: which belong together, which port a name means on a
-//! pod, which changes matter. Pure.
+//! Service logic shared by the endpoint controllers: pod selection, named ports and relevant pod changes. Pure.
 
 use std::sync::Arc;
 
@@ -9,7 +8,7 @@ use corten_client::cache::{Cache, Change};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// Carried by what describes a Service without a cluster address.
+/// Label on the Endpoints and slices of a headless Service.
 pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// Whether this is a Service whose endpoints are found by its selector.
@@ -25,7 +24,7 @@ pub(crate) fn selects_pods(service: &Service) -> bool {
             .is_some_and(|selector| !selector.is_empty())
 }
 
-/// Whether the Service has no address of its own.
+/// Whether the Service has no cluster IP.
 pub(crate) fn is_headless(service: &Service) -> bool {
     service
         .spec
@@ -34,7 +33,7 @@ pub(crate) fn is_headless(service: &Service) -> bool {
         == Some("None")
 }
 
-/// Whether pods count before they are ready.
+/// `spec.publishNotReadyAddresses`.
 pub(crate) fn publishes_unready(service: &Service) -> bool {
     service
         .spec

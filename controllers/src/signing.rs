@@ -1,8 +1,8 @@
-//! Certificates: signs CertificateSigningRequests that are approved, for the signers `kubernetes.io/...`. Watches the requests;
-//! writes their `status`: the certificate, or why there will be none. It approves nothing.
+//! CSR signer for the `kubernetes.io/...` signers. Watches CertificateSigningRequests; writes the certificate or a
+//! Failed condition to their status. It approves nothing.
 //!
-//! Facts: which names and usages a signer takes, and the words for what it does not take, are upstream's
-//! (`pkg/controller/certificates/signer`). Invariant: only approved requests are signed, each once.
+//! Accepted subjects, usages and error messages follow upstream's `pkg/controller/certificates/signer`. Invariant: only
+//! approved requests are signed, each once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,20 +19,20 @@ use serde_json::json;
 
 use crate::app::Starter;
 
-/// How long certificates are good for, when nothing else is asked; and at most. Upstream's.
+/// The default and maximum certificate lifetime. Same as upstream.
 pub const VALID_FOR: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Certificates are dated back by half of it.
+/// The minimum lifetime. Certificates are backdated by half of it.
 const VALID_FOR_MIN: Duration = Duration::from_secs(10 * 60);
 const NODES: &str = "system:nodes";
 const NODE_PREFIX: &str = "system:node:";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct Signing {
     /// All requests.
     pub requests: Cache<CertificateSigningRequest>,
-    /// Who signs.
+    /// The signing CA.
     pub ca: Arc<Authority>,
-    /// How long certificates are good for at most.
+    /// The maximum certificate lifetime.
     pub valid_for: Duration,
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 }
 
 impl Signing {
-    /// Keys to wake for a changed request.
+    /// Keys to enqueue for a changed request.
     pub fn of_request(&self, change: &Change<CertificateSigningRequest>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
@@ -107,7 +107,7 @@ impl Signing {
     }
 }
 
-/// Whether this is asked for a kubelet's client certificate, in a way that its signer takes.
+/// Whether this is a valid request for a kubelet client certificate.
 pub(crate) fn is_kubelet_client(subject: &Subject, usages: &[String]) -> bool {
     let signer = Signer::ApiserverClientKubelet;
     signer.check(subject, usages).is_ok()
@@ -128,7 +128,7 @@ fn is_due(request: &CertificateSigningRequest) -> bool {
         && signed.is_none_or(|certificate| certificate.0.is_empty())
 }
 
-/// The conditions with one more: there will be no certificate.
+/// A status patch that appends a Failed condition.
 fn failed(request: &CertificateSigningRequest, message: &str, now: Timestamp) -> serde_json::Value {
     let before = request
         .status
@@ -144,7 +144,7 @@ fn failed(request: &CertificateSigningRequest, message: &str, now: Timestamp) ->
     json!({"conditions": conditions})
 }
 
-/// The signers that the cluster's own authority stands behind.
+/// The signers that use the cluster CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Signer {
     ApiserverClient,
@@ -164,7 +164,7 @@ impl Signer {
         })
     }
 
-    /// Whether the signer takes this, or why not.
+    /// Validates the subject and usages for this signer.
     fn check(self, subject: &Subject, usages: &[String]) -> Result<(), String> {
         match self {
             Self::LegacyUnknown => Ok(()),
@@ -230,7 +230,7 @@ fn none(count: usize, what: &str) -> Result<(), String> {
     }
 }
 
-/// Usages of a node's certificate: its purpose and the signature; encipherment only with it, as keys of RSA need.
+/// Requires `purpose` and digital signature. Key encipherment, which RSA keys need, is the only optional usage.
 fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
     let mut sorted: Vec<&str> = usages.iter().map(String::as_str).collect();
     sorted.sort_unstable();

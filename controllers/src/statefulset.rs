@@ -1,9 +1,9 @@
-//! StatefulSet: owns pods with an identity, and the ControllerRevisions that tell them apart; makes the claims of their
-//! volumes. Watches all of these; creates, deletes, adopts, releases and labels pods, creates claims and sets their owners,
-//! writes `statefulsets/status`. The order of a run is the order of the functions in `plan`.
+//! StatefulSet controller: manages pods with stable identities, their PersistentVolumeClaims and ControllerRevisions.
+//! Watches all of these; creates, deletes, adopts, releases and labels pods, creates claims and sets their owners,
+//! writes `statefulsets/status`. `plan` shows the order of the steps.
 //!
 //! ```text
-//!  pods, revisions ── keep ── current and update revision ──┬── replicas: replace, create, mend     ┐ one by one when
+//!  pods, revisions ── keep ── current and update revision ──┬── replicas: replace, create, repair   ┐ one by one when
 //!                                                           ├── condemned: delete, highest first    │ ordered, else
 //!                                                           └── rolling update: delete, highest first ┘ all at once
 //!                         ── status ── prune history
@@ -39,7 +39,7 @@ use crate::pods::{self, BY_CONTROLLER};
 /// Claims by their name.
 type Claims = BTreeMap<String, Arc<PersistentVolumeClaim>>;
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct StatefulSets {
     /// All StatefulSets.
     pub sets: Cache<StatefulSet>,
@@ -73,14 +73,14 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// The set, unless it is gone.
+    /// The set; `None` if it is deleted.
     pub set: Option<Arc<StatefulSet>>,
     /// Pods that it manages.
     pub owned: Vec<Arc<Pod>>,
-    /// Pods that match, by labels and name, and nobody manages.
+    /// Pods that match, by labels and name, and have no controller.
     pub orphans: Vec<Arc<Pod>>,
     /// Its revisions.
     pub revisions: Revisions,
@@ -138,22 +138,22 @@ fn matches(set: &StatefulSet, pod: &Pod) -> bool {
 }
 
 impl StatefulSets {
-    /// Keys to wake for a changed StatefulSet.
+    /// Keys to enqueue for a changed StatefulSet.
     pub fn of_set(&self, change: &Change<StatefulSet>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed pod: its manager before and after, or whoever might adopt it.
+    /// Keys to enqueue for a changed pod: its old and new controller, or the owners that may adopt it.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         ownership::affected_keys(&self.sets, change, matches)
     }
 
-    /// Keys to wake for a changed revision.
+    /// Keys to enqueue for a changed revision.
     pub fn of_revision(&self, change: &Change<ControllerRevision>) -> Vec<ObjectName> {
         history::affected_keys(&self.sets, change)
     }
 
-    /// Keys to wake for a changed claim: the sets whose pods use it, by its name.
+    /// Keys to enqueue for a changed claim: the sets whose pods use it, by its name.
     pub fn of_claim(&self, change: &Change<PersistentVolumeClaim>) -> Vec<ObjectName> {
         let meta = &change.object().metadata;
         let name = meta.name.as_deref().unwrap_or_default();
@@ -164,7 +164,7 @@ impl StatefulSets {
         using.map(|set| ObjectName::of(&**set)).collect()
     }
 
-    /// The claims of all pods that are or shall be.
+    /// The claims of all existing and desired pods.
     fn claims_of(&self, set: &StatefulSet, pods: &[&[Arc<Pod>]]) -> Claims {
         let wanted = identity::ordinals(set);
         let present = pods.iter().flat_map(|pods| pods.iter());
@@ -213,7 +213,7 @@ impl Controller for StatefulSets {
         let pods = ownership::keep(set, &view.owned, &view.orphans, fits, &mut plan);
         let deleting = set.metadata.deletion_timestamp.is_some();
         let update = if deleting {
-            // Nothing new for a set that goes; without a revision there is no status to tell either.
+            // A terminating set gets no new revision, and without a revision no status is written.
             history.newest_equal(set).cloned()
         } else {
             history.current(set, &mut plan)
@@ -233,7 +233,7 @@ impl Controller for StatefulSets {
             let rollout = Rollout::new(set, &current, &update, &pods, claims, now);
             replaced = rollout.run(&mut plan);
         }
-        // Groups of their own: a pod that cannot be made does not keep the status from being told.
+        // Separate groups, so that a failed pod create does not block the status update.
         plan.begin_group();
         let revisions = (current.name.as_str(), update.name.as_str());
         status::update(set, &pods, revisions, replaced, now, &mut plan);
@@ -273,7 +273,7 @@ fn prune(
     let spec = set.spec.as_ref();
     let limit = spec.and_then(|s| s.revision_history_limit);
     let Ok(limit) = usize::try_from(limit.unwrap_or(history::LIMIT)) else {
-        return; // a negative limit is none
+        return; // a negative limit means unlimited
     };
     let mut live: BTreeSet<&str> = pods.iter().map(|pod| identity::revision(pod)).collect();
     live.extend([current, update]);
@@ -283,14 +283,14 @@ fn prune(
     history.prune(excess, is_live, plan);
 }
 
-/// The events that tell of a failed write: reason and message.
+/// The reason and message of each event for a failed write.
 fn failure_events(set: &StatefulSet, failure: &Failed) -> Vec<(&'static str, String)> {
     let (name, error) = (name_of(set), &failure.error);
     let pod_event = |verb: &str, pod: &str, why: &str| {
         format!("{verb} Pod {pod} in StatefulSet {name} failed error: {why}")
     };
     match &failure.tried {
-        // Somebody else's object of that name, or one that the cache does not show yet: not worth a word.
+        // No event: the object belongs to another owner or is not cached yet.
         Action::Create { .. } if error.is_already_exists() => Vec::new(),
         Action::Create { target, object } if target.resource == "pods" => {
             let pod = object["metadata"]["name"].as_str().unwrap_or_default();

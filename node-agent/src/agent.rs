@@ -1,5 +1,5 @@
-//! The agent as a whole: which pods are here, one worker each, the node's own object, and the server's window on it all.
-//! Invariant: a pod directory without a worker exists only until the first list of pods is in.
+//! The agent's main loop: watches the node's pods, runs one worker per pod, and starts the Node reporter and HTTPS
+//! server. Invariant: a pod directory without a worker exists only until the pod cache is synced.
 
 mod access;
 mod admission;
@@ -134,7 +134,7 @@ fn serve_admin(admin: AdminServer, address: SocketAddr, stop: Shutdown) {
     }
 }
 
-/// Every pod directory gets a worker at once: probes go on without the API. What each was promised stays promised.
+/// Starts a worker forevery pod directory, so probes continue without the API server. Restores each pod's allocation.
 fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
     let mut allocator = Allocator::new(context.clone(), workers.clone());
     for dir in worker::stored_pods(&context.data_dir) {
@@ -160,7 +160,7 @@ fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
     allocator
 }
 
-/// Feeds the workers with what the API says.
+/// Forwards pod changes from the API to the workers.
 async fn follow_pods(
     gate: &Admission,
     workers: &Workers,
@@ -217,7 +217,7 @@ async fn follow_pods(
 
 async fn update(gate: &Admission, workers: &Workers, allocator: &mut Allocator, pod: Arc<Pod>) {
     let reference = PodRef::of(&pod);
-    // A worker hears what it may have before it hears what its pod asks for.
+    // A worker must receive its allocation before the pod spec that requests it.
     allocator.note(&pod);
     allocator.settle().await;
     let known = workers.read().get(&reference.uid).cloned();
@@ -226,7 +226,7 @@ async fn update(gate: &Admission, workers: &Workers, allocator: &mut Allocator, 
     {
         return;
     }
-    // Pods that are gone take nothing any more.
+    // Finished workers no longer hold resources.
     workers.write().retain(|_, worker| !worker.is_over());
     let refusal = if !is_active(&pod) {
         None
@@ -255,7 +255,7 @@ async fn update(gate: &Admission, workers: &Workers, allocator: &mut Allocator, 
     workers.write().insert(reference.uid, handle);
 }
 
-/// Ends lesser pods for one that must run here. It does not wait for their end: what they were promised is free from now on.
+/// Preempts lower-priority pods for a critical pod. Their resources count as free at once, before they terminate.
 async fn preempt_for(
     workers: &Workers,
     allocator: &Allocator,

@@ -24,7 +24,7 @@ use crate::traits::{ObjectSource, PodRef, SourceError};
 
 /// How old a ConfigMap or Secret may be when a container starts or a volume is refreshed.
 const CACHE_TTL: Duration = Duration::from_secs(5);
-/// Objects held at most.
+/// Maximum cached objects.
 const CACHE_ENTRIES_MAX: usize = 1024;
 
 /// Objects read lately, by namespace and name.
@@ -92,7 +92,7 @@ impl ClusterApi {
     }
 }
 
-/// Conditions that are only there while they hold.
+/// Conditions that are removed instead of being set to False.
 const TRANSIENT_CONDITIONS: [&str; 2] = [PENDING, IN_PROGRESS];
 
 /// A list patch that replaces instead of merging, where merging would keep entries that are gone.
@@ -138,7 +138,7 @@ fn clear_condition_texts(status: &mut serde_json::Map<String, Value>) {
     }
 }
 
-/// Takes out the conditions that no longer hold. Always said, since the object at hand may be older than our last write.
+/// Deletes the conditions that no longer apply. Always included, because the cached pod may predate our last write.
 fn remove_transient_conditions(status: &mut serde_json::Map<String, Value>) {
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     let Some(conditions) = conditions else { return };
@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patches_clear_what_is_over() {
+    fn status_patches_clear_outdated_fields() {
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"uid": "u"}, "status": {"reason": "Old", "podIPs": [{"ip": "10.0.0.1"}]},
         }))

@@ -1,4 +1,4 @@
-//! Carrying out probes and hooks: commands, HTTP, TCP, gRPC and sleeping. What results mean is the pod machine's business.
+//! Executes probes and lifecycle hooks: exec, HTTP, TCP, gRPC and sleep. The pod state machine interprets the results.
 
 mod counts;
 mod grpc;
@@ -21,7 +21,7 @@ pub use counts::ProbeCounts;
 /// Longest piece of output that goes into an event.
 const OUTPUT_MAX: usize = 2048;
 
-/// What a check is carried out on.
+/// The container that a probe or hook targets.
 pub struct Target<'a> {
     pub runtime: &'a dyn ContainerRuntime,
     pub container: &'a Container,
@@ -29,7 +29,7 @@ pub struct Target<'a> {
     pub pod_ip: Option<IpAddr>,
 }
 
-/// Runs one probe; Ok when healthy (with a warning, if there is one), else what was seen.
+/// Runs one probe. Returns an optional warning on success, and the failure message otherwise.
 pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>, String> {
     let seconds = probe.timeout_seconds.filter(|s| *s > 0).unwrap_or(1);
     let timeout = Duration::from_secs(u64::try_from(seconds).unwrap_or(1));
@@ -55,7 +55,7 @@ pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>,
         }
         Err("the probe names no action".to_owned())
     };
-    // Commands watch the limit themselves, to kill what they started.
+    // Exec probes enforce the timeout themselves, so that they can kill their process.
     let limit = if probe.exec.is_some() {
         timeout + Duration::from_secs(5)
     } else {
@@ -178,7 +178,7 @@ fn http_request(
     })
 }
 
-/// What comes of a request within a time, or the words for what went wrong.
+/// Runs a request with a timeout, and turns failures into messages.
 async fn http_within<T>(
     timeout: Duration,
     request: &http::Request,
@@ -190,7 +190,7 @@ async fn http_within<T>(
         .map_err(|error| format!("Get \"{}\": {error}", request.url()))
 }
 
-/// Any answer will do: the hook is a message, not a question.
+/// Any HTTP status counts as success for a hook.
 async fn http_hook(
     target: &Target<'_>,
     get: &HTTPGetAction,

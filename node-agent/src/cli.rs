@@ -12,8 +12,8 @@ use corten_client::{Client, ClientConfig};
 use crate::agent::Agent;
 use crate::config::Config;
 
-/// Runs the pods bound to this node on an OCI runtime (crun, runc) and reports what becomes of them. Stopping or killing
-/// it leaves the containers running; the next start takes them over.
+/// Runs the pods bound to this node on an OCI runtime (crun, runc) and reports their status. Stopping or killing it
+/// leaves the containers running; the next start adopts them.
 #[derive(Parser, Debug)]
 #[command(name = "corten-node-agent", version = corten_base::version::VERSION)]
 pub struct Args {
@@ -26,7 +26,7 @@ pub struct Args {
     /// Name of this node; the host's name by default.
     #[arg(long)]
     node_name: Option<String>,
-    /// Addresses shown for the node; found by default.
+    /// IP addresses of the node; detected by default.
     #[arg(long, value_delimiter = ',')]
     node_ip: Vec<IpAddr>,
     /// Labels for the node, as key=value.
@@ -56,7 +56,7 @@ pub struct Args {
     /// Address of /livez, /readyz and /metrics; port 0 turns it off [default: 127.0.0.1:10248]
     #[arg(long)]
     admin_listen: Option<SocketAddr>,
-    /// Authority that signs the clients of the HTTPS server.
+    /// CA that verifies clients of the HTTPS server.
     #[arg(long)]
     tls_ca: Option<PathBuf>,
     /// Certificate of the HTTPS server; one is made when absent.
@@ -71,28 +71,28 @@ pub struct Args {
     /// DNS domain of the cluster [default: cluster.local]
     #[arg(long)]
     cluster_domain: Option<String>,
-    /// Pods at most [default: 110]
+    /// Maximum number of pods [default: 110]
     #[arg(long)]
     max_pods: Option<u32>,
     /// Use the RuntimeDefault seccomp profile for pods that name none.
     #[arg(long)]
     seccomp_default: bool,
-    /// Kernel settings that pods may change beside the safe ones, as net.core.* or kernel.msgmax.
+    /// Unsafe sysctls that pods may set, such as net.core.* or kernel.msgmax.
     #[arg(long, value_delimiter = ',')]
     allowed_unsafe_sysctls: Vec<String>,
-    /// Another image store on this machine, whose images are taken over when a pod asks for them.
+    /// Another image store on this machine, from which images are imported on demand.
     #[arg(long)]
     additional_image_store: Option<PathBuf>,
-    /// Folder with <registry>/hosts.toml (mirrors, authorities), as containerd's config_path.
+    /// Directory with <registry>/hosts.toml (mirrors, CAs), like containerd's config_path.
     #[arg(long)]
     registries: Option<PathBuf>,
     /// Percent of the disk in use at which unused images are removed; 100 turns it off [default: 85]
     #[arg(long)]
     image_gc_high_threshold: Option<u8>,
-    /// Percent at which that ends [default: 80]
+    /// Disk usage in percent at which image removal stops [default: 80]
     #[arg(long)]
     image_gc_low_threshold: Option<u8>,
-    /// An image that was used within this time stays [default: 120]
+    /// Images used within this many seconds are not removed [default: 120]
     #[arg(long)]
     image_age_min_seconds: Option<u64>,
     #[command(flatten)]
@@ -202,7 +202,7 @@ pub fn agent_main() -> ExitCode {
         Err(error) => return fail(&error),
     };
     let code = runtime.block_on(run(config));
-    // Streams and waits on containers have no end of their own.
+    // Do not wait: streams and container waits never finish on their own.
     runtime.shutdown_background();
     code
 }

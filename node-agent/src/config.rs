@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub struct Config {
     /// Name of this node in the cluster; the host's name when empty.
     pub node_name: String,
-    /// Addresses shown for the node; found when empty.
+    /// IP addresses of the node; detected when empty.
     pub node_ips: Vec<IpAddr>,
     /// Labels put on the node when it registers.
     pub node_labels: BTreeMap<String, String>,
@@ -22,7 +22,7 @@ pub struct Config {
     pub register_taints: Vec<String>,
     /// Pods, containers, images: what survives a reboot.
     pub data_dir: PathBuf,
-    /// Namespaces, runtime state: what does not.
+    /// Namespaces and runtime state, which do not survive a reboot.
     pub run_dir: PathBuf,
     /// Container logs, in the layout that log collectors expect.
     pub pod_log_dir: PathBuf,
@@ -31,9 +31,9 @@ pub struct Config {
     pub runtime: PathBuf,
     /// RuntimeClass handler to executable.
     pub runtime_handlers: BTreeMap<String, PathBuf>,
-    /// Binary of the processes beside containers; empty means the small one that the agent carries.
+    /// The supervisor binary; empty means the embedded one.
     pub supervisor: PathBuf,
-    /// Parent of all pod groups; hosts that share one kernel need one each.
+    /// Parent of all pod cgroups; hosts that share one kernel need one each.
     pub cgroup_prefix: String,
     /// Address of the HTTPS server (logs, exec, port-forward).
     pub listen: SocketAddr,
@@ -49,11 +49,11 @@ pub struct Config {
     pub pod_cidrs: Vec<ipnet::IpNet>,
     /// MTU of pod interfaces; room for VXLAN is taken off already.
     pub pod_mtu: u32,
-    /// Another image store on this machine, whose images are taken over when a pod asks for them.
+    /// Another image store on this machine, from which images are imported on demand.
     pub additional_image_store: Option<PathBuf>,
-    /// Folder with `<registry>/hosts.toml`, as containerd's `config_path`.
+    /// Directory with `<registry>/hosts.toml`, as containerd's `config_path`.
     pub registries: Option<PathBuf>,
-    /// Percent of the image store's disk in use at which unused images go (100: never), and at which that ends.
+    /// Disk usage in percent at which image garbage collection starts (100: never) and stops.
     pub image_gc_high_threshold: u8,
     pub image_gc_low_threshold: u8,
     /// An image that was used within this time stays.
@@ -63,20 +63,20 @@ pub struct Config {
     pub pod_pids_limit: u32,
     /// RuntimeDefault seccomp for pods that say nothing.
     pub seccomp_default: bool,
-    /// Kernel settings that pods may change beside the safe ones; `*` at the end stands for anything.
+    /// Unsafe sysctls that pods may set; a trailing `*` is a wildcard.
     pub allowed_unsafe_sysctls: Vec<String>,
     pub log_max_bytes: u64,
     pub log_max_files: usize,
-    /// Kept back from pods, in milli-CPU and bytes.
+    /// Reserved for the system, in milli-CPU and bytes.
     pub reserved_cpu_milli: i64,
     pub reserved_memory_bytes: i64,
-    /// With less memory available the node is under pressure and ends pods.
+    /// With less memory available the node is under pressure and evicts pods.
     pub eviction_memory_bytes: i64,
     /// With less left of the disk, its inodes, or the process ids, in percent, the node is under pressure.
     pub pressure_disk_percent: i64,
     pub pressure_inodes_percent: i64,
     pub pressure_pids_percent: i64,
-    /// How long a pressure is shown after it is over.
+    /// How long a pressure condition stays true after the pressure stops.
     pub pressure_hold_seconds: u64,
     pub telemetry: TelemetryConfig,
 }

@@ -57,12 +57,12 @@ pub struct NodeContext {
     pub pod_log_dir: PathBuf,
     pub cgroup_prefix: String,
     pub pod_pids_limit: Option<i64>,
-    /// For the process that holds a shared process namespace: the supervisors' binary.
+    /// For the process that holds a shared PID namespace: the supervisors' binary.
     pub binary: PathBuf,
     pub dns: DnsSettings,
     pub allocatable: Capacity,
     pub host: HostFacts,
-    /// What pods may set in the kernel.
+    /// The sysctls that pods may set.
     pub sysctls: Allowed,
     pub cgroups: Cgroups,
     pub origin: Instant,
@@ -107,7 +107,7 @@ impl NodeContext {
             .join(format!("{attempt}.log"))
     }
 
-    /// What downward fields say about a pod's place.
+    /// The node and address values for the downward API.
     pub fn pod_facts(&self, pod_ips: Vec<IpAddr>) -> PodFacts {
         PodFacts {
             node_name: self.node_name.clone(),

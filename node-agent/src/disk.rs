@@ -1,5 +1,5 @@
-//! How much of the node's disk a pod has taken: what its containers wrote over their images, their logs, and its emptyDir
-//! volumes. Reads only, and blocks for as long as there are files.
+//! Measures a pod's ephemeral storage: writable layers, logs and emptyDir volumes. Read-only; blocks while it walks the
+//! files.
 
 use std::collections::{BTreeMap, HashSet};
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::context::NodeContext;
 use crate::traits::PodRef;
 
-/// Bytes as the file system has set them aside, and inodes.
+/// Allocated bytes and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
     pub bytes: i64,
@@ -34,16 +34,16 @@ impl std::iter::Sum for DiskUsage {
     }
 }
 
-/// What one container has taken.
+/// The disk usage of one container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ContainerDisk {
-    /// Written over the image by its latest run.
+    /// The writable layer of its latest run.
     pub root: DiskUsage,
     /// The logs of all its runs that are kept.
     pub logs: DiskUsage,
 }
 
-/// What one pod has taken. Volumes in memory are counted as memory, not here.
+/// The disk usage of one pod. Memory-backed volumes count as memory instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodDisk {
     pub containers: BTreeMap<String, ContainerDisk>,
@@ -93,8 +93,8 @@ fn newest(runs: &Path) -> Option<std::path::PathBuf> {
     Some(runs.join(numbers.max()?.to_string()))
 }
 
-/// Everything below a directory and itself, without other file systems. Links are not followed, and a file with several
-/// names counts once. What vanishes meanwhile counts as nothing.
+/// The usage of a directory tree, like `du -x`: symlinks are not followed and hard links count once. Files deleted
+/// meanwhile are skipped.
 pub fn below(directory: &Path) -> DiskUsage {
     let Ok(top) = directory.symlink_metadata() else {
         return DiskUsage::default();
@@ -105,7 +105,7 @@ pub fn below(directory: &Path) -> DiskUsage {
     while let Some(directory) = left.pop() {
         let entries = std::fs::read_dir(&directory).into_iter().flatten();
         for entry in entries.flatten() {
-            // Of a link this is the link's own.
+            // This does not follow symlinks.
             let Ok(meta) = entry.metadata() else { continue };
             if meta.dev() != top.dev()
                 || meta.nlink() > 1 && !meta.is_dir() && !seen.insert(meta.ino())
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_takes_room_counts_and_only_once() {
+    fn only_allocated_blocks_count_and_hard_links_count_once() {
         let dir = tempfile::tempdir().expect("temp dir");
         let root = dir.path().join("root");
         std::fs::create_dir_all(root.join("a/b")).expect("directories");

@@ -1,6 +1,5 @@
-//! What the node does about pods that take too much: those over their own limits of local storage go, and when the node
-//! runs short of memory, disk or process ids, it ends one pod, looks again, and goes on until the shortage is over. Which pod
-//! is a pure choice.
+//! Node-pressure eviction. Evicts pods that exceed their ephemeral storage limits and, while memory, disk or PIDs are
+//! low, one pod at a time. Victim selection is pure.
 
 mod limits;
 
@@ -23,26 +22,26 @@ use crate::pressure::{Gauge, Limits, Observed, Pressures, Resource};
 use crate::traits::PodRef;
 use crate::worker::WorkerHandle;
 
-/// How often the node looks at itself, as upstream does.
+/// The monitoring interval, same as upstream.
 const ROUND: Duration = Duration::from_secs(10);
-/// Looking at the files of pods takes at most this part of the time.
+/// Measuring pod disk usage takes at most 1/N of the time.
 const DISK_SHARE: u32 = 20;
 
 /// The reason that a pod's status shows.
 pub const REASON: &str = "Evicted";
 
-/// Watches the node and ends pods.
+/// Monitors the node and evicts pods.
 pub(crate) struct Evictor {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) workers: Workers,
     pub(crate) limits: Limits,
-    /// Told what the node is short of.
+    /// Publishes the node's pressure conditions.
     pub(crate) pressures: watch::Sender<Pressures>,
-    /// Frees the disk of images that nobody has before a pod must go for it.
+    /// Removes unused images before any pod is evicted for disk pressure.
     pub(crate) images: Option<Arc<Collector>>,
 }
 
-/// A running pod, and what it takes of the resource that is short.
+/// A running pod and its usage of the scarce resource.
 struct Candidate {
     worker: WorkerHandle,
     pod: Arc<Pod>,
@@ -70,7 +69,7 @@ impl Evictor {
                 let took = self.enforce_storage_limits().await;
                 measure_at = Instant::now() + took * DISK_SHARE;
             }
-            // What a pod that is on its way out has counts as given back: one at a time.
+            // Evict one pod at a time: wait until the previous one has stopped.
             if leaving.as_ref().is_some_and(is_quiet) {
                 leaving = None;
             }
@@ -90,7 +89,7 @@ impl Evictor {
     fn observe(&self) -> Observed {
         let context = &self.context;
         let allocatable = context.allocatable.get("memory").copied();
-        // Pods may use what is kept back for evictions, too: that is how one begins.
+        // Pods can also use the eviction reserve, which is what triggers an eviction.
         let usable = allocatable.map_or(i64::MAX, |bytes| {
             bytes.saturating_add(self.limits.memory_bytes)
         });
@@ -102,7 +101,7 @@ impl Evictor {
         )
     }
 
-    /// Ends every pod that has taken more of the disk than it may; returns how long it took to find them.
+    /// Evicts every pod that exceeds its storage limits; returns how long measuring took.
     async fn enforce_storage_limits(&self) -> Duration {
         let begun = Instant::now();
         for (worker, pod) in self.running() {
@@ -123,7 +122,7 @@ impl Evictor {
         work.await.unwrap_or_default()
     }
 
-    /// Gets some of a resource back, from the node itself if that will do.
+    /// Reclaims a resource at node level if that suffices, else by evicting a pod.
     async fn reclaim(&self, resource: Resource) -> Option<WorkerHandle> {
         if matches!(resource, Resource::Disk | Resource::Inodes)
             && let Some(images) = self.images.clone()
@@ -163,7 +162,7 @@ impl Evictor {
         Some(chosen.worker.clone())
     }
 
-    /// Pods of which something runs, and that are to stay.
+    /// Pods that have a running container and are not terminating.
     fn running(&self) -> Vec<(WorkerHandle, Arc<Pod>)> {
         let workers: Vec<WorkerHandle> = self.workers.read().values().cloned().collect();
         let found = workers.into_iter().filter_map(|worker| {
@@ -190,7 +189,7 @@ impl Evictor {
                     self.measure(&pod).await.total().bytes,
                     pod_request(&pod, "ephemeral-storage"),
                 ),
-                // Nobody can ask for these.
+                // Pods cannot request these resources.
                 Resource::Inodes => (self.measure(&pod).await.total().inodes, 0),
                 Resource::ProcessIds => (count(stats().pids), 0),
             };
@@ -211,8 +210,8 @@ fn is_quiet(worker: &WorkerHandle) -> bool {
         .is_none_or(|view| !view.containers.iter().any(|container| container.running))
 }
 
-/// The pod to end, of pods and how much more they use than they request: one that exceeds its request before one that does
-/// not, then the lowest priority, then the one that exceeds it the most. None when all are critical.
+/// Picks the pod to evict from (pod, usage above request) pairs: pods above their request first, then the lowest
+/// priority, then the largest excess. `None` if all are critical.
 fn victim(pods: &[(&Pod, i64)]) -> Option<usize> {
     let priority = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
     let candidates = pods
@@ -237,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_ended_first() {
+    fn eviction_ranks_by_request_priority_and_excess() {
         let (small, large) = (pod("10", 0), pod("1000", 0));
         let (low, high) = (pod("10", -5), pod("10", 100));
         let critical = pod("0", 2_000_000_000);
@@ -248,7 +247,7 @@ mod tests {
             (vec![(&high, 900), (&small, 20), (&low, 11)], Some(2)),
             // Then by how much.
             (vec![(&small, 20), (&small, 30)], Some(1)),
-            // All within: still someone.
+            // A pod is evicted even if all are within their requests.
             (vec![(&high, 5), (&large, 900)], Some(1)),
             (vec![(&critical, 5000), (&high, 5)], Some(1)),
             (vec![(&critical, 5000)], None),

@@ -19,7 +19,7 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// What containers can be given by this process.
+/// Detects the features and limits available to containers.
 pub fn facts(cgroups: &Cgroups, seccomp_default: bool) -> HostFacts {
     let status = read("/proc/self/status");
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
@@ -112,7 +112,7 @@ fn cpu_nanos(stat: &str) -> u64 {
         .filter(|(at, _)| !matches!(at, 3 | 4 | 7))
         .map(|(_, ticks)| ticks)
         .sum();
-    // Linux tells users 100 ticks a second, whatever it counts in.
+    // `/proc/stat` uses USER_HZ, 100 ticks per second, whatever the kernel's HZ.
     busy.saturating_mul(10_000_000)
 }
 
@@ -177,7 +177,7 @@ fn huge_pages(directory: &Path) -> Capacity {
     found.collect()
 }
 
-/// What is kept back from pods.
+/// Resources that are not allocatable to pods.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reserved {
     pub cpu_milli: i64,
@@ -186,7 +186,7 @@ pub struct Reserved {
     pub disk_percent: i64,
 }
 
-/// What pods may ask for together.
+/// Capacity minus reservations.
 pub fn allocatable(capacity: &Capacity, reserved: Reserved) -> Capacity {
     let huge = capacity
         .iter()
@@ -195,7 +195,7 @@ pub fn allocatable(capacity: &Capacity, reserved: Reserved) -> Capacity {
     let left = |(name, all): (&String, &i64)| {
         let kept = match name.as_str() {
             "cpu" => reserved.cpu_milli,
-            // Huge pages are handed out by their own names.
+            // Huge pages are separate resources.
             "memory" => reserved.memory_bytes.saturating_add(huge),
             "ephemeral-storage" => all / 100 * reserved.disk_percent,
             _ => 0,
@@ -210,7 +210,7 @@ pub fn capacity(data_dir: &Path, max_pods: i64, cgroups: &Cgroups) -> Capacity {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let mut all = huge_pages(Path::new("/sys/kernel/mm/hugepages"));
     if !cgroups.has("hugetlb") {
-        // Nobody could hold a pod to its share.
+        // Limits cannot be enforced without the hugetlb controller.
         all.values_mut().for_each(|bytes| *bytes = 0);
     }
     all.extend([

@@ -45,11 +45,11 @@ use store::Store;
 pub struct ImagesConfig {
     /// The root of the image store.
     pub root: PathBuf,
-    /// Another store on this machine, whose images are taken over when they are asked for.
+    /// Another store on this machine, from which images are imported on demand.
     pub additional: Option<PathBuf>,
-    /// Folder with `<registry>/hosts.toml`, as containerd's `config_path`.
+    /// Directory with `<registry>/hosts.toml`, as containerd's `config_path`.
     pub registries: Option<PathBuf>,
-    /// Pulls under way at once.
+    /// Maximum concurrent pulls.
     pub pulls_max: usize,
 }
 
@@ -97,7 +97,7 @@ impl Images {
     }
 }
 
-/// Imports an archive into the store at `root` from beside a running agent, which finds it when it is asked for it.
+/// Imports an archive into the store at `root` from another process. A running agent finds it on its next lookup.
 pub async fn import_archive(
     root: &std::path::Path,
     archive: &std::path::Path,
@@ -140,7 +140,7 @@ impl Images {
         }
         let asked = Instant::now();
         if let Some(progress) = &progress {
-            // Nobody listening any more is no reason to stop.
+            // Continue even if the receiver is dropped.
             let _ = progress.send(PullProgress::Started).await;
         }
         let flight = self.flight(&name);

@@ -1,5 +1,5 @@
-//! The node agent: runs the pods bound to its node on OCI runtimes and reports what becomes of them.
-//! It is not a proxy and not a scheduler. Invariant: killing this process never touches a running container.
+//! The node agent, Corten's kubelet: runs the pods bound to its node on OCI runtimes and reports their status.
+//! Invariant: killing this process never affects a running container.
 
 pub mod traits;
 

@@ -1,9 +1,10 @@
-//! The node agent's binary: the agent itself, and the two processes beside containers for hosts that cannot run their small binary.
+//! The node agent's binary. It also provides `supervise` and `pause`, for hosts that cannot run the embedded supervisor
+//! binary.
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Before any argument parser or runtime: there is one of them for each container.
+    // Dispatch before clap and tokio start, to save memory: there is one such process per container.
     let mut args = std::env::args_os().skip(1).peekable();
     match args.peek().and_then(|word| word.to_str()) {
         Some("supervise") => return corten_node_agent::supervise_main(args.skip(1)),

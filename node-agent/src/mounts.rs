@@ -27,18 +27,18 @@ pub fn is_point(path: &Path) -> bool {
     points().iter().any(|point| point == path)
 }
 
-/// How mounts made below a path travel.
+/// The propagation type of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountPropagation {
     /// The mount that the path is on.
     pub point: PathBuf,
-    /// To and from others of its group.
+    /// Mount events propagate to and from its peer group.
     pub shared: bool,
-    /// From a group to here.
+    /// Mount events propagate from its master only.
     pub slave: bool,
 }
 
-/// What the mount does that `path` is on.
+/// The propagation type of the mount that contains `path`.
 pub fn propagation_of(path: &Path) -> std::io::Result<MountPropagation> {
     let path = path.canonicalize()?;
     let text = std::fs::read_to_string("/proc/self/mountinfo")?;

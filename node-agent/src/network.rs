@@ -50,7 +50,8 @@ pub struct BridgeNetwork {
     config: NetworkConfig,
     /// None until the Node has a pod CIDR, or had one when an earlier process ran.
     pool: Mutex<Option<Arc<Pool>>>,
-    /// Whether the bridge was seen to by this process: before that sandboxes are recognised, but none is made.
+    /// Whether this process has configured the bridge. Until then existing sandboxes are recognised, but none is
+    /// created.
     configured: AtomicBool,
     host_ports: tokio::sync::Mutex<HashMap<String, Vec<HostPort>>>,
 }
@@ -121,19 +122,18 @@ impl BridgeNetwork {
         }
         let script = hostports::table(&self.config.table, wanted.values().flatten());
         run("nft", &["-f", "-"], &script).await.map_err(failed)?;
-        // Only now: what failed is tried again at the next call.
+        // Update only on success, so that the next call retries a failure.
         *all = wanted;
         Ok(())
     }
 
-    /// Sandboxes that an earlier process made: their places on the bridge, which may be a new one, and their host ports,
-    /// before the first is asked for.
+    /// Reattaches an earlier process's sandboxes to the bridge, which may be new, and restores their host ports.
     async fn restore(&self, pool: &Pool) -> Result<(), NetworkError> {
         for lease in pool.leases() {
             links::attach(&links::veth_name(&lease.sandbox), &self.config.bridge)
                 .await
                 .map_err(failed)?;
-            // One pod's trouble must not keep the others, and new ones, from the network.
+            // One pod's failure must not block networking for the others.
             if let Err(error) = self.set_host_ports(&lease.sandbox, lease.host_ports).await {
                 tracing::warn!(sandbox = lease.sandbox, %error, "a sandbox has lost its host ports");
             }
@@ -190,7 +190,7 @@ impl PodNetwork for BridgeNetwork {
         if !self.is_configured() {
             return Err(NOT_READY.to_owned());
         }
-        // Asked each time: an operator who mends it should see the node become ready.
+        // Checked on every call, so the node becomes ready once an operator fixes it.
         links::filter_bridge(Path::new(links::BRIDGE_FILTER))
     }
 
@@ -220,7 +220,7 @@ impl PodNetwork for BridgeNetwork {
         let ports = host_ports(&request.pod, ip);
         self.set_host_ports(&request.sandbox_id, ports.clone())
             .await?;
-        // Only what it has: the next process gives it the same again.
+        // Record only the ports that were installed: a restarted agent restores them.
         pool.update(&request.sandbox_id, ports).map_err(failed)?;
         Ok(vec![IpAddr::V4(ip)])
     }

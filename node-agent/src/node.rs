@@ -1,4 +1,4 @@
-//! The Node object: registered once, its status kept true, its lease renewed. Nothing about pods is decided here.
+//! Registers the Node object, reports its status and renews its lease.
 
 mod lease;
 mod object;
@@ -21,12 +21,12 @@ use crate::traits::{ImageService, PodNetwork};
 
 pub use object::taints;
 
-/// The status is looked at this often, and written when it changed.
+/// The status is checked at this interval, and written when it changed.
 const CHECK: Duration = Duration::from_secs(10);
 /// It is written at least this often.
 const REPORT: Duration = Duration::from_secs(300);
 
-/// What the Node object is made of.
+/// The inputs of the Node object.
 pub struct NodeReporter {
     pub client: Client,
     pub name: String,
@@ -39,18 +39,18 @@ pub struct NodeReporter {
     pub allocatable: Capacity,
     /// What containers can be given.
     pub facts: HostFacts,
-    /// What the node is short of.
+    /// The node's pressure conditions.
     pub pressures: watch::Receiver<Pressures>,
     pub runtime: String,
     pub handlers: Vec<String>,
     pub images: Arc<dyn ImageService>,
     pub network: Arc<dyn PodNetwork>,
-    /// Told the Node object as the API has it.
+    /// Publishes the latest Node from the API.
     pub seen: watch::Sender<Option<Arc<Node>>>,
 }
 
 impl NodeReporter {
-    /// Shows the node as it will be registered, until the API has told more.
+    /// Publishes a locally built Node, for use until the API returns one.
     pub fn introduce(&self) {
         self.seen.send_replace(Some(Arc::new(object::node(self))));
     }
@@ -139,7 +139,7 @@ impl NodeReporter {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                // Without a sender there is nothing more to come, and time goes on.
+                // If the sender is dropped, only the timer remains.
                 Ok(()) = pressures.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }

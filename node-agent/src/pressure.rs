@@ -1,5 +1,4 @@
-//! Whether this node runs short of memory, disk, inodes or process ids. Observing is reading the host; what an observation
-//! means is pure. Nothing is done about it here: see `eviction`.
+//! Detects memory, disk, inode and PID pressure. `eviction` acts on it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +6,7 @@ use std::time::Duration;
 use crate::cgroup::Cgroups;
 use crate::host;
 
-/// From when on the node is short of something. The defaults are upstream's, where it has any.
+/// Eviction thresholds, with upstream's defaults where it has any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Memory that must be available.
@@ -22,7 +21,7 @@ pub struct Limits {
     pub hold: Duration,
 }
 
-/// All of something, and what is left of it.
+/// The total and available quantity of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Availability {
     pub all: i64,
@@ -47,7 +46,7 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Reads the host. `pods` is the group of all pods, `allocatable` what they may use together.
+    /// Reads the host. `pods` is the cgroup of all pods, `allocatable` what they may use together.
     pub fn now(data_dir: &Path, cgroups: &Cgroups, pods: &str, allocatable: i64) -> Self {
         let used = cgroups.stats(pods).memory_working_set_bytes;
         let left = allocatable.saturating_sub(i64::try_from(used).unwrap_or(i64::MAX));
@@ -61,7 +60,7 @@ impl Observed {
     }
 }
 
-/// Something that pods are ended for when the node runs short of it.
+/// A resource whose shortage causes evictions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     Memory,
@@ -71,7 +70,7 @@ pub enum Resource {
 }
 
 impl Resource {
-    /// As pods ask for it, or as upstream calls it.
+    /// The resource name, as in pod specs or upstream's messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -81,7 +80,7 @@ impl Resource {
         }
     }
 
-    /// An amount for people.
+    /// Formats a quantity for messages.
     pub fn text(self, amount: i64) -> String {
         match self {
             Self::Memory | Self::Disk => format!("{}Mi", amount / (1 << 20)),
@@ -91,7 +90,7 @@ impl Resource {
 }
 
 impl Observed {
-    /// How much of a resource there is, and how much there should be at least.
+    /// The available quantity of a resource, and its threshold.
     pub fn share_of(&self, resource: Resource, limits: &Limits) -> (i64, i64) {
         let part = |share: Availability, percent: i64| (share.left, share.all / 100 * percent);
         match resource {
@@ -102,7 +101,7 @@ impl Observed {
         }
     }
 
-    /// What pods must be ended for first: a host without memory is lost the soonest.
+    /// The first resource under pressure. Memory comes first, because exhausting it is the most urgent.
     pub fn first_short(&self, limits: &Limits) -> Option<Resource> {
         let short = [
             (
@@ -124,7 +123,7 @@ impl Observed {
     }
 }
 
-/// What the node is short of.
+/// The node's pressure conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressures {
     pub memory: bool,
@@ -151,7 +150,7 @@ pub struct Gauge {
 }
 
 impl Gauge {
-    /// What is to be shown, given what is short now.
+    /// The conditions to report, including pressure seen within `hold`.
     pub fn shown(&mut self, short: Pressures, hold: Duration, now: Duration) -> Pressures {
         let mut one = |at: usize, short: bool| {
             if short {
@@ -184,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shortage_is_told_apart() {
+    fn each_kind_of_pressure_is_detected_separately() {
         let fine = Observed {
             memory_available: 100,
             disk: share(1000, 100),

@@ -88,7 +88,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     async fn start(&self, request: StartRequest) -> Result<StartOutcome, RuntimeError>;
     /// Finds a container of an earlier agent again. None: nothing was ever started in this directory.
     async fn recover(&self, container: &Container) -> Result<Option<StartOutcome>, RuntimeError>;
-    /// Waits for the end. Cancel-safe.
+    /// Waits for the container to exit. Cancel-safe.
     async fn wait(&self, container: &Container) -> Result<ExitRecord, RuntimeError>;
     /// Sends a signal to the first process; a container that is gone is not an error.
     async fn signal(&self, container: &Container, signal: i32) -> Result<(), RuntimeError>;
@@ -164,7 +164,7 @@ impl OciRuntime {
             .map(Path::to_owned)
     }
 
-    /// What the supervisor is to do; what it does in the runtime's place leaves the configuration.
+    /// Builds the supervisor's spec, moving the mounts that it prepares itself out of the OCI configuration.
     fn supervise_spec(&self, request: &mut StartRequest) -> Result<SuperviseSpec, RuntimeError> {
         let runtime = self
             .settings
@@ -192,7 +192,7 @@ impl OciRuntime {
         })
     }
 
-    /// Ends what a vanished supervisor left behind and writes the record it owed.
+    /// Kills the container of a dead supervisor and writes its exit record.
     async fn clean_up_lost(&self, container: &Container) -> Result<ExitRecord, RuntimeError> {
         if let Some(exit) = container.dir.exit() {
             return Ok(exit);
@@ -224,8 +224,8 @@ impl OciRuntime {
     }
 }
 
-/// Signals the recorded process if it still is that process. The descriptor is opened first, so that the process cannot
-/// become another one between the look and the signal.
+/// Signals the recorded process if it still exists. The pidfd is opened before the check, so PID reuse cannot race with
+/// the signal.
 fn signal_recorded(started: &StartedRecord, signal: i32) {
     let pid = rustix::process::Pid::from_raw(started.pid);
     let signal = rustix::process::Signal::from_named_raw(signal);
@@ -326,7 +326,7 @@ impl ContainerRuntime for OciRuntime {
             return Ok(());
         }
         let delivered = session::signal(&container.dir, signal).await.is_ok();
-        // A supervisor that hangs takes the message and does nothing: the last word goes to the process itself, too.
+        // A hung supervisor accepts the message without acting, so SIGKILL is also sent directly.
         if delivered && signal != nix::sys::signal::Signal::SIGKILL as i32 {
             return Ok(());
         }

@@ -64,7 +64,7 @@ impl Sandbox {
         }
     }
 
-    /// The pinned process namespace of pods that share one.
+    /// The pinned PID namespace of pods that share one.
     pub fn pid_pin(&self) -> PathBuf {
         self.run.join("pid")
     }
@@ -130,8 +130,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// A read-only mount of the program that runs among the containers: through `/proc/1/exe` none of them must write to the
-    /// host's file.
+    /// Bind-mounts the pause binary read-only, so that containers cannot write to the host's file through
+    /// `/proc/1/exe`.
     pub fn pin_program(&self, binary: &Path) -> io::Result<PathBuf> {
         let path = self.run.join("exe");
         if !is_point(&path) {
@@ -153,7 +153,7 @@ impl Sandbox {
         }
     }
 
-    /// Lets the namespaces go. Blocking.
+    /// Unpins the namespaces. Blocking.
     pub fn remove(&self) -> io::Result<()> {
         self.unpin();
         let _ = umount2(&self.run.join("shm"), MntFlags::MNT_DETACH);

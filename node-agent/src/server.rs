@@ -39,13 +39,13 @@ use crate::traits::PodAccess;
 
 /// Connections at once: each exec or port-forward holds one, the API server is the only client.
 const CONNECTIONS: usize = 1_024;
-/// Connections at once of those who have not shown that they may ask for anything; they get health and refusals.
+/// Maximum concurrent unauthorized connections, which can only check health.
 const UNAUTHORIZED_CONNECTIONS_MAX: usize = 32;
-/// How long one of those lasts, whatever it does.
+/// An unauthorized connection is closed after this time.
 const UNAUTHORIZED_LIFETIME: Duration = Duration::from_secs(10);
 /// A peer that has begun a request must have sent its head by then.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Who may ask: the API server's client certificate, or an administrator.
+/// Authorized clients: the API server, or an administrator.
 const ALLOWED_USER: &str = "kube-apiserver-kubelet-client";
 const ALLOWED_GROUP: &str = "system:masters";
 
@@ -78,11 +78,11 @@ impl AgentServer {
         self.listener.local_addr()
     }
 
-    /// Serves until `shutdown`; streams under way end with the process.
+    /// Serves until `shutdown`; open streams close when the process exits.
     pub async fn run(self, shutdown: Shutdown) -> std::io::Result<()> {
         let mut listener = TlsListener::start(self.listener, self.tls, shutdown)?;
         let slots = Arc::new(Semaphore::new(CONNECTIONS));
-        // Apart, so that nobody can keep the API server out by opening connections.
+        // A separate limit, so that unauthorized clients cannot lock the API server out.
         let unauthorized = Arc::new(Semaphore::new(UNAUTHORIZED_CONNECTIONS_MAX));
         while let Some((stream, peer)) = listener.next().await {
             let allowed = is_allowed(&stream);

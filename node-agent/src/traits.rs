@@ -94,7 +94,7 @@ pub struct ImageRequest {
     pub pod: PodRef,
 }
 
-/// Told while `ensure_present` runs, so that events and status can say what happens.
+/// Sent while `ensure_present` runs, for events and status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PullProgress {
     /// The image is not there (or must be checked): a pull begins now.
@@ -132,7 +132,7 @@ pub struct ImageRecord {
     pub config: ImageConfig,
 }
 
-/// The answer of `ensure_present`.
+/// The result of `ensure_present`.
 #[derive(Clone, Debug)]
 pub struct EnsuredImage {
     pub record: ImageRecord,
@@ -309,7 +309,7 @@ pub struct NetworkError {
 /// The network of pods on this host (never called for hostNetwork pods).
 #[async_trait]
 pub trait PodNetwork: Send + Sync + 'static {
-    /// Told once the Node object has pod CIDRs, and again when they change.
+    /// Called once the Node has pod CIDRs, and again when they change.
     async fn configure(&self, pod_cidrs: &[IpNet]) -> Result<(), NetworkError>;
     /// Err with the reason while pods cannot be wired; becomes the message of the Node's Ready condition.
     fn ready(&self) -> Result<(), String>;
@@ -420,8 +420,8 @@ pub trait PodAccess: Send + Sync + 'static {
         container_id: &str,
         request: &StreamRequest,
     ) -> Result<StreamSession, AccessError>;
-    /// What the node and its pods use; how much of the disk only if that is asked for, as it takes a while.
+    /// Resource usage of the node and its pods. Disk usage is slow to measure and included only if `disk` is set.
     async fn usage(&self, disk: bool) -> NodeUsage;
-    /// How probes have ended, as a page of metrics.
+    /// The probe counters in Prometheus text format.
     fn probes(&self) -> String;
 }

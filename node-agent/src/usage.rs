@@ -1,5 +1,5 @@
-//! What this node and its pods use of CPU, memory, network and disk at the moment, read from control groups and /proc.
-//! How it is written for those who ask is the server's.
+//! Reads the CPU, memory, network and disk usage of the node and its pods from cgroups and /proc. `server::stats`
+//! formats it.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CgroupUsage {
     pub stats: ContainerStats,
-    /// Billionths of a CPU, on average since somebody asked before; None for the first who asks.
+    /// Average nanocores since the previous sample; `None` for the first.
     pub nano_cores: Option<u64>,
     pub memory_limit_bytes: Option<u64>,
 }
@@ -81,7 +81,7 @@ struct Sample {
 }
 
 impl Rates {
-    /// Billionths of a CPU that a group has used since it was asked about before.
+    /// A cgroup's average nanocores since its previous sample.
     fn of(&self, group: &str, cpu_nanos: u64, now: Instant) -> Option<u64> {
         let mut known = self.0.lock();
         let fresh = Sample {
@@ -102,7 +102,7 @@ impl Rates {
         sample.rate
     }
 
-    /// Groups that nobody asks about any more are gone.
+    /// Drops the samples of cgroups that are no longer read.
     fn forget(&self, now: Instant) {
         let old = |sample: &Sample| now.saturating_duration_since(sample.at) > WINDOW * 360;
         self.0.lock().retain(|_, sample| !old(sample));
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_the_average_since_the_last_question() {
+    fn a_rate_is_the_average_since_the_last_sample() {
         let rates = Rates::default();
         let start = Instant::now();
         let at = |seconds: u64, cpu_millis: u64| {

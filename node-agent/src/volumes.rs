@@ -1,12 +1,12 @@
-//! Volumes of pods on this host: emptyDir, hostPath, configMap, secret, downwardAPI and projected. Content that comes from
-//! the API is written so that readers see one version whole, never half of two.
+//! Pod volumes: emptyDir, hostPath, configMap, secret, downwardAPI and projected. Content from the API is updated
+//! atomically.
 //!
 //! ```text
 //!  <pod dir>/volumes/<volume>/        what containers mount (a mount for secrets, tokens and other media)
 //!     ..data -> ..<version>/          swapped by one rename; user-visible names are links through it
 //! ```
 //!
-//! Every step may be done again after a crash. Kinds that are not built are refused with their name.
+//! Every step is idempotent. Unsupported volume types are rejected by name.
 
 mod atomic;
 mod content;
@@ -127,7 +127,7 @@ impl VolumeService for Volumes {
     }
 
     async fn refresh(&self, request: &VolumeRequest) -> Result<(), VolumeError> {
-        // One that fails must not keep the others, such as tokens that run out, from being renewed.
+        // One failing volume must not block the others, such as expiring tokens.
         let mut failed: Vec<(&str, String)> = Vec::new();
         for volume in volumes(&request.pod) {
             let refreshed = async {
@@ -221,7 +221,7 @@ fn set_mode(path: &Path, mode: u32) -> Result<(), String> {
         .map_err(|error| format!("cannot set the mode of {}: {error}", path.display()))
 }
 
-/// Who may do what in a directory when it is made; afterwards it is the pod's to change.
+/// The initial mode and group of a directory. The pod may change them later.
 #[derive(Clone, Copy)]
 struct Access {
     mode: u32,
@@ -235,14 +235,14 @@ impl Access {
         group: None,
     };
 
-    /// Any user of the pod may write, as upstream has it; with a group of the pod's, new files are the group's too.
+    /// World-writable, as upstream. With `fsGroup`, new files inherit that group.
     fn of_empty_dir(group: Option<u32>) -> Self {
         let mode = if group.is_some() { 0o2777 } else { 0o777 };
         Self { mode, group }
     }
 }
 
-/// Makes a directory with its access in one step: one that has the name is complete, and is left as the pod has made it.
+/// Creates a directory and its permissions atomically. An existing one is left unchanged.
 fn make_once(dir: &Path, access: Access) -> Result<(), String> {
     if dir.is_dir() {
         return Ok(());
@@ -260,7 +260,7 @@ fn make_once(dir: &Path, access: Access) -> Result<(), String> {
     std::fs::rename(&aside, dir).map_err(|error| format!("cannot make {}: {error}", dir.display()))
 }
 
-/// A directory that is a file system of its own, of this kind and with this option; a mounted one is left alone.
+/// Mounts a file system of this type at the directory, unless one is mounted there.
 fn ensure_mounted(
     dir: &Path,
     kind: &str,

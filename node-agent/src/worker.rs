@@ -47,7 +47,7 @@ pub struct WorkerHandle {
 }
 
 impl WorkerHandle {
-    /// Tells the worker something; false when it has ended.
+    /// Sends an event to the worker; returns false if it has exited.
     pub async fn send(&self, event: Event) -> bool {
         self.sender.send(event).await.is_ok()
     }
@@ -57,7 +57,7 @@ impl WorkerHandle {
         self.view.borrow().clone()
     }
 
-    /// The object for counting what this node has given away; None when it was never let in, or is gone.
+    /// The pod for resource accounting; `None` if it was rejected or is gone.
     pub fn counted(&self) -> Option<Arc<Pod>> {
         if self.rejected {
             return None;
@@ -88,12 +88,12 @@ pub(crate) struct Worker {
     events: mpsc::Receiver<Event>,
     publisher: publish::Publisher,
     view: watch::Sender<Option<Arc<PodView>>>,
-    /// The waits that are on disk.
+    /// The checkpointed back-off state.
     waits: waits::Waits,
 }
 
-/// Starts the worker of a pod, which comes with the resources that it was promised; what an earlier agent left of it is taken over first.
-/// A pod that this node refuses comes with the reason and message of that.
+/// Starts the worker of a pod whose allocation is applied. It first adopts what an earlier agent left. A rejected pod
+/// comes with its reason and message.
 pub fn start(
     context: Arc<NodeContext>,
     pod: Arc<Pod>,
@@ -185,7 +185,7 @@ impl Worker {
     /// Renders the status, hands it to the publisher and shows the pod to the server.
     fn show(&mut self, now: crate::pod::Now) {
         if self.machine.is_frozen() && self.machine.containers.iter().all(|c| c.ended().is_none()) {
-            // A terminal status of an earlier life is better than anything we could say.
+            // Keep a terminal status that an earlier agent reported.
             self.view.send_replace(Some(Arc::new(layout::view(
                 &self.shared,
                 &self.machine,
@@ -230,7 +230,7 @@ impl Worker {
         false
     }
 
-    /// The last status, the object, and everything on disk.
+    /// Writes the final status, deletes the object and removes the pod's files.
     async fn finish(&mut self) {
         self.events.close();
         if !self.machine.removed {

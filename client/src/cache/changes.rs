@@ -39,7 +39,7 @@ impl<T> Clone for Change<T> {
 }
 
 impl<T> Change<T> {
-    /// The newest state that the change tells.
+    /// The object's latest state.
     pub fn object(&self) -> &Arc<T> {
         match self {
             Self::Added(object) | Self::Updated { new: object, .. } | Self::Deleted(object) => {
@@ -48,7 +48,7 @@ impl<T> Change<T> {
         }
     }
 
-    /// Whether the object went away.
+    /// Whether the object was deleted.
     pub fn is_removed(&self) -> bool {
         matches!(self, Self::Deleted(_))
     }
@@ -87,9 +87,9 @@ impl<T> Changes<T> {
     }
 }
 
-/// Who is to hear of changes.
+/// The subscribers of one cache.
 pub(super) struct Subscribers<T> {
-    /// Replaced as a whole, so that a delivery keeps the set of its moment.
+    /// Copy-on-write, so a delivery goes only to the subscribers that existed when it was created.
     senders: Arc<[mpsc::Sender<Change<T>>]>,
 }
 
@@ -122,7 +122,7 @@ impl<T> Subscribers<T> {
     }
 }
 
-/// Changes on their way to those who had subscribed when they happened. Must be delivered in the order of creation.
+/// Changes that are yet to be sent to subscribers. Deliveries must be sent in the order they were created.
 #[must_use]
 pub(super) struct Delivery<T> {
     senders: Arc<[mpsc::Sender<Change<T>>]>,
@@ -137,7 +137,7 @@ impl<T> Delivery<T> {
         }
     }
 
-    /// Waits for room at each subscriber; one that is gone is passed over.
+    /// Waits for channel capacity at each subscriber; skips closed channels.
     pub(super) async fn deliver(self) {
         for change in &self.changes {
             for sender in self.senders.iter() {

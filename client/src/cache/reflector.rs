@@ -1,5 +1,5 @@
-//! The task that keeps a cache current: watch, resume behind the last revision after a cut, start over after a 410.
-//! Invariant: an initial state is applied as differences, and what it does not name is removed only when it is complete.
+//! The task that keeps a cache current: it watches, resumes from the last revision after a disconnect, and relists
+//! after a 410. Invariant: a relist is applied as a diff, and missing objects are removed only once it is complete.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(super) struct Reflector<T: Cached> {
     select: ListOptions,
     cache: Cache<T>,
     shutdown: Shutdown,
-    /// Where to go on; `None` asks for the state first.
+    /// The revision to resume from; `None` requests the initial state.
     resume: Option<Revision>,
     /// Names of the initial state so far, while one is coming in.
     named: Option<HashSet<ObjectName>>,
@@ -55,7 +55,7 @@ impl<T: Cached> Reflector<T> {
             let before = self.cache.revision();
             let ended = tokio::select! {
                 biased;
-                // Cancel-safe as a whole: what was applied is applied, and nothing reads on.
+                // Cancel-safe: applied events stay applied, and the stream is not read again.
                 () = shutdown.wait() => return,
                 ended = self.follow() => ended,
             };
@@ -84,7 +84,7 @@ impl<T: Cached> Reflector<T> {
         }
     }
 
-    /// One watch, to its end.
+    /// Runs one watch until its stream closes.
     async fn follow(&mut self) -> Result<()> {
         let target = self.cache.target().clone();
         let mut stream: WatchStream = self
@@ -142,8 +142,8 @@ impl<T: Cached> Reflector<T> {
         self.settle(delivery).await;
     }
 
-    /// Tells waiters and subscribers. During an initial state the revision is not published: objects come in order of
-    /// name, so the newest among them says nothing about the others.
+    /// Notifies waiters and subscribers. The revision is not published during the initial state: objects arrive in name
+    /// order, so the highest revision so far does not imply that older objects have arrived.
     async fn settle(&mut self, delivery: super::changes::Delivery<T>) {
         if self.named.is_none() {
             self.cache.advance(false);
@@ -162,7 +162,7 @@ impl<T: Cached> Reflector<T> {
         }
     }
 
-    /// An object that cannot be read is left out rather than stopping everything that can.
+    /// Skips an object that cannot be decoded, so that it does not block all the others.
     fn read(&self, json: &[u8]) -> Option<T> {
         let target = self.cache.target();
         match decode::<T>(json, || target.to_string()) {

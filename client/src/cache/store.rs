@@ -37,7 +37,7 @@ impl<T: Cached> Index<T> {
     }
 }
 
-/// The copy itself.
+/// The cached objects, indexes and subscribers.
 pub(super) struct Store<T> {
     /// Namespace, then name: lookups need no allocation, and lists are ordered.
     objects: BTreeMap<String, BTreeMap<String, Arc<T>>>,
@@ -129,7 +129,7 @@ impl<T: Cached> Store<T> {
         self.subscribers.add(current)
     }
 
-    /// Holds `object` instead of what had its name. An object with another uid is another object: the old one goes first.
+    /// Inserts or replaces `object`. A changed uid is reported as a delete followed by an add.
     pub(super) fn put(&mut self, mut object: T) -> Delivery<T> {
         object.meta_mut().managed_fields = None;
         if let Some(strip) = self.strip {
@@ -154,7 +154,7 @@ impl<T: Cached> Store<T> {
             return self.subscribers.delivery(vec![Change::Added(object)]);
         };
         let changes = if old.meta().uid == object.meta().uid {
-            // A relist brings what is held already: nobody needs to hear it.
+            // A relist repeats unchanged objects; do not notify subscribers of those.
             if old.meta().resource_version.is_some()
                 && old.meta().resource_version == object.meta().resource_version
             {
@@ -167,7 +167,7 @@ impl<T: Cached> Store<T> {
         self.subscribers.delivery(changes)
     }
 
-    /// Lets an object go. `last` is its final state, where the server told.
+    /// Removes an object. `last` is its final state, if the server sent one.
     pub(super) fn remove(&mut self, namespace: &str, name: &str, last: Option<T>) -> Delivery<T> {
         if let Some(last) = &last {
             self.advance(Revision::of(last.meta()));
@@ -196,7 +196,7 @@ impl<T: Cached> Store<T> {
         self.subscribers.delivery(vec![Change::Deleted(gone)])
     }
 
-    /// Lets go of all objects that a new initial state did not name.
+    /// Removes all objects that a relist did not include.
     pub(super) fn retain(&mut self, named: &HashSet<ObjectName>) -> Vec<Delivery<T>> {
         let gone: Vec<ObjectName> = self
             .iter()

@@ -61,7 +61,7 @@ async fn holds_the_initial_state_and_follows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resumes_behind_the_last_revision() {
+async fn resumes_after_the_last_revision() {
     let script = Script::new(vec![
         vec![
             Step::added(pod_json("a", "one", 5, "")),
@@ -79,7 +79,7 @@ async fn resumes_behind_the_last_revision() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_again_after_410_and_tells_only_differences() {
+async fn relists_after_410_and_reports_only_differences() {
     let script = Script::new(vec![
         vec![
             Step::added(pod_json("a", "gone", 4, "")),
@@ -121,7 +121,7 @@ async fn a_replaced_object_is_deleted_and_added() {
 }
 
 #[tokio::test]
-async fn a_late_subscriber_starts_with_what_is_held() {
+async fn a_late_subscriber_starts_with_the_cached_objects() {
     let pod: Pod =
         serde_json::from_value(json!({"metadata": {"namespace": "a", "name": "b"}})).expect("pod");
     let cache = Cache::<Pod>::fixed([pod], by_node());

@@ -1,5 +1,5 @@
-//! Decides what becomes of an occurrence: a new Event, one more of a known Event, or nothing. Pure but for its memory,
-//! which is bounded. The numbers are those of upstream's clients, so that people see what they are used to.
+//! Event correlation: deduplication, aggregation and rate limiting, with client-go's defaults. No IO; memory is
+//! bounded.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use super::{EventKind, Occurrence};
 
-/// So many different texts of one reason on one object within the window are told apart; then they are one Event.
+/// Distinct messages per object and reason within the window before they are aggregated into one Event.
 const SIMILAR_LIMIT: usize = 10;
 const SIMILAR_WINDOW: Duration = Duration::from_secs(600);
-/// Events about one object: a burst, then one in five minutes.
+/// Token bucket per object: this burst, then one event every five minutes.
 const SPAM_BURST: f64 = 25.0;
 const SPAM_REFILL: Duration = Duration::from_secs(300);
 /// Entries per map; when full, the older half is forgotten.
@@ -22,14 +22,14 @@ const ENTRIES_MAX: usize = 4_096;
 /// How long the server keeps an Event: a repeat after that is a new one.
 const EVENT_TTL: Duration = Duration::from_secs(3_600);
 
-/// What becomes of an occurrence.
+/// How to record an occurrence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Too much about this object.
+    /// Drop it: the object's rate limit is exceeded.
     Spam,
     /// A new Event.
     Create { name: String, message: String },
-    /// The Event of this name once more.
+    /// Increment the count of this Event.
     Repeat {
         name: String,
         message: String,
@@ -75,7 +75,7 @@ struct RecordedEvent {
     last: Instant,
 }
 
-/// The memory of one writer.
+/// The correlation state of one writer.
 #[derive(Default)]
 pub(super) struct Correlator {
     similar: HashMap<AggregateKey, RecentMessages>,
@@ -127,7 +127,7 @@ impl Correlator {
         Decision::Create { name, message }
     }
 
-    /// The Event was not stored: the next like it is a new one.
+    /// Call when an Event could not be stored, so that the next occurrence creates it.
     pub(super) fn forget(&mut self, occurrence: &Occurrence) {
         let same = (
             InvolvedObject::of(occurrence),
@@ -138,7 +138,7 @@ impl Correlator {
         self.known.remove(&same);
     }
 
-    /// The text as told, or the common one if there were too many different ones.
+    /// The original message, or the aggregate one if there were too many distinct messages.
     fn message(&mut self, occurrence: &Occurrence, about: &InvolvedObject, now: Instant) -> String {
         evict_oldest(&mut self.similar, |texts| texts.last);
         let key = (about.clone(), occurrence.kind, occurrence.reason.clone());

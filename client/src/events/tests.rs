@@ -1,4 +1,4 @@
-//! What becomes of occurrences, and that it reaches the server.
+//! Event correlation and delivery to the server.
 
 use super::*;
 use crate::testing::{Script, start};

@@ -41,9 +41,9 @@ async fn one_leads_and_hands_over_at_shutdown() {
     assert_eq!(lease.spec.expect("spec").lease_transitions, Some(1));
 }
 
-/// Regression: a shutdown between the write and its answer left the lease with a holder that was gone.
+/// Regression: a shutdown between the write and its response left the lease held by a stopped process.
 #[tokio::test(start_paused = true)]
-async fn a_lease_got_during_shutdown_was_never_given_back() {
+async fn a_lease_acquired_during_shutdown_is_released() {
     let script = Script::new(Vec::new());
     let (client, _stop) = start(script.clone()).await;
     script.delay_responses(Duration::from_secs(1));
@@ -80,7 +80,7 @@ async fn a_holder_that_cannot_renew_stops_before_another_may_begin() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_holder_is_followed_after_the_lease_ran_out_by_our_clock() {
+async fn a_dead_holders_lease_expires_by_the_local_clock() {
     let script = Script::new(Vec::new());
     let (client, _stop) = start(script.clone()).await;
     // A lease whose renew time lies far in the future, as from a host with a wrong clock.

@@ -1,4 +1,4 @@
-//! The queue's promises, under paused time.
+//! The work queue's guarantees, under paused time.
 
 use super::*;
 
@@ -26,7 +26,7 @@ async fn a_key_added_twice_comes_once_and_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_in_hand_is_not_handed_out_again() {
+async fn a_key_is_not_processed_twice_concurrently() {
     let queue = WorkQueue::default();
     queue.add(1);
     let taken = next(&queue).await.expect("ready");
@@ -57,7 +57,7 @@ async fn delays_end_in_time_and_the_shortest_counts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_add_ends_a_delay() {
+async fn an_add_cancels_a_delay() {
     let queue = WorkQueue::default();
     queue.add_after(1, SECOND);
     queue.add(1);
@@ -99,7 +99,7 @@ async fn a_failure_while_added_again_is_not_delayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_waiters_hear_the_end() {
+async fn closing_wakes_all_waiters() {
     let queue: WorkQueue<u32> = WorkQueue::default();
     let waiting = (0..4).map(|_| queue.take()).collect::<Vec<_>>();
     let waiting = futures::future::join_all(waiting);

@@ -1,4 +1,4 @@
-//! What a plan can ask for. Data only: comparable in tests, carried out by `execute`.
+//! Plans and their actions. They are plain data, so tests can compare them; `execute` performs them.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use crate::client::{DeleteOptions, Patch};
 use crate::events::EventKind;
 use crate::object::{Object, Target, reference};
 
-/// What is to be done about a key.
+/// The actions of one reconcile.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// In this order; see [`Action`] for what may run side by side. The first failure ends the run, or its group.
+    /// Executed in order; see [`Action`] for concurrency. The first failure aborts the plan, or its group.
     pub actions: Vec<Action>,
     /// Where groups that do not depend on each other begin; see [`Plan::begin_group`].
     groups: Vec<usize>,
-    /// Look again after this time, even if nothing changes.
+    /// Reconcile again after this delay, even if nothing changes.
     pub requeue_after: Option<Duration>,
 }
 
@@ -41,8 +41,8 @@ impl Plan {
         self.actions.push(action);
     }
 
-    /// What is pushed from here on, up to the next call, is a group: a failure in it ends no other group. For plans
-    /// about many objects under one key, where one that cannot be written must not keep the others from it.
+    /// Starts a group that lasts until the next call. A failure aborts only its own group. Use it when one plan covers
+    /// many objects and one failing object must not block the others.
     pub fn begin_group(&mut self) {
         self.groups.push(self.actions.len());
     }
@@ -61,7 +61,7 @@ impl Plan {
         (shared, groups)
     }
 
-    /// Look again after this time; of several, the shortest counts.
+    /// Reconciles again after this delay; the shortest of several wins.
     pub fn requeue(&mut self, after: Duration) {
         self.requeue_after = Some(self.requeue_after.map_or(after, |before| before.min(after)));
     }
@@ -84,8 +84,8 @@ pub enum Expected {
     },
 }
 
-/// One write. Neighbours that create objects of one kind, or delete objects of one kind, run side by side (a few
-/// first, then more, ending at the first failure); everything else runs alone and in order.
+/// One write. Consecutive creates or deletes of one kind run concurrently, in slow-start batches that stop at the first
+/// failure. All other actions run sequentially.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Creates an object, or posts to a subresource (binding, eviction).
@@ -109,25 +109,25 @@ pub enum Action {
         /// The patch.
         patch: Patch,
     },
-    /// Deletes an object. That it is gone, or is another one by now, counts as done.
+    /// Deletes an object. Succeeds if it is already deleted or replaced.
     Delete {
         /// The object.
         target: Target,
         /// How; with the uid as precondition.
         options: DeleteOptions,
     },
-    /// Goes on only if this holds on the server now, whatever the caches say. For what cannot be taken back.
+    /// Aborts the plan unless a live GET confirms this state. Use it before irreversible actions.
     Expect {
         /// The object.
         target: Target,
         /// What is expected of it.
         state: Expected,
     },
-    /// Tells people. Never fails the run.
+    /// Records an Event. Never fails the plan.
     Event {
-        /// What it is about.
+        /// The involved object.
         regarding: Box<ObjectReference>,
-        /// Whether something is wrong.
+        /// Normal or Warning.
         kind: EventKind,
         /// One word in CamelCase.
         reason: String,
@@ -212,7 +212,7 @@ impl Action {
         }
     }
 
-    /// Goes on only if exactly this object exists and is not being deleted.
+    /// Continues the plan only if exactly this object exists and is not being deleted.
     pub fn expect_alive<K: Object>(object: &K) -> Self {
         Self::Expect {
             target: target_of(object),
@@ -222,7 +222,7 @@ impl Action {
         }
     }
 
-    /// Goes on only if there is no object of this name.
+    /// Continues the plan only if there is no object of this name.
     pub fn expect_gone<K: Object>(namespace: &str, name: &str) -> Self {
         Self::Expect {
             target: Target::of::<K>().in_namespace(namespace).named(name),
@@ -230,7 +230,8 @@ impl Action {
         }
     }
 
-    /// Goes on only if there is no object of this name, or one with another uid than this. An empty uid is any.
+    /// Continues the plan only if there is no object of this name, or one with another uid than this. An empty uid is
+    /// any.
     pub fn expect_gone_or_replaced<K: Object>(namespace: &str, name: &str, uid: &str) -> Self {
         let gone = Self::expect_gone::<K>(namespace, name);
         match gone {
@@ -259,7 +260,7 @@ impl Action {
         }
     }
 
-    /// Whether `self` and `next` may run side by side.
+    /// Whether `self` and `next` may run concurrently.
     pub(super) fn batches_with(&self, next: &Self) -> bool {
         let same = |a: &Target, b: &Target| {
             (&a.group, &a.resource, &a.subresource) == (&b.group, &b.resource, &b.subresource)

@@ -1,6 +1,5 @@
-//! Carries out plans and makes no choice: order, concurrency and what counts as done are said by `Action`. Invariant:
-//! nothing is written after the first failure of a run (of a group, where the plan has groups), or after leadership is
-//! lost.
+//! Executes plans, with the order and concurrency that `Action` documents. Invariant: no write starts after the first
+//! failure of a plan (or of its group), or after leadership is lost.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,28 +14,28 @@ use crate::leader::Leadership;
 use crate::object::{ObjectName, PartialObject, Revision, Target};
 use crate::raw::{Deleted, decode, encode_value};
 
-/// A batch starts with so many calls and doubles: a refusal that would hit all (quota) costs few calls.
+/// Slow start: batches begin at this size and double, so an error that affects all calls (quota) wastes few.
 const BATCH_FIRST: usize = 4;
-/// No batch is larger: the server is not to be flooded by one key.
+/// Maximum batch size, so that one key cannot flood the server.
 const BATCH_LAST: usize = 64;
 
-/// Groups carried out side by side.
+/// Groups carried out concurrently.
 const CONCURRENT_GROUPS_MAX: usize = 16;
-/// After so many failures no further group is begun: then it is not about single objects.
+/// No further group starts after this many failures: the cause is then unlikely to be a single object.
 const GROUP_FAILURES_MAX: usize = 32;
 
 /// An action that failed.
 #[derive(Clone, Debug)]
 pub struct Failed {
-    /// What was tried, in words.
+    /// The action's description, for logs.
     pub action: String,
-    /// What was tried.
+    /// The action.
     pub tried: Action,
     /// Why it failed.
     pub error: Error,
 }
 
-/// What came of a plan.
+/// The writes and failures of an executed plan.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) written: Vec<Written>,
@@ -171,7 +170,7 @@ impl Executor {
                         revision,
                     })),
                     Ok(Deleted::Gone) | Err(Error::NotFound(_)) => Ok(Some(gone)),
-                    // With a uid as the only precondition, a conflict says that the name is another object's by now.
+                    // With a uid as the only precondition, a conflict means that the object was replaced.
                     Err(Error::Conflict(_))
                         if options.uid.is_some() && options.resource_version.is_none() =>
                     {
@@ -199,7 +198,8 @@ impl Executor {
     }
 }
 
-/// Whether the server's answer is what was expected. If not, the cache is behind: a conflict, as with any other state.
+/// Checks a live GET against the expected state. A mismatch means that the cache is stale, and is reported as a
+/// conflict.
 fn check(target: &Target, state: &Expected, found: Result<bytes::Bytes>) -> Result<()> {
     match (state, found) {
         (Expected::Gone | Expected::Replaced { .. }, Err(Error::NotFound(_))) => Ok(()),
@@ -227,7 +227,8 @@ fn check(target: &Target, state: &Expected, found: Result<bytes::Bytes>) -> Resu
     }
 }
 
-/// The revision of the stored object. A subresource such as a binding answers a Status: nothing to wait for then.
+/// The revision of the stored object. A subresource such as a binding returns a Status, so there is nothing to wait
+/// for.
 fn stored(target: &Target, reply: &[u8]) -> Result<Option<Written>> {
     let object: PartialObject = decode(reply, || target.to_string())?;
     let revision = Revision::of(&object.metadata);

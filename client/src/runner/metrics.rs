@@ -1,4 +1,4 @@
-//! What runners count, labelled by controller. Registered once per process; each runner takes its own handle.
+//! Runner metrics, labelled by controller. Registered once per process; each runner takes its own handle.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ impl Metrics {
     }
 }
 
-/// One controller's share.
+/// The metrics of one controller.
 #[derive(Clone, Debug)]
 pub(super) struct ControllerMetrics {
     depth: Gauge,

@@ -1,5 +1,5 @@
-//! What each key wrote and the caches have not shown yet. Invariant: once `settled` says true, every watched cache holds
-//! what earlier runs of the key wrote.
+//! Read-your-writes for controllers: tracks each key's writes until they reach the caches. Invariant: once `settled`
+//! returns true, every watched cache holds the writes of the key's earlier reconciles.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) enum Written {
         collection: Target,
         revision: Revision,
     },
-    /// The object is gone, or at least marked.
+    /// The object is deleted or terminating.
     Gone {
         collection: Target,
         name: ObjectName,
@@ -113,7 +113,8 @@ impl<K: Key> OwnWrites<K> {
         }
     }
 
-    /// Waits until all caches show the key's writes, at most `limit`; whether they do. Either way they are forgotten.
+    /// Waits until all caches hold the key's writes; returns false if `limit` elapses first. Forgets the writes either
+    /// way.
     pub(super) async fn settled(&self, key: &K, limit: Duration) -> bool {
         let Some(pending) = self.pending.lock().remove(key) else {
             return true;

@@ -87,7 +87,7 @@ async fn a_key_waits_until_its_own_write_is_seen() {
     let shutdown = run(&client, &cache, Leadership::always());
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(creates(&script), 2);
-    // News about the key, older than its own write: a plan now would create the copy again.
+    // A change that predates the key's own write: a plan now would create the copy again.
     let mut touched = config_map("one", "1");
     touched
         .data
@@ -104,7 +104,7 @@ async fn a_key_waits_until_its_own_write_is_seen() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_key_comes_again() {
+async fn a_failed_key_is_retried() {
     let script = Script::new(Vec::new());
     script.refuse_once("create", 503, "ServiceUnavailable");
     let (client, _stop) = start(script.clone()).await;
@@ -143,7 +143,7 @@ async fn a_batch_ends_soon_after_its_first_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_failing_write_kept_all_others_of_its_key_from_being_tried() {
+async fn a_failing_group_does_not_block_other_groups() {
     let script = Script::new(Vec::new());
     script.refuse_once("create", 403, "Forbidden");
     let (client, _stop) = start(script.clone()).await;
@@ -153,11 +153,11 @@ async fn one_failing_write_kept_all_others_of_its_key_from_being_tried() {
         plan.push(Action::create(&config_map(name, "")));
         plan.push(Action::delete(&config_map(name, "")));
     }
-    // What stands before the groups ends them all.
+    // A failure before the groups aborts all of them.
     let executor = Executor::new(client);
     assert_eq!(executor.run(plan.clone()).await.len(), 1);
     assert_eq!(script.calls(), ["create a/"]);
-    // A group ends itself.
+    // A failure in a group aborts only that group.
     plan.actions[0] = Action::delete(&config_map("shared", ""));
     script.refuse_once("create", 403, "Forbidden");
     let failed = executor.run(plan).await;
@@ -170,7 +170,7 @@ async fn one_failing_write_kept_all_others_of_its_key_from_being_tried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_expected_is_looked_up_on_the_server() {
+async fn expectations_are_checked_with_a_live_get() {
     let script = Script::new(Vec::new());
     let (client, _stop) = start(script.clone()).await;
     let mut owner = config_map("owner", "");
@@ -195,7 +195,7 @@ async fn what_is_expected_is_looked_up_on_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleting_what_is_gone_is_done() {
+async fn deleting_a_missing_object_succeeds() {
     let (client, _stop) = start(Script::new(Vec::new())).await;
     let plan = Plan::of([Action::delete(&config_map("none", ""))]);
     assert!(Executor::new(client).run(plan).await.is_empty());

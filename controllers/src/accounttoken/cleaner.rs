@@ -1,9 +1,9 @@
-//! Cleaner of account tokens: of the Secrets that older clusters made for every account, those that nobody has used for a year
-//! are marked first, which makes the API server refuse their tokens, and deleted a year later. Looks at Secrets, accounts, pods
-//! and the ConfigMap that says since when use is followed, once a day; writes Secrets.
+//! Legacy token cleaner: invalidates auto-generated token Secrets that were unused for a year, and deletes them a year
+//! later. Once a day it reads Secrets, ServiceAccounts, pods and the ConfigMap that records when usage tracking began;
+//! it writes Secrets.
 //!
-//! Facts: `pkg/controller/serviceaccount/legacy_serviceaccount_token_cleaner.go` upstream. Invariant: Secrets that people made
-//! themselves are not touched: no account lists them.
+//! Behaviour follows upstream's `pkg/controller/serviceaccount/legacy_serviceaccount_token_cleaner.go`. Invariant:
+//! manually created Secrets, which no ServiceAccount lists, are never touched.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use serde_json::json;
 use super::{account_of, annotation};
 use crate::app::Starter;
 
-/// Time between two looks.
+/// The interval between reconciles.
 const PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// For how long a token must not have been used. Upstream's default.
 pub const UNUSED_DAYS: u32 = 365;
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct Cleaner {
     /// Secrets, at least those of the type.
     pub secrets: Cache<Secret>,
@@ -64,16 +64,16 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 pub struct View {
-    /// The day since which use is followed.
+    /// The day on which usage tracking began.
     tracked_since: Option<Date>,
     /// Secrets that an account lists and no pod uses.
     secrets: Vec<Arc<Secret>>,
 }
 
 impl Cleaner {
-    /// Whether the account that the Secret names lists it: then a cluster made it, and nobody by hand.
+    /// Whether the Secret's ServiceAccount lists it, which marks it as auto-generated.
     fn is_listed(&self, secret: &Secret) -> bool {
         let account = account_of(secret).and_then(|account| self.accounts.get_named(&account));
         let uid = annotation(secret, ACCOUNT_UID);
@@ -134,7 +134,7 @@ impl Controller for Cleaner {
         plan.requeue(PERIOD);
         let today = account_token::day(now);
         let limit = today.saturating_sub(i64::from(self.unused_days).days());
-        // The first day was not followed from its beginning.
+        // Tracking covered only part of its first day.
         if view.tracked_since.is_none_or(|since| since >= limit) {
             return plan;
         }
@@ -149,7 +149,7 @@ impl Controller for Cleaner {
                     plan.push(Action::merge(&**secret, patch));
                 }
                 Some(since) if since < limit => {
-                    // A use since then would have changed it.
+                    // A later use of the token changes the resourceVersion and fails the precondition.
                     let options = DeleteOptions {
                         resource_version: secret.metadata.resource_version.clone(),
                         ..DeleteOptions::default()
@@ -168,7 +168,7 @@ fn label<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
     labels.get(key).map(String::as_str)
 }
 
-/// Whether the Secret is older than the day and its token was not used since. A label that cannot be read says neither.
+/// Whether the Secret was created and last used before `limit`. An unparsable label counts as recent use.
 fn is_unused(secret: &Secret, limit: Date) -> bool {
     let meta = &secret.metadata;
     let created = meta.creation_timestamp.as_ref().map(|time| time.0);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_stay_that_people_made_or_pods_use_or_nobody_has_followed_for_a_year() {
+    fn manual_mounted_and_briefly_tracked_tokens_are_kept() {
         const NOW: &str = "2026-06-01T00:00:00Z";
         let containers = json!({"containers": []});
         let by_hand = cleaner(&json!({}), &["other"], containers.clone());

@@ -108,13 +108,13 @@ fn only_what_is_missing_is_written() {
 }
 
 #[test]
-fn a_secret_goes_when_its_account_is_not_there_or_was_made_anew() {
+fn a_secret_is_deleted_when_its_account_is_missing_or_recreated() {
     let summarize = |uid: &str, accounts: &[Value]| {
         let controller = controller(&[secret(uid, json!({}))], accounts);
         let actions = plan(&controller, &of_secret());
         actions.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
-    // The server has the last word: the account may be newer than the cache.
+    // A live GET decides, because the account may be newer than the cache.
     assert_eq!(
         summarize("", &[]),
         ["expect no serviceaccounts ci/robot", "delete secrets ci/s"]
@@ -144,7 +144,7 @@ fn a_deleted_secret_is_taken_off_the_list_of_its_account() {
 }
 
 #[test]
-fn a_changed_account_wakes_the_secrets_that_name_it() {
+fn a_changed_account_enqueues_the_secrets_that_name_it() {
     let controller = controller(&[secret("", json!({}))], &[]);
     let affected_keys = |name: &str| {
         let account = json!({"metadata": {"name": name, "namespace": "ci"}});

@@ -1,8 +1,8 @@
-//! Signing request approver: approves client certificates of kubelets for those who may have them. Watches
-//! CertificateSigningRequests; writes `certificatesigningrequests/approval`.
+//! CSR approver: approves kubelet client certificates for authorized requesters. Watches CertificateSigningRequests;
+//! writes `certificatesigningrequests/approval`.
 //!
-//! Whether the one who asks may is the authorizer's to say (a right to create `selfnodeclient` or `nodeclient`), so this is
-//! a queue worker and not a plan. Invariant: without that answer nothing is approved, and nothing is ever denied.
+//! It needs a SubjectAccessReview (create `selfnodeclient` or `nodeclient`), so it is an async step and not a plan.
+//! Invariant: nothing is approved without that review, and nothing is ever denied.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use super::{certificate, conditions};
 use crate::app::Starter;
 use crate::signing;
 
-/// The right may be given later. Upstream's numbers.
+/// Keeps retrying, because the permission may be granted later. Same values as upstream.
 pub const RETRY: RetryPolicy = RetryPolicy {
     min: Duration::from_millis(200),
     max: Duration::from_secs(1000),
@@ -34,7 +34,7 @@ const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 
 /// The controller.
 pub struct Approver {
-    /// The server.
+    /// The API client.
     pub client: Client,
     /// All requests.
     pub requests: Cache<CertificateSigningRequest>,
@@ -58,7 +58,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// Keys to wake for a changed request.
+/// Keys to enqueue for a changed request.
 pub fn of_request(change: &Change<CertificateSigningRequest>) -> Vec<ObjectName> {
     let open = !change.is_removed() && is_open(change.object());
     open.then(|| ObjectName::of(&**change.object()))
@@ -66,7 +66,7 @@ pub fn of_request(change: &Change<CertificateSigningRequest>) -> Vec<ObjectName>
         .collect()
 }
 
-/// Whether the request is one of those looked at here, and has no answer yet.
+/// Whether the request is for the kubelet client signer and is neither approved, denied nor issued.
 fn is_open(request: &CertificateSigningRequest) -> bool {
     let decided = conditions(request)
         .iter()
@@ -74,7 +74,7 @@ fn is_open(request: &CertificateSigningRequest) -> bool {
     request.spec.signer_name == SIGNER && !decided && certificate(request).is_none()
 }
 
-/// The rights that are enough, and what is said when one is there. None for what is no kubelet's request.
+/// The permissions that each suffice for approval, with their messages. Empty unless it is a kubelet's request.
 fn permissions(spec: &CertificateSigningRequestSpec) -> Vec<(&'static str, &'static str)> {
     let Ok(request) = SigningRequest::parse(&String::from_utf8_lossy(&spec.request.0)) else {
         return Vec::new();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelets_are_known_by_what_they_ask_for() {
+    fn kubelet_requests_are_recognized_by_subject_and_usages() {
         let client = ["client auth", "digital signature"];
         let rsa = ["key encipherment", "digital signature", "client auth"];
         let nodes = "system:nodes";
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn only_open_requests_of_the_signer_wake() {
+    fn only_open_requests_of_the_signer_enqueue() {
         let request = |signer: &str, condition: Option<&str>| {
             let condition = condition.map(|kind| CertificateSigningRequestCondition {
                 type_: kind.to_owned(),

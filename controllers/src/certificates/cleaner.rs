@@ -1,6 +1,5 @@
-//! Signing request cleaner: removes requests that nobody will come back for. Watches CertificateSigningRequests; deletes
-//! them an hour after they were served, denied or failed, a day after they were made or approved in vain, and when their
-//! certificate is over.
+//! CSR cleaner. Watches CertificateSigningRequests; deletes them an hour after they were issued, denied or failed,
+//! after a day of being pending or approved without a certificate, and when their certificate expires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +16,12 @@ use x509_parser::pem::parse_x509_pem;
 use super::{certificate, conditions};
 use crate::app::Starter;
 
-/// How long a request stays that has its answer. Upstream's number.
+/// How long an issued, denied or failed request is kept. Same as upstream.
 const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);
-/// How long a request waits for its answer. Upstream's number.
+/// How long a pending request is kept. Same as upstream.
 const PENDING_TTL: SignedDuration = SignedDuration::from_hours(24);
 
-/// The controller over its cache.
+/// The controller and the cache that it reads.
 pub struct Cleaner {
     /// All requests.
     pub requests: Cache<CertificateSigningRequest>,
@@ -40,13 +39,13 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 }
 
 impl Cleaner {
-    /// Keys to wake for a changed request.
+    /// Keys to enqueue for a changed request.
     pub fn of_request(&self, change: &Change<CertificateSigningRequest>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 }
 
-/// When the request is to go.
+/// When to delete the request.
 fn due(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let after = |since: Option<&Time>, wait| since?.0.checked_add(wait).ok();
     let conditions = conditions(request);
@@ -71,7 +70,7 @@ fn due(request: &CertificateSigningRequest) -> Option<Timestamp> {
     due.min()
 }
 
-/// When a certificate is over.
+/// When a certificate expires.
 fn not_after(pem: &[u8]) -> Option<Timestamp> {
     let (_, block) = parse_x509_pem(pem).ok()?;
     let (_, certificate) = parse_x509_certificate(&block.contents).ok()?;
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_go_when_they_are_old() {
+    fn old_requests_are_deleted() {
         let condition_of = |kind: &str| json!([{"type": kind, "status": "True", "lastUpdateTime": "2026-01-01T01:00:00Z"}]);
         let (late, valid, over) = (json!({}), certificate(2030), certificate(2025));
         let cases = [

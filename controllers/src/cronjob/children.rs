@@ -1,4 +1,4 @@
-//! What the Jobs of a CronJob mean for its status: which run, when one was made and when one succeeded last.
+//! Derives a CronJob's `active`, `lastScheduleTime` and `lastSuccessfulTime` from its Jobs.
 
 use corten_client::events::EventKind;
 use corten_client::object::reference;
@@ -43,7 +43,7 @@ impl Run<'_> {
         active.retain(|held| held.uid != job.metadata.uid);
     }
 
-    /// A running Job that the status does not have: one that was just made, or one that somebody else made.
+    /// Handles a running Job that is not in `status.active`: either just created, or created by another client.
     fn find(&mut self, job: &Job) {
         if job.metadata.deletion_timestamp.is_some() {
             return; // replaced, or deleted by someone
@@ -72,7 +72,7 @@ impl Run<'_> {
         *last = last.take().max(time);
     }
 
-    /// Jobs that the status has and that are gone.
+    /// Removes deleted Jobs from `status.active`.
     fn drop_missing_jobs(&mut self) {
         let active = self.status.active.take().unwrap_or_default();
         let there =

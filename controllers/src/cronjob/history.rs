@@ -1,4 +1,4 @@
-//! Jobs that are over and beyond the limits of the history: the oldest go.
+//! Selects the oldest finished Jobs beyond the history limits for deletion.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(super) fn excess_objects<'a>(spec: &CronJobSpec, jobs: &'a [Arc<Job>]) -> Ve
         over.sort_by_key(|job| {
             let status = job.status.as_ref();
             let started = status.and_then(|status| status.start_time.as_ref());
-            // What was never started is the youngest.
+            // A Job that never started sorts as the newest.
             (
                 started.is_none(),
                 started.map(|time| time.0),
@@ -34,7 +34,7 @@ pub(super) fn excess_objects<'a>(spec: &CronJobSpec, jobs: &'a [Arc<Job>]) -> Ve
         });
         let excess = over.len().saturating_sub(limit);
         let old = over.into_iter().take(excess);
-        // One that is on its way out needs no second word.
+        // A terminating Job needs no second delete.
         going.extend(old.filter(|job| job.metadata.deletion_timestamp.is_none()));
     }
     going

@@ -1,4 +1,4 @@
-//! The Jobs that a CronJob makes: how they are named, and how one of them is known again.
+//! Builds and names the Jobs of a CronJob, and recovers their scheduled time.
 
 use corten_client::object::controller_reference;
 use jiff::Timestamp;

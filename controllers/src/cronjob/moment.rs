@@ -4,19 +4,19 @@ use corten_api::cron::Schedule;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// More missed times than this are told. Upstream's number.
+/// More missed starts than this cause a warning event. Same as upstream.
 const MISSED_MAX: i64 = 100;
 
 /// A schedule seen from a point in time.
 pub(super) struct ScheduleWindow<'a> {
     pub(super) schedule: &'a Schedule,
     pub(super) zone: &'a TimeZone,
-    /// From when on times count.
+    /// Only scheduled times after this one are considered.
     pub(super) since: Timestamp,
     pub(super) now: Timestamp,
 }
 
-/// A time that has come and is not served.
+/// A scheduled time that has passed without a Job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Due {
     pub(super) at: Timestamp,
@@ -24,7 +24,7 @@ pub(super) struct Due {
     pub(super) many_missed: bool,
 }
 
-/// The schedule fits no day.
+/// The schedule matches no date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("time difference between two schedules is less than 1 second")]
 pub(super) struct NoScheduledTime;
@@ -38,7 +38,7 @@ impl ScheduleWindow<'_> {
         self.schedule.next_after(time, self.zone)
     }
 
-    /// The last time up to now, of those that count and may still be served.
+    /// The latest scheduled time up to now that is within the starting deadline, given in seconds.
     pub(super) fn due(&self, deadline: Option<i64>) -> Result<Option<Due>, NoScheduledTime> {
         let oldest = deadline.and_then(|max| seconds(self.now, max.checked_neg()?).ok());
         let since = oldest.map_or(self.since, |oldest| oldest.max(self.since));
@@ -55,8 +55,8 @@ impl ScheduleWindow<'_> {
         if self.now < second {
             return Ok(due(first, false));
         }
-        // Times far back are not gone through one by one: their number is guessed from the first two, and the search
-        // begins two before the last one by that guess.
+        // Avoid iterating over all missed times: estimate their number from the first interval, and start the search
+        // two intervals before the estimated last one.
         let period = (second.as_second() - first.as_second()).max(1);
         let missed = (self.now.as_second() - first.as_second()) / period + 1;
         let mut back = 2;
@@ -88,7 +88,7 @@ impl ScheduleWindow<'_> {
     pub(super) fn next(&self) -> Option<Timestamp> {
         let from = match self.last_since(self.since) {
             Ok(Some(due)) => due.at,
-            // Nothing came yet: periods count from here, also those of `@every`.
+            // No scheduled time has passed yet: intervals, including `@every`, count from `since`.
             Ok(None) if self.after(self.since).is_some_and(|first| self.now < first) => self.since,
             Ok(None) | Err(NoScheduledTime) => self.now,
         };
@@ -157,7 +157,7 @@ mod tests {
                 Some("05T10:30:00"),
                 "05T14:30:00",
             ),
-            // The steps of a day are far from even: by the first of them the last one would be in the night.
+            // Uneven intervals: extrapolating from the first would put the last time in the night.
             (
                 "30 10-16/4 * * *",
                 "01T00:00:00",
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn many_missed_times_and_none_at_all_are_told() {
+    fn many_missed_times_and_none_at_all_are_reported() {
         let every_minute = Schedule::parse("* * * * *").expect("schedule");
         let never = Schedule::parse("59 23 31 2 *").expect("schedule");
         let zone = TimeZone::UTC;

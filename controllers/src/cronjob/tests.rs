@@ -1,4 +1,4 @@
-//! Plans of a CronJob: what is due and what runs in, what is made, deleted and written out.
+//! CronJob plans: which Jobs are created and deleted, and which status is written.
 
 use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn merge(object: &mut Value, more: &Value) {
     }
 }
 
-/// A CronJob `c` for every full hour, made at 09:30.
+/// A CronJob `c` forevery full hour, made at 09:30.
 fn cron_job(spec: Value, status: Value) -> CronJob {
     let template = json!({"metadata": {"labels": {"a": "b"}, "annotations": {"x": "y"}},
                           "spec": {"template": {"spec": {"containers": []}}}});
@@ -95,7 +95,7 @@ fn message(plan: &Plan, wanted: &str) -> String {
 }
 
 #[test]
-fn a_job_is_made_and_then_written_down() {
+fn a_job_is_created_and_then_added_to_the_status() {
     let plan = plan_at(NOW, cron_job(json!({}), json!({})), vec![]);
     let create = format!("create \"c-{TEN}\"");
     assert_eq!(
@@ -210,7 +210,7 @@ fn jobs_start_only_when_they_may() {
 }
 
 #[test]
-fn faults_are_told_in_upstreams_words() {
+fn schedule_errors_use_upstream_messages() {
     let reported = |spec: Value, reason: &str| {
         message(&plan_at(NOW, cron_job(spec, json!({})), vec![]), reason)
     };
@@ -232,7 +232,7 @@ fn faults_are_told_in_upstreams_words() {
 }
 
 #[test]
-fn late_and_many_missed_times_are_told() {
+fn late_and_many_missed_times_are_reported() {
     // Woken late: the deadline passed while the time was still within it by the cut of seconds.
     let minutely = json!({"schedule": "* * * * *"});
     let many = plan_at(
@@ -291,7 +291,7 @@ fn jobs_that_end_or_vanish_leave_the_status() {
         vec![job(10, "", json!({"name": "by-hand"}))],
     );
     assert_eq!(summarize(&strange), ["event UnexpectedJob"]);
-    // One that is replaced is not taken back.
+    // A replaced Job is not added to the status again.
     let going = json!({"deletionTimestamp": NOW});
     let replaced = plan_at(NOW, cron_job(spec(), state(&[])), vec![job(10, "", going)]);
     assert!(replaced.actions.is_empty(), "{replaced:?}");

@@ -1,6 +1,5 @@
-//! How long failed pods stay before they are replaced: without a back-off, a node that refuses a pod and this controller
-//! would keep each other busy. Invariant: the first failure of a template on a node waits for nothing; each further one
-//! twice as long as the one before.
+//! Back-off for replacing failed pods, which prevents a hot loop with a node that rejects them. Invariant: the first
+//! failure of a template on a node is retried at once; after that the delay doubles.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,12 +12,12 @@ use super::pod;
 
 /// Between the first failure and the second.
 const BACKOFF_INITIAL: Duration = Duration::from_secs(1);
-/// Never longer.
+/// The maximum delay.
 const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
-/// A node that was quiet for so long begins anew.
+/// The back-off resets after this long without a failure.
 const BACKOFF_RESET: Duration = Duration::from_secs(2 * 15 * 60);
 
-/// Of one template on one node.
+/// The back-off of one template on one node.
 #[derive(Clone, Copy, Debug)]
 struct Failure {
     /// When the pod that failed last may be replaced.
@@ -46,8 +45,7 @@ struct BackoffState {
 pub struct FailedPods(Mutex<BackoffState>);
 
 impl FailedPods {
-    /// How long a failed pod of this owner is to stay yet. It counts as a failure when it is asked about for the first
-    /// time.
+    /// The remaining delay before a failed pod may be replaced. The first call for a pod records its failure.
     pub(super) fn wait(&self, owner: &str, pod: &Pod) -> Duration {
         let now = Instant::now();
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -55,7 +53,7 @@ impl FailedPods {
         if let Some(due) = known.pods.get(uid) {
             return due.saturating_duration_since(now);
         }
-        // Bounded by what failed of late: failures are rare, so the pass over all is too.
+        // Prune expired entries. Failures are rare, so a full scan is acceptable.
         known
             .backoffs
             .retain(|_, last| now < last.due + BACKOFF_RESET);
@@ -80,7 +78,7 @@ impl FailedPods {
         failure.due.saturating_duration_since(now)
     }
 
-    /// A set is gone.
+    /// Forgets a deleted DaemonSet.
     pub(super) fn forget(&self, owner: &str) {
         let mut known = self.0.lock();
         known
@@ -115,7 +113,7 @@ mod tests {
             waits.push(wait.as_secs());
         }
         assert_eq!(waits, [0, 1, 2, 4]);
-        // Another node, another set, and a node that was quiet, begin anew.
+        // Another node, another set, and a node that was quiet, begin again.
         assert_eq!(failures.wait("ds", &failed("q", "m")), Duration::ZERO);
         assert_eq!(failures.wait("other", &failed("r", "n")), Duration::ZERO);
         tokio::time::advance(BACKOFF_RESET).await;

@@ -1,5 +1,5 @@
-//! One pod on every node that is to have one, none elsewhere: what is missing is created, what failed, ended, is too many
-//! or out of place is deleted. Pure.
+//! Keeps one pod on every eligible node: creates missing pods, and deletes finished, duplicate and misplaced ones.
+//! Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,26 +12,26 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{Snapshot, Verdict, pod, rolling};
 use crate::pods;
 
-/// At most so many pods are made, and so many removed, in one run; the rest follows in the next. Upstream's burst.
+/// Maximum pod creates, and deletes, per reconcile. Same as upstream.
 const BURST: usize = 250;
 
-/// What is to be done.
+/// The pods to create and delete.
 #[derive(Default)]
 pub(super) struct PodChanges<'a> {
     /// Nodes that get a pod.
     pub(super) create: Vec<&'a str>,
-    /// Pods that go.
+    /// Pods to delete.
     pub(super) delete: Vec<&'a Arc<Pod>>,
 }
 
-/// Plans it; whether there was anything to create or delete.
+/// Plans the creates and deletes; returns whether there are any.
 pub(super) fn manage(snapshot: &Snapshot<'_>, plan: &mut Plan) -> bool {
     let mut work = PodChanges::default();
     plan.begin_group();
     for (node, verdict) in &snapshot.verdicts {
         plan_node(snapshot, node, *verdict, &mut work, plan);
     }
-    // A pod for a node that is gone is never bound, and so never collected by whoever looks after nodes.
+    // A pod that targets a deleted node is never bound, so the pod garbage collector would not remove it.
     for (_, pods) in snapshot
         .by_node
         .iter()
@@ -99,7 +99,7 @@ fn plan_node<'a>(
     if !rolling::allows_surge(snapshot.set) {
         work.delete.extend(running.into_iter().skip(1));
     } else if running.is_empty() {
-        // Beside one that is on its way out; but not past the back-off of one that failed.
+        // A replacement may overlap a terminating pod, but must wait for the back-off of a failed one.
         if runs && !waiting {
             work.create.push(node);
         }
@@ -113,7 +113,7 @@ fn wait_for(snapshot: &Snapshot<'_>, pod: &Pod) -> Duration {
     snapshot.waits.get(uid).copied().unwrap_or_default()
 }
 
-/// Whether a pod goes on. Says what is about to happen to one that does not, or when to look again.
+/// Whether to keep a pod. If not, records an event or requeues for the end of its back-off.
 fn is_kept(snapshot: &Snapshot<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> bool {
     let (kind, reason, word, end) = match rules::pod::phase(pod) {
         "Failed" => (EventKind::Warning, "FailedDaemonPod", "failed", "kill"),

@@ -8,14 +8,14 @@ use k8s_openapi::api::core::v1::{Node, PodSpec, Toleration};
 use super::pod;
 use crate::node::taints;
 
-/// What a node is to the pods of a set.
+/// Whether a DaemonSet's pod belongs on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// There ought to be a pod.
     ShouldRun,
-    /// There ought to be none, but one that is there stays: it does not tolerate a taint that only keeps pods away.
+    /// No pod is created, but an existing one stays: the node has an untolerated `NoSchedule` taint.
     MayRemain,
-    /// A pod that is there goes.
+    /// An existing pod is deleted.
     MustDelete,
 }
 

@@ -1,4 +1,4 @@
-//! The pods of a DaemonSet: how they are made for a node, which node one is for, of which template it is. Pure.
+//! Builds DaemonSet pods, and reads their target node and template revision. Pure.
 
 use corten_api::rules::node_affinity;
 use corten_client::object::controller_reference;
@@ -16,7 +16,7 @@ const GENERATION_LABEL: &str = "pod-template-generation";
 /// The generation of the template, which the API server counts.
 const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 
-/// Taints that every daemon tolerates, with their effects: it is part of what makes a node well again.
+/// Taints that every DaemonSet pod tolerates, because a node may need its daemons to recover.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -25,7 +25,7 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// Tolerated by daemons on the node's own network, which need no other.
+/// Tolerated by `hostNetwork` pods, which do not need the pod network.
 const TOLERATED_ON_HOST: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 /// The template's tolerations and those of every daemon.
@@ -42,7 +42,7 @@ pub(super) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
             effect: Some((*effect).to_owned()),
             ..Toleration::default()
         };
-        // One that says the same for a while only becomes endless.
+        // An equal toleration with `tolerationSeconds` is replaced by the unlimited one.
         let same = |other: &&mut Toleration| {
             (&other.key, &other.operator, &other.effect)
                 == (&wanted.key, &wanted.operator, &wanted.effect)
@@ -82,7 +82,7 @@ pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str, name: String) -> 
     pod
 }
 
-/// Leaves the scheduler one node to choose. What the template requires was asked already, and would only say it twice.
+/// Pins the pod to one node by affinity. Replaces the template's required node affinity, which was already evaluated.
 fn pin(spec: &mut PodSpec, node: &str) {
     let by_name = NodeSelectorRequirement {
         key: node_affinity::NAME_FIELD.to_owned(),

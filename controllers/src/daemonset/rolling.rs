@@ -1,5 +1,5 @@
-//! The rolling update: which old pods go, and with surge which nodes get a new pod beside the old one. Pure; it runs only
-//! when every node has what it is to have.
+//! Rolling update: selects old pods to delete and, with surge, nodes that get a second pod. Pure; runs only when
+//! `manage` has nothing to do.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::manage::{PodChanges, push_actions};
 use super::{Snapshot, Verdict};
 
-/// The settings of a set that rolls. `None` for one that waits for its pods to be deleted.
+/// The rolling update settings; `None` for the `OnDelete` strategy.
 fn settings(set: &DaemonSet) -> Option<RollingUpdateDaemonSet> {
     let strategy = set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
     let kind = strategy.and_then(|strategy| strategy.type_.as_deref());
@@ -32,13 +32,13 @@ pub(super) fn allows_surge(set: &DaemonSet) -> bool {
     settings(set).is_some_and(|settings| surge(&settings, 1) > 0)
 }
 
-/// Surge and unavailable.
+/// Returns `maxSurge` and `maxUnavailable` as pod counts.
 fn limits(settings: &RollingUpdateDaemonSet, total: i32) -> (usize, usize) {
     let surge = surge(settings, total);
     let unavailable = settings.max_unavailable.as_ref();
     let mut unavailable = unavailable.map_or(1, |some| scaled(some, total, true));
     if surge == 0 && unavailable == 0 {
-        // Then nothing would ever move.
+        // With both at zero the rollout could not progress.
         unavailable = 1;
     }
     let count = |number: i32| usize::try_from(number).unwrap_or(0);
@@ -98,8 +98,7 @@ fn nodes<'a>(snapshot: &'a Snapshot<'_>) -> impl Iterator<Item = &'a str> {
     with_pods.chain(without)
 }
 
-/// Deletes old pods; `manage` makes the new ones when they are gone. Old pods that do not serve go at once, others as far
-/// as nodes without a pod that serves are allowed.
+/// Deletes unavailable old pods at once, and available ones within `maxUnavailable`. `manage` creates the replacements.
 fn replace<'a>(snapshot: &'a Snapshot<'_>, allowed: usize) -> PodChanges<'a> {
     let mut unavailable = 0;
     let mut useless = Vec::new();
@@ -133,7 +132,7 @@ fn replace<'a>(snapshot: &'a Snapshot<'_>, allowed: usize) -> PodChanges<'a> {
     }
 }
 
-/// Makes new pods beside old ones, and deletes the old ones whose successors serve.
+/// Creates new pods next to old ones, and deletes old pods whose replacements are available.
 fn surge_update<'a>(snapshot: &'a Snapshot<'_>, surge: usize, desired: usize) -> PodChanges<'a> {
     let mut work = PodChanges::default();
     let (mut surging, mut available) = (0_usize, 0_usize);
@@ -146,7 +145,7 @@ fn surge_update<'a>(snapshot: &'a Snapshot<'_>, surge: usize, desired: usize) ->
         let serves = pair.old.or(pair.new).map(|pod| snapshot.is_available(pod));
         available += usize::from(serves == Some(true));
         match (pair.old, pair.new) {
-            (None, _) => {} // nothing old: `manage` looks after it
+            (None, _) => {} // no old pod: left to `manage`
             (Some(old), Some(new)) => {
                 if snapshot.is_available(new) {
                     work.delete.push(old);
@@ -167,7 +166,7 @@ fn surge_update<'a>(snapshot: &'a Snapshot<'_>, surge: usize, desired: usize) ->
             }
         }
     }
-    // Who surges expects no gap: a pod that serves where none belongs stays until the others suffice.
+    // Surge implies no loss of capacity: keep an available misplaced pod until enough others are available.
     misplaced.truncate(available.saturating_sub(desired));
     work.delete.extend(misplaced);
     candidates.truncate(surge.saturating_sub(surging));

@@ -1,4 +1,4 @@
-//! The status of a DaemonSet: nodes that ought to have a pod, and how those do that have one.
+//! Computes a DaemonSet's status: desired, scheduled, ready and available counts.
 
 use corten_api::rules;
 use corten_client::runner::{Action, Plan};
@@ -8,7 +8,7 @@ use super::manage::by_rank;
 use super::{Snapshot, Verdict, min_ready_seconds};
 use crate::pods;
 
-/// Plans the write, if the status is not what it should be. Asks for another look when a pod's readiness only has to age.
+/// Plans a status update if needed. Requeues for pods that are waiting for `minReadySeconds`.
 pub(super) fn update(snapshot: &Snapshot<'_>, plan: &mut Plan) {
     let set = snapshot.set;
     let all = snapshot.by_node.values().flatten().map(|pod| &***pod);
@@ -29,7 +29,7 @@ pub(super) fn update(snapshot: &Snapshot<'_>, plan: &mut Plan) {
     }
 }
 
-/// What is compared: a number that is absent is none.
+/// The fields to compare; an absent count equals zero.
 fn numbers(status: &DaemonSetStatus) -> ([i32; 7], Option<i64>) {
     (
         [

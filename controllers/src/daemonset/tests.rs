@@ -1,4 +1,4 @@
-//! Plans of a DaemonSet: where pods belong, how many there are, updates, status. `fixtures` makes what they are about.
+//! Plans of a DaemonSet: where pods belong, how many there are, updates, status. `fixtures` builds the objects.
 
 mod fixtures;
 mod places;

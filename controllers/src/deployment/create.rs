@@ -12,7 +12,7 @@ use serde_json::json;
 use super::sets::{DESIRED, HISTORY, MAX, REVISION, Set, Sets, max_surge, replicas};
 use super::template::{HASH_LABEL, hash};
 
-/// Annotations that belong to one object only.
+/// Whether a Deployment's annotation is copied to its ReplicaSets.
 pub(super) fn is_copied(key: &str) -> bool {
     !matches!(
         key,
@@ -25,7 +25,7 @@ pub(super) fn is_copied(key: &str) -> bool {
     )
 }
 
-/// The write after which the next set of this template has another name.
+/// Increments `status.collisionCount`, which changes the next ReplicaSet's name.
 pub(super) fn count_collision(deployment: &Deployment) -> Action {
     let before = deployment
         .status

@@ -1,4 +1,4 @@
-//! Recreate: everything old goes, to the last pod, before anything new comes.
+//! The Recreate strategy: all old pods terminate before any new one is created.
 
 use corten_client::runner::Plan;
 use k8s_openapi::api::apps::v1::Deployment;

@@ -1,5 +1,5 @@
-//! RollingUpdate: the new set grows into the surge, old sets shrink by what may be unavailable. Unhealthy old pods go first,
-//! since they serve nobody.
+//! The RollingUpdate strategy: scales the new ReplicaSet up within `maxSurge` and old ones down within
+//! `maxUnavailable`, unhealthy pods first.
 
 use corten_client::runner::Plan;
 use k8s_openapi::api::apps::v1::Deployment;

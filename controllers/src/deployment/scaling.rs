@@ -1,4 +1,4 @@
-//! Resizing in the middle of a rollout: every set grows or shrinks in proportion, so that the risk stays where it was.
+//! Proportional scaling: a change of `replicas` during a rollout keeps the ratio of old to new pods.
 
 use corten_client::runner::Plan;
 use k8s_openapi::api::apps::v1::Deployment;

@@ -84,7 +84,7 @@ impl Sets {
         Self { new, old: sets }
     }
 
-    /// Whether a set makes the pods that the Deployment asks for now.
+    /// Whether a ReplicaSet has the Deployment's current template.
     pub(super) fn is_for(deployment: &Deployment, set: &ReplicaSet) -> bool {
         let wanted = deployment.spec.as_ref().map(|spec| &spec.template);
         let has = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
@@ -166,7 +166,7 @@ impl Sets {
         }
     }
 
-    /// The new set alone is what is wanted, so the old ones may go.
+    /// Whether the new ReplicaSet alone provides the desired replicas, so old ones can be scaled to zero.
     pub(super) fn is_saturated(&self, deployment: &Deployment) -> bool {
         let wanted = replicas(deployment);
         self.new.as_ref().is_some_and(|new| {
@@ -216,7 +216,7 @@ impl Sets {
     }
 }
 
-/// Gives a set another size, with the annotations that proportional scaling reads later, and says so.
+/// Scales a ReplicaSet, updates the annotations for proportional scaling, and records an event.
 pub(super) fn resize(deployment: &Deployment, set: &mut Set, size: i32, plan: &mut Plan) {
     let (desired, max) = (
         replicas(deployment).to_string(),
@@ -286,7 +286,7 @@ fn limits(deployment: &Deployment) -> (i32, i32) {
     let surge = scaled(&surge, total, true);
     let mut unavailable = scaled(&unavailable, total, false);
     if surge == 0 && unavailable == 0 {
-        // Percentages may round to nothing; then nothing would ever move.
+        // Percentages may round to zero, which would stall the rollout.
         unavailable = 1;
     }
     (surge, unavailable.min(total))

@@ -10,10 +10,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::sets::{Set, Sets, max_unavailable, replicas};
 
-/// Conditions that this controller sets and takes away; others are their writers'.
+/// The condition types that this controller manages. Others are preserved.
 const OURS: [&str; 3] = ["Available", "Progressing", "ReplicaFailure"];
 
-/// Plans the write, if the status is not what it should be.
+/// Plans a status update if needed.
 pub(super) fn update(deployment: &Deployment, sets: &Sets, now: Timestamp, plan: &mut Plan) {
     let counts = counts(deployment, sets);
     let conditions = conditions(deployment, sets, &counts, now, plan);
@@ -32,7 +32,7 @@ pub(super) fn not_created(
     let event = Action::event(deployment, EventKind::Warning, REASON, message.clone());
     plan.push(event);
     let counts = counts(deployment, sets);
-    // What would come due by time does not: the key comes again as a failed one.
+    // Discard the progress timer: the key is retried with back-off anyway.
     let mut conditions = conditions(deployment, sets, &counts, now, &mut Plan::nothing());
     let old = deployment
         .status
@@ -156,7 +156,7 @@ fn conditions(
     conditions
 }
 
-/// A failing ReplicaSet is shown on the Deployment, where people look.
+/// Copies a ReplicaSet's `ReplicaFailure` condition to the Deployment.
 fn failure(
     sets: &Sets,
     old: &[DeploymentCondition],
@@ -227,7 +227,7 @@ fn progressing(
     }
     let done = was("NewReplicaSetAvailable");
     if done && counts.replicas == counts.updated_replicas {
-        // A rollout that came to its end does not start anew because a pod is lost or the size changes.
+        // A complete rollout stays complete when a pod is lost or the Deployment is scaled.
         return before.cloned();
     }
     if moved(deployment, counts) || before.is_none() || done {
@@ -262,7 +262,7 @@ fn seconds(deadline: i32) -> Duration {
     Duration::from_secs(u64::try_from(deadline).unwrap_or(1))
 }
 
-/// Whether the counts show a step since the last status.
+/// Whether the counts show progress since the last status.
 fn moved(deployment: &Deployment, new: &DeploymentStatus) -> bool {
     let Some(old) = &deployment.status else {
         return true;

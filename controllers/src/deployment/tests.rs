@@ -235,7 +235,7 @@ fn a_rolling_update_stays_within_surge_and_unavailable() {
         let mut sets = vec![set("old", 1, old.0, old.1, (4, 5))];
         sets.extend(new.map(|(size, available)| set("new", 2, size, available, (4, 5))));
         let mut found = changes(&plan(deployment("new", 4, strategy), sets));
-        // Where the unavailable limit differs from the one that the sets note, the note is renewed at the same size.
+        // If `maxUnavailable` differs from the sets' annotations, these are rewritten without scaling.
         found.retain(|word| !word.starts_with("new=") || expected.contains(&word.as_str()));
         found.dedup();
         assert_eq!(found, expected, "{what}");
@@ -461,7 +461,7 @@ fn a_complete_rollout_says_so_and_stays_complete_when_a_pod_is_lost() {
 }
 
 #[test]
-fn a_deployment_whose_set_cannot_be_created_said_nothing() {
+fn a_failed_replica_set_create_is_reported_on_the_deployment() {
     use corten_client::Error;
     use corten_client::error::{Cause, Failure};
 

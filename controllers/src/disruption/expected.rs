@@ -1,4 +1,5 @@
-//! How many pods there ought to be: the sizes of what manages them, each counted once. Pure but for cache reads.
+//! Computes a budget's expected pod count from the scale of the pods' controllers, each counted once. Only reads
+//! caches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,19 +12,19 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// The size of what manages a pod.
+/// The scale of a pod's controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scale {
     /// Nothing manages it.
     Unmanaged,
-    /// This, by uid, at this size.
+    /// A controller with a known scale.
     Of {
         /// The uid of the manager.
         uid: String,
         /// Its `spec.replicas`.
         replicas: i32,
     },
-    /// Something whose size is not known here.
+    /// A controller whose scale is unknown.
     Unknown {
         /// The kind of the manager.
         kind: String,
@@ -32,7 +33,7 @@ pub enum Scale {
     },
 }
 
-/// Follows the managers of a pod up to the topmost that has a size.
+/// Follows a pod's controller references to the topmost owner that has a scale.
 pub(super) fn scale_of(
     pod: &Pod,
     sets: &Cache<ReplicaSet>,
@@ -90,14 +91,14 @@ pub(super) fn scale_of(
     }
 }
 
-/// Whether the budget speaks of a part of all pods that are expected, which only their managers know.
+/// Whether the budget is relative to the expected pod count, which requires the controllers' scale.
 pub(super) fn counts_managers(budget: &PodDisruptionBudget) -> bool {
     budget.spec.as_ref().is_some_and(|spec| {
         spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
     })
 }
 
-/// Pods that are expected and pods that must stay healthy; or why that cannot be said.
+/// Returns `expectedPods` and `desiredHealthy`, or why they cannot be computed.
 pub(super) fn of(
     budget: &PodDisruptionBudget,
     pods: &[(Arc<Pod>, Scale)],
@@ -118,7 +119,7 @@ pub(super) fn of(
             let expected = by_scale(pods)?;
             Ok((expected, scaled(&percent, expected, true)))
         }
-        // Neither is given: the API takes it for one that must be available.
+        // Neither field is set: treat it as `minAvailable: 1`.
         None => Ok((i32::try_from(pods.len()).unwrap_or(i32::MAX), 1)),
     }
 }

@@ -1,5 +1,5 @@
-//! Stale disruptions: a pod that was to be evicted or preempted and still is not on its way out after two minutes stays. Its
-//! condition `DisruptionTarget` becomes False, or a Job would forgive it a later failure of its own. Watches pods; writes
+//! Resets the `DisruptionTarget` condition of a pod that is still not terminating two minutes after an eviction or
+//! preemption. Otherwise a Job's failure policy could ignore a later, unrelated failure. Watches pods; writes
 //! `pods/status`.
 
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use crate::app::Starter;
 use crate::pods::{self, DISRUPTION_TARGET};
 
-/// How long after the condition a deletion may still come. Upstream's number.
+/// How long after the condition a deletion may still come. Same as upstream.
 const STALE_AFTER: SignedDuration = SignedDuration::from_mins(2);
-/// A node agent ends pods without deleting them, and may take any time for it.
+/// The node agent terminates pods without deleting them, so this reason never becomes stale.
 const BY_NODE_AGENT: &str = "TerminationByKubelet";
 
-/// The controller over its cache.
+/// The controller and the cache that it reads.
 pub struct StaleDisruptions {
     /// All pods.
     pub pods: Cache<Pod>,
@@ -48,7 +48,7 @@ fn stale_at(pod: &Pod) -> Option<Timestamp> {
 }
 
 impl StaleDisruptions {
-    /// Keys to wake for a changed pod: itself, if it waits for its end.
+    /// Enqueues a pod whose condition can become stale.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let pod = change.object();
         let waits = !change.is_removed() && stale_at(pod).is_some();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_was_not_evicted_after_all_says_so_after_two_minutes() {
+    fn a_stale_disruption_condition_is_reset_after_two_minutes() {
         let evicted = "EvictionByEvictionAPI";
         let early = plan(evicted, |_| {}, "2026-01-01T00:01:30Z");
         assert!(early.actions.is_empty());
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_end_keep_the_reason_for_it() {
+    fn terminating_pods_keep_their_disruption_condition() {
         const LATER: &str = "2026-01-02T00:00:00Z";
         let going = |pod: &mut Value| pod["metadata"]["deletionTimestamp"] = LATER.into();
         let failed = |pod: &mut Value| pod["status"]["phase"] = "Failed".into();

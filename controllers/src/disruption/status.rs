@@ -1,4 +1,4 @@
-//! The status of a budget out of its pods. Pure.
+//! The status of a budget from its pods. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 use super::expected::{self, Scale};
 
-/// How long an eviction that was let through counts as under way. Upstream's number.
+/// How long an admitted eviction counts as in flight. Same as upstream.
 const DISRUPTED_SECONDS: i64 = 120;
 
 pub(super) fn of(
@@ -32,7 +32,7 @@ pub(super) fn of(
     let (expected, desired) = match expected::of(budget, covered) {
         Ok(numbers) => numbers,
         Err(why) => {
-            // What is not known is not allowed.
+            // Fail safe: allow no disruption if the expected count is unknown.
             plan.push(Action::event(
                 budget,
                 EventKind::Warning,
@@ -80,7 +80,7 @@ pub(super) fn of(
     }
 }
 
-/// Nobody says how many there ought to be of pods that nothing manages, so that the budget leaves them out.
+/// A warning that pods without a controller are excluded from the expected count.
 fn unmanaged(budget: &PodDisruptionBudget) -> Action {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let message = format!(
@@ -92,7 +92,7 @@ fn unmanaged(budget: &PodDisruptionBudget) -> Action {
     Action::event(budget, EventKind::Warning, "UnmanagedPods", message)
 }
 
-/// Evictions that are under way: noted, not old, and the pod is still there untouched.
+/// Evictions in flight: unexpired `disruptedPods` entries whose pod exists and is not yet terminating.
 fn disrupted(
     budget: &PodDisruptionBudget,
     old: &PodDisruptionBudgetStatus,

@@ -117,7 +117,7 @@ fn stateful_sets_have_a_size() {
 }
 
 #[test]
-fn the_condition_and_generation_are_told() {
+fn the_condition_and_generation_are_reported() {
     let plan = plan(json!({"minAvailable": 1}), Value::Null, four(4));
     let status = status(&plan);
     let condition = &status["conditions"][0];
@@ -178,7 +178,7 @@ fn a_budget_that_cannot_count_says_why() {
 }
 
 #[test]
-fn evictions_under_way_count_until_they_are_old() {
+fn evictions_in_flight_count_until_they_expire() {
     let old = |at: &str| json!({"disruptedPods": {"p0": at, "gone": at}, "disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0});
     let fresh = plan(
         json!({"minAvailable": 1}),

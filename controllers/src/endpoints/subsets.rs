@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 
 use crate::services;
 
-/// Addresses of one object: upstream's limit. Who needs more reads slices.
+/// Maximum addresses per Endpoints object, same as upstream. EndpointSlices have the full list.
 pub(super) const MAX_ADDRESSES: usize = 1_000;
 
 /// Subsets, and whether some addresses did not fit.
@@ -21,7 +21,7 @@ pub(super) struct Found {
     pub(super) truncated: bool,
 }
 
-/// An address by its place in the list, and whether it is ready.
+/// An address's index in the list, and whether it is ready.
 type Offer = (usize, bool);
 
 pub(super) fn of(service: &Service, pods: &[Arc<Pod>]) -> Found {

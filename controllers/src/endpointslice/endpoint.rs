@@ -102,7 +102,7 @@ fn endpoint(
     let terminating = pod.metadata.deletion_timestamp.is_some();
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
     let zone = node.as_ref().and_then(|node| zones.get(node).cloned());
-    // Who does not know `terminating` must not send new work to a pod that goes.
+    // Clients that ignore `terminating` must not send new traffic to a terminating pod.
     let ready = services::publishes_unready(service) || (serving && !terminating);
     Endpoint {
         addresses: vec![address.to_owned()],
@@ -128,7 +128,7 @@ fn endpoint(
     }
 }
 
-/// From where the endpoint is to be preferred, as the Service's `trafficDistribution` has it.
+/// Topology hints for the Service's `trafficDistribution`.
 fn hints(service: &Service, node: Option<&str>, zone: Option<&str>) -> Option<EndpointHints> {
     let distribution = service.spec.as_ref()?.traffic_distribution.as_deref()?;
     let by_node = match distribution {

@@ -1,7 +1,7 @@
-//! Mirrors of Endpoints: owns the EndpointSlices of Endpoints that somebody wrote by hand, for Services without a selector, since
-//! proxies and DNS read slices only. Watches Services, Endpoints and slices; writes slices.
+//! EndpointSlice mirroring: copies the user-managed Endpoints of Services without a selector into EndpointSlices,
+//! because the proxy and DNS read only slices. Watches Services, Endpoints and slices; writes slices.
 //!
-//! Facts: names, labels and what is left out are those of upstream's endpointslicemirroring controller.
+//! Names, labels and exclusions follow upstream's endpointslicemirroring controller.
 
 use std::sync::Arc;
 
@@ -19,23 +19,23 @@ use super::{MANAGED_BY_LABEL, SERVICE_LABEL, free_name, managed_by, place};
 use crate::app::Starter;
 use crate::services;
 
-/// Us, under upstream's name.
+/// This controller's label value, same as upstream.
 pub const MANAGED_BY: &str = "endpointslicemirroring-controller.k8s.io";
 /// Index of mirrored slices by namespace and Service.
 pub const BY_MIRRORED: &str = "mirrored";
 /// Endpoints with this label have slices from elsewhere.
 const SKIP_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Endpoints with this annotation are locks of an election.
+/// Endpoints with this annotation are leader election locks.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Annotations that are about the Endpoints themselves.
+/// Annotations that are not copied to slices.
 const OWN: &[&str] = &[
     "endpoints.kubernetes.io/last-change-trigger-time",
     "kubectl.kubernetes.io/last-applied-configuration",
 ];
-/// Addresses that are taken of a subset.
+/// Maximum addresses mirrored per subset.
 const MAX_ADDRESSES: usize = 1000;
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct Mirrors {
     /// All Services.
     pub services: Cache<Service>,
@@ -65,7 +65,7 @@ pub fn mirrored(slice: &EndpointSlice) -> Vec<String> {
     name.map(|name| name.to_string()).into_iter().collect()
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
     /// The Endpoints, if they are to be mirrored.
@@ -75,17 +75,17 @@ pub struct View {
 }
 
 impl Mirrors {
-    /// Keys to wake for a changed Service.
+    /// Keys to enqueue for a changed Service.
     pub fn of_service(&self, change: &Change<Service>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for changed Endpoints.
+    /// Keys to enqueue for changed Endpoints.
     pub fn of_endpoints(&self, change: &Change<Endpoints>) -> Vec<ObjectName> {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to wake for a changed slice: someone may have tampered with it.
+    /// Keys to enqueue for a changed slice: someone may have tampered with it.
     pub fn of_slice(&self, change: &Change<EndpointSlice>) -> Vec<ObjectName> {
         let both = change.old().into_iter().chain([change.object()]);
         both.filter_map(|slice| managed_by(slice, MANAGED_BY))
@@ -93,7 +93,7 @@ impl Mirrors {
     }
 }
 
-/// Whether nobody else makes slices of these.
+/// Whether these Endpoints should be mirrored.
 fn is_mirrored(service: &Service, endpoints: &Endpoints) -> bool {
     let meta = &endpoints.metadata;
     let skipped = meta
@@ -289,7 +289,7 @@ mod tests {
             {"addresses": ["10.9.0.9"], "conditions": {"ready": false}},
         ]);
         assert_eq!(slice["endpoints"], both);
-        // What is there is left alone, changed in place, and goes with its Endpoints.
+        // An existing slice is kept, updated in place, and deleted with its Endpoints.
         slice["metadata"]["uid"] = json!("x");
         let there: EndpointSlice = serde_json::from_value(slice).expect("a slice");
         let same = plan(
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_and_what_wants_none_are_left_alone() {
+    fn election_locks_and_skip_mirror_endpoints_are_ignored() {
         for (pointer, key, value) in [
             ("labels", SKIP_LABEL, "true"),
             ("annotations", LEADER, "{}"),

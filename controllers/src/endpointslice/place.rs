@@ -122,7 +122,7 @@ fn new_slice(family: &str, ports: &[EndpointPort], endpoints: Vec<Endpoint>) -> 
     }
 }
 
-/// A slice that would go takes the place of one that would come.
+/// Turns a delete and a create into one update.
 fn reuse(placed: &mut Placed) {
     let mut creates = Vec::new();
     for slice in placed.creates.drain(..) {

@@ -56,7 +56,7 @@ fn written(plan: &Plan) -> Vec<EndpointSlice> {
 }
 
 #[test]
-fn an_endpoint_tells_what_the_pod_is() {
+fn an_endpoint_describes_its_pod() {
     let slice = written(&plan(
         service(json!({})),
         vec![pod("a", "10.0.0.1", 8080, true, false)],
@@ -111,7 +111,7 @@ fn conditions_follow_readiness_and_deletion() {
 }
 
 #[test]
-fn hints_say_from_where_a_ready_endpoint_is_preferred() {
+fn hints_follow_traffic_distribution() {
     let hints = |distribution: &str, ready: bool| {
         let service = service(json!({"trafficDistribution": distribution}));
         let pods = vec![pod("a", "10.0.0.1", 80, ready, false)];

@@ -1,4 +1,4 @@
-//! Owners and dependents over the metadata caches. It reads, and says which objects a change wakes.
+//! The ownership graph, as a read-only view of the metadata caches.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 /// Index of objects by the uids of their owners.
 pub const BY_OWNER: &str = "owner";
 
-/// An object: a kind by its place in the graph's list, and a name.
+/// Identifies an object in the graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Node {
-    /// The place of the kind in [`Graph::kinds`].
+    /// An index into [`Graph::kinds`].
     pub kind: usize,
     /// The object's name.
     pub name: ObjectName,
@@ -28,7 +28,7 @@ impl fmt::Display for Node {
     }
 }
 
-/// The kinds that take part, each with the copy of its metadata.
+/// The collected kinds, each with its metadata cache.
 #[derive(Clone)]
 pub struct Graph {
     /// The kinds.
@@ -61,8 +61,7 @@ impl Graph {
         }
     }
 
-    /// The kinds that are collected: all that are stored and can be deleted, but Events, which nobody owns and which go
-    /// by themselves.
+    /// All stored kinds that can be deleted, except Events, which have no owners and expire by TTL.
     pub fn collected() -> impl Iterator<Item = &'static ResourceDescriptor> {
         let stored = kinds::registry().stored();
         stored.filter(|kind| {
@@ -75,7 +74,7 @@ impl Graph {
         self.kinds.get(node.kind)?.1.get_named(&node.name)
     }
 
-    /// Where the object lives.
+    /// The object's request target.
     pub(super) fn target(&self, node: &Node) -> Target {
         self.kinds[node.kind]
             .1
@@ -106,15 +105,14 @@ impl Graph {
         found
     }
 
-    /// Where the owner that a reference names would be; `None` for kinds that are not here and for references that lead
-    /// out of the dependent's scope.
+    /// Resolves an owner reference; `None` for an unknown kind or a reference outside the dependent's scope.
     pub(super) fn owner(&self, dependent: &Node, reference: &OwnerReference) -> Option<Node> {
         let kind = self.kind_of(reference)?;
         let namespace = match (
             self.kinds[kind].0.namespaced,
             dependent.name.namespace.as_str(),
         ) {
-            (true, "") => return None, // an owner in a namespace cannot hold what is outside of all
+            (true, "") => return None, // a namespaced object cannot own a cluster-scoped one
             (true, namespace) => namespace,
             (false, _) => "",
         };
@@ -147,7 +145,7 @@ impl Graph {
             .any(is_owner)
     }
 
-    /// What an event about an object says of it.
+    /// The object reference for an event.
     pub(super) fn reference(&self, node: &Node, meta: &ObjectMeta) -> ObjectReference {
         let kind = self.kinds[node.kind].0;
         let version = match kind.group {
@@ -164,7 +162,7 @@ impl Graph {
         }
     }
 
-    /// The place of the kind that a reference names; `None` for one that is not here.
+    /// The index of a reference's kind; `None` if it is unknown.
     fn kind_of(&self, reference: &OwnerReference) -> Option<usize> {
         let version = reference.api_version.split_once('/');
         let group = version.map_or("", |(group, _)| group);
@@ -172,7 +170,7 @@ impl Graph {
         kinds.position(|(kind, _)| kind.group == group && kind.kind == reference.kind)
     }
 
-    /// Where an object with its type written on it lives.
+    /// The graph node of an object that has `apiVersion` and `kind` set.
     pub(super) fn node_of(&self, object: &PartialObject) -> Option<Node> {
         let name = ObjectName::of(object);
         let uid = &object.metadata.uid;
@@ -195,7 +193,7 @@ impl Graph {
         futures::future::join_all(waits).await;
     }
 
-    /// Objects to look at after a change of one of kind number `kind`.
+    /// The objects to enqueue after a change in the cache with index `kind`.
     pub fn affected_keys(&self, kind: usize, change: &Change<PartialObject>) -> Vec<Node> {
         let object = change.object();
         let meta = &object.metadata;
@@ -208,14 +206,14 @@ impl Graph {
         let going = meta.deletion_timestamp.is_some();
         let waits = going && super::has(meta, super::FOREGROUND);
         if gone || waits {
-            // Gone: its dependents may have lost their last owner. Waiting: they are to go first.
+            // Its dependents may have lost their last owner, or must be deleted first in a foreground deletion.
             affected_keys.extend(
                 self.dependents(object)
                     .into_iter()
                     .map(|(dependent, _)| dependent),
             );
         }
-        // Owners that wait may wait for this one.
+        // Terminating owners may be blocked on this object.
         let references = [Some(object), change.old()].into_iter().flatten();
         for reference in
             references.flat_map(|object| object.metadata.owner_references.iter().flatten())

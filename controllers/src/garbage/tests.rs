@@ -1,4 +1,4 @@
-//! Verdicts, and which objects a change wakes.
+//! Verdicts, and which objects a change enqueues.
 
 use corten_api::kinds;
 use corten_client::ObjectName;
@@ -101,7 +101,7 @@ fn affected_keys(graph: &Graph, kind: usize, change: &Change<PartialObject>) -> 
 }
 
 #[test]
-fn changes_wake_dependents_and_waiting_owners() {
+fn changes_enqueue_dependents_and_waiting_owners() {
     let changed = |value: Value| Arc::new(object(value));
     let graph_with = |going| graph(vec![set(going)], vec![pod("a")]);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! What becomes of an object, given what is known of its owners. Pure.
+//! Decides from the state of its owners whether to keep, patch or delete an object. Pure.
 
 use corten_client::client::Propagation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -23,7 +23,7 @@ pub(super) enum Verdict {
     Delete(Propagation),
 }
 
-/// Judges an object by its owners, which stand in the order of its references.
+/// `owners` must be in the order of the object's owner references.
 pub(super) fn of(meta: &ObjectMeta, owners: &[Owner], has_dependents: bool) -> Verdict {
     let references = meta.owner_references.iter().flatten();
     let any = |wanted: Owner| owners.contains(&wanted);
@@ -40,7 +40,7 @@ pub(super) fn of(meta: &ObjectMeta, owners: &[Owner], has_dependents: bool) -> V
         return Verdict::KeepOnly(kept.map(|(reference, _)| reference.clone()).collect());
     }
     if any(Owner::Waiting) && has_dependents {
-        // The owner wants to see all of the tree go before itself.
+        // Foreground deletion applies to the whole tree.
         return Verdict::Delete(Propagation::Foreground);
     }
     let has_finalizer = |finalizer: &str| {
@@ -58,7 +58,7 @@ pub(super) fn of(meta: &ObjectMeta, owners: &[Owner], has_dependents: bool) -> V
     })
 }
 
-/// The owners of an object, none of which waits for it any more; none when none did.
+/// The owner references with `blockOwnerDeletion` cleared; `None` if none had it set.
 pub(super) fn unblocked(meta: &ObjectMeta) -> Option<Vec<OwnerReference>> {
     let mut references = meta.owner_references.clone()?;
     let mut changed = false;

@@ -35,7 +35,7 @@ pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSp
     serde_json::from_value(template.clone()).ok()
 }
 
-/// Whether a revision records this patch. Compared as templates: another writer may have left out what says nothing.
+/// Whether a revision records this patch. Compared as templates, because another writer may omit empty fields.
 pub(crate) fn is_same(revision: &ControllerRevision, wanted: &Value) -> bool {
     let written = revision.data.as_ref().map(|data| &data.0);
     written == Some(wanted)

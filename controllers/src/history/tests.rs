@@ -157,7 +157,7 @@ fn revisions_are_adopted_and_released() {
 }
 
 #[test]
-fn the_oldest_that_nothing_uses_go() {
+fn the_oldest_unused_revisions_are_pruned() {
     let all = (1..=4)
         .map(|number| revision(&format!("r{number}"), number, &format!("v{number}"), "u"))
         .collect();
@@ -174,7 +174,7 @@ fn the_oldest_that_nothing_uses_go() {
 }
 
 #[test]
-fn only_what_cannot_be_ours_is_a_collision() {
+fn only_a_foreign_revision_is_a_collision() {
     let (history, _) = history("v1", vec![]);
     let set = set("v1");
     let mut plan = Plan::nothing();

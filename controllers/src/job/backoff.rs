@@ -1,8 +1,7 @@
-//! How long a Job waits before it makes up for failed pods: ten seconds after the first, then twice as long each time, up
-//! to ten minutes; a pod that succeeds ends the row.
+//! Back-off before a Job replaces failed pods: ten seconds, doubling up to ten minutes. A succeeded pod resets it.
 //!
-//! Pods that are deleted take their failure with them, so failures are remembered here. After a restart, what pods still
-//! show is what is known.
+//! Failures are kept in memory because failed pods may be deleted. After a restart they are rebuilt from the remaining
+//! pods.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -12,14 +11,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use parking_lot::Mutex;
 
-/// The wait after the first failure. Upstream's number.
+/// The wait after the first failure. Same as upstream.
 const BACKOFF_INITIAL: Duration = Duration::from_secs(10);
-/// The longest wait. Upstream's number.
+/// The longest wait. Same as upstream.
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
 /// With so many failures in a row the wait does not grow any more.
 const KEPT: usize = 8;
 
-/// The failures in a row of one Job.
+/// The consecutive failures of one Job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     /// When, and the pod's uid, so that none is counted twice.
@@ -28,7 +27,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Takes in what pods show. Any number of times.
+    /// Records succeeded and failed pods. Idempotent.
     pub(super) fn note<'a>(
         &mut self,
         failed: impl Iterator<Item = &'a Pod>,
@@ -36,7 +35,7 @@ impl Record {
     ) {
         for pod in failed {
             let uid = pod.metadata.uid.clone().unwrap_or_default();
-            // The end of a pod may be told more exactly later on.
+            // A later pod status may have a more exact finish time.
             self.failed.retain(|(_, known)| *known != uid);
             self.failed.insert((ended(pod), uid));
         }
@@ -72,7 +71,7 @@ pub(super) fn wait(failures: usize, last: Timestamp, now: Timestamp) -> Duration
 pub struct Failures(Mutex<HashMap<String, Record>>);
 
 impl Failures {
-    /// Takes in what the pods of a Job show, and gives all that is known.
+    /// Updates a Job's record and returns a copy.
     pub(super) fn update(&self, job: &str, note: impl FnOnce(&mut Record)) -> Record {
         let mut records = self.0.lock();
         let record = records.entry(job.to_owned()).or_default();
@@ -89,7 +88,7 @@ impl Failures {
     }
 }
 
-/// When a pod came to its end: by its containers, else since it is not ready, else by its deletion.
+/// When a pod finished: from its containers, else its Ready transition, else its deletion time.
 pub(super) fn ended(pod: &Pod) -> Timestamp {
     by_containers(pod)
         .or_else(|| by_readiness(pod))
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_ends_the_row_and_a_deleted_pod_still_counts() {
+    fn a_success_resets_back_off_and_a_deleted_pod_still_counts() {
         let mut record = Record::default();
         let (a, b) = (
             pod("a", "2026-01-01T00:00:00Z"),

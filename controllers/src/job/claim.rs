@@ -1,4 +1,4 @@
-//! Which pods are the Job's: adopts what matches and nobody manages, releases what does not match any more.
+//! Adopts orphaned pods that match a Job, and releases pods that no longer match.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ pub(super) fn claim(
     if !alive || orphans.is_empty() {
         return mine;
     }
-    // The cache may not know yet that the Job is gone or going: its pods would go with it.
+    // Confirm with a live GET: pods adopted by a deleted Job would be garbage collected.
     plan.push(Action::expect_alive(job));
     for pod in orphans {
         plan.push(adopt(job, pod));

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// The condition that says that a Job is over, for better or worse.
+/// The Job's `Complete` or `Failed` condition, if true.
 pub(crate) fn finished(job: &Job) -> Option<&JobCondition> {
     let conditions = job.status.as_ref()?.conditions.as_deref()?;
     conditions
@@ -34,7 +34,7 @@ pub(super) fn new(
     }
 }
 
-/// Sets a condition; whether that changed something. From nothing to false is no change.
+/// Sets a condition and returns whether it changed. An absent condition is not added as False.
 pub(super) fn ensure(conditions: &mut Vec<JobCondition>, wanted: JobCondition) -> bool {
     match conditions.iter_mut().find(|c| c.type_ == wanted.type_) {
         Some(held) => {

@@ -1,4 +1,4 @@
-//! `podFailurePolicy`: what the end of a failed pod means for its Job. The first rule that fits decides.
+//! Evaluates `podFailurePolicy` for a failed pod. The first matching rule decides.
 
 use k8s_openapi::api::batch::v1::{
     PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule,
@@ -8,13 +8,13 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 /// What a failed pod means.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// One failure more.
+    /// Counts toward the back-off limit.
     Counts,
-    /// As if it had not been.
+    /// Does not count as a failure.
     Ignored,
     /// The index is not tried again. The pod counts.
     FailsIndex,
-    /// The Job is over, with this message. The pod counts.
+    /// The Job fails with this message. The pod counts.
     FailsJob(String),
 }
 
@@ -35,7 +35,7 @@ pub(super) fn evaluate(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict 
         .unwrap_or(Verdict::Counts)
 }
 
-/// What one rule says, if it fits.
+/// The verdict of one rule, if it matches.
 fn evaluate_rule(rule: &PodFailurePolicyRule, at: usize, pod: &Pod) -> Option<Verdict> {
     let status = pod.status.as_ref()?;
     let what = match (&rule.on_exit_codes, &rule.on_pod_conditions) {
@@ -59,7 +59,7 @@ fn evaluate_rule(rule: &PodFailurePolicyRule, at: usize, pod: &Pod) -> Option<Ve
         "FailIndex" => Verdict::FailsIndex,
         "Count" => Verdict::Counts,
         "FailJob" => Verdict::FailsJob(format!("{what} matching {action} rule at index {at}")),
-        _ => return None, // validation lets no other in
+        _ => return None, // validation rejects other values
     })
 }
 
@@ -81,7 +81,7 @@ fn condition<'a>(status: &'a PodStatus, rule: &PodFailurePolicyRule) -> Option<&
     found.map(|condition| condition.type_.as_str())
 }
 
-/// The first container that ended in the way that is asked for, and its exit code.
+/// The first container whose exit code matches, and that code.
 fn ended_with<'a>(
     status: &'a PodStatus,
     wanted: &PodFailurePolicyOnExitCodesRequirement,

@@ -1,4 +1,4 @@
-//! What an Indexed Job knows of its indexes: which succeeded, which are given up, which wait for another pod.
+//! The completion indexes of an Indexed Job: succeeded, failed, and awaiting a replacement pod.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,13 +14,14 @@ use super::pod;
 use super::sync::{Run, replaces_only_failed_pods};
 
 pub(super) struct Indexes {
-    /// As the status has them.
+    /// The succeeded indexes in the current status.
     pub(super) before: Intervals,
-    /// With those that pods show and the status does not have yet.
+    /// The succeeded indexes, including those not yet in the status.
     pub(super) succeeded: Intervals,
-    /// Given up, where each index has a limit of its own.
+    /// The failed indexes; `None` without `backoffLimitPerIndex`.
     pub(super) failed: Option<Intervals>,
-    /// The failed pod of each index that has no other one yet. It stays until then, for it knows the index's failures.
+    /// The failed pod of each index that has no replacement yet. It is kept because it carries the index's failure
+    /// count.
     pub(super) waiting: HashMap<i32, Arc<Pod>>,
 }
 
@@ -88,7 +89,7 @@ fn fails_index(run: &Run<'_>, failed: &Pod, limit: i32) -> bool {
         }
 }
 
-/// Of several failed pods of an index the one that knows of the most failures, then the last one.
+/// Picks for each index the failed pod with the highest failure count, then the latest.
 fn waiting(run: &Run<'_>, indexes: &Indexes) -> HashMap<i32, Arc<Pod>> {
     let active: HashSet<i32> = run.active().filter_map(|mine| mine.index).collect();
     let mut waiting: HashMap<i32, Arc<Pod>> = HashMap::new();

@@ -1,4 +1,5 @@
-//! How many pods there are to be: too many go, missing ones are made when their back-off is over. A run does one of both.
+//! Scales a Job's active pods: deletes excess ones, or creates missing ones after back-off, never both in one
+//! reconcile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +15,12 @@ use super::pod::{self, NewPod};
 use super::sync::{Run, count, delete, replaces_only_failed_pods};
 use super::{backoff, removal};
 
-/// At most so many pods are made or removed in one run; the rest follows in the next. Upstream's number.
+/// Maximum pod creates, and deletes, per reconcile. Same as upstream.
 const BURST: usize = 500;
-/// A back-off never ends earlier. Upstream's number.
+/// The minimum requeue delay. Same as upstream.
 const DELAY_MIN: Duration = Duration::from_secs(1);
 
-/// What is to be done about the number of pods.
+/// The pods to create or delete.
 #[derive(Debug, Default)]
 pub(super) struct PodChanges {
     excess_objects: Vec<OwnedPod>,
@@ -31,7 +32,7 @@ impl PodChanges {
         for mine in &self.excess_objects {
             plan.begin_group();
             if mine.tracked {
-                // Its end is our own doing and counts for nothing.
+                // A pod that the controller deletes must not count as failed.
                 plan.push(pod::untrack(&mine.pod));
             }
             delete(job, &mine.pod, plan);
@@ -84,7 +85,7 @@ pub(super) fn decide(run: &Run<'_>, plan: &mut Plan) -> PodChanges {
 fn wanted(run: &Run<'_>, active: i32) -> i32 {
     let parallelism = run.spec.parallelism.unwrap_or(1);
     match run.spec.completions {
-        // Once one has succeeded, those that run are let run.
+        // After the first success no pods are created, but running ones may finish.
         None if run.succeeded > 0 => active,
         None => parallelism,
         Some(completions) => (completions - run.succeeded).min(parallelism).max(0),
@@ -131,7 +132,7 @@ fn missing(run: &Run<'_>, lacking: usize, plan: &mut Plan) -> Vec<Pod> {
         .collect()
 }
 
-/// Whether the back-off of an index is over. Asks to be woken when it is not.
+/// Whether an index's back-off has expired. Requeues if not.
 fn is_due(run: &Run<'_>, indexes: &Indexes, index: i32, plan: &mut Plan) -> bool {
     let Some(failed) = indexes.waiting.get(&index) else {
         return true;

@@ -1,5 +1,4 @@
-//! Pods with our finalizer that no Job will count: nobody manages them, or their Job is gone or over. The finalizer would
-//! keep them for ever.
+//! Removes the tracking finalizer from pods that no Job will count: orphans, and pods of deleted or finished Jobs.
 
 use std::sync::Arc;
 
@@ -19,20 +18,20 @@ pub(super) struct Inputs {
 }
 
 enum OrphanReason {
-    /// Nobody manages it, and nobody would.
+    /// It has no controller, and no Job would adopt it.
     Unmanaged,
-    /// Its Job is over.
+    /// Its Job has finished.
     Finished,
     /// There is no Job of that name.
     Gone(String),
-    /// The Job of that name is this other one.
+    /// Its Job was replaced by this one of the same name.
     Replaced(Arc<Job>),
 }
 
 /// Whether the pod is left over; it has the finalizer.
 pub(super) fn seen(controller: &Jobs, pod: &Arc<Pod>) -> Option<Inputs> {
     let why = match controller_of(&pod.metadata) {
-        // Who adopts it puts the finalizer on it.
+        // A Job that adopts it needs the finalizer.
         None => controller
             .adopters(pod)
             .next()
@@ -59,7 +58,7 @@ pub(super) fn seen(controller: &Jobs, pod: &Arc<Pod>) -> Option<Inputs> {
     })
 }
 
-/// What the cache of Jobs has not shown yet may be the pod's own Job: the server is asked before.
+/// Confirms with a live GET first, because the pod's Job may not be cached yet.
 pub(super) fn plan(seen: &Inputs) -> Plan {
     let meta = &seen.pod.metadata;
     let mut patch = json!({"metadata": {

@@ -1,4 +1,5 @@
-//! Whether a Job is decided, and how. What the status says already stands; then failures are looked at, then success.
+//! Decides whether a Job has succeeded or failed. An outcome in the status is final; otherwise failure is checked
+//! before success.
 
 use corten_api::rules;
 use k8s_openapi::api::batch::v1::JobCondition;
@@ -8,14 +9,14 @@ use super::failure_policy::Verdict;
 use super::success_policy;
 use super::sync::Run;
 
-/// The end that a Job comes to. It is told at once, by a condition of its own, and sealed by another one when all pods are
-/// gone and counted.
+/// A Job's outcome. An interim condition reports it at once; the terminal condition follows when all pods have
+/// terminated and are counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct JobOutcome {
     pub(super) success: bool,
     pub(super) reason: String,
     pub(super) message: String,
-    /// Whether the status tells it already.
+    /// Whether the status already has the interim condition.
     pub(super) reported: bool,
 }
 
@@ -38,7 +39,7 @@ impl JobOutcome {
         }
     }
 
-    /// The condition that tells the end.
+    /// `SuccessCriteriaMet` or `FailureTarget`.
     pub(super) fn interim_condition(&self) -> &'static str {
         if self.success {
             "SuccessCriteriaMet"
@@ -47,13 +48,13 @@ impl JobOutcome {
         }
     }
 
-    /// The condition that seals the end.
+    /// `Complete` or `Failed`.
     pub(super) fn terminal_condition(&self) -> &'static str {
         if self.success { "Complete" } else { "Failed" }
     }
 }
 
-/// The end that pods need not be waited for.
+/// The outcome, if it is certain without waiting for the remaining pods.
 pub(super) fn decided(run: &Run<'_>) -> Option<JobOutcome> {
     let conditions = run.status.conditions.as_deref().unwrap_or_default();
     let success = holding(conditions, "SuccessCriteriaMet");
@@ -103,7 +104,7 @@ fn backoff_limit(run: &Run<'_>) -> i32 {
     run.spec.backoff_limit.unwrap_or(default)
 }
 
-/// Containers that are started again in their pod count as failures, too, as long as the pod runs.
+/// Container restarts in active pods also count toward `backoffLimit`.
 fn has_restarted_too_often(run: &Run<'_>) -> bool {
     let spec = run.spec.template.spec.as_ref();
     if spec.and_then(|spec| spec.restart_policy.as_deref()) != Some("OnFailure") {
@@ -139,7 +140,7 @@ fn indexes_failed(run: &Run<'_>) -> Option<JobOutcome> {
 /// Success by numbers: enough pods succeeded, and none is left.
 pub(super) fn completed(run: &Run<'_>) -> Option<JobOutcome> {
     let enough = match run.spec.completions {
-        // Any success means that the work is done; the other pods know it and end by themselves.
+        // In a work queue Job one success means that the work is done; the other pods exit on their own.
         None => run.succeeded > 0,
         Some(completions) => run.succeeded >= completions,
     };

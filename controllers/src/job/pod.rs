@@ -21,7 +21,7 @@ const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 /// Annotation: how many pods of the index failed before this one and do not count.
 const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
-/// The variable that tells a container its index.
+/// The environment variable with the completion index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// The longest name in front of the random letters.
 const PREFIX_MAX: usize = 58;
@@ -66,7 +66,7 @@ pub(super) fn untrack(pod: &Pod) -> Action {
 pub(super) struct NewPod<'a> {
     pub(super) job: &'a Job,
     pub(super) spec: &'a JobSpec,
-    /// Which one of this run.
+    /// Its position among the pods created in this reconcile.
     pub(super) number: usize,
     pub(super) index: Option<i32>,
     /// The failed pod of the same index.
@@ -121,7 +121,7 @@ impl NewPod<'_> {
         pod.spec.get_or_insert_default().hostname = Some(format!("{name}-{index}"));
     }
 
-    /// The failures of an index go from pod to pod.
+    /// Carries an index's failure counts over to the replacement pod.
     fn carry_failures(&self, annotations: &mut BTreeMap<String, String>) {
         let (mut counted, mut ignored) = (0, 0);
         if let Some(failed) = self.replaces {
@@ -138,7 +138,7 @@ impl NewPod<'_> {
     }
 }
 
-/// Lets all containers know the index, but for those that have a variable of that name.
+/// Adds the index variable to every container that does not define it.
 fn set_index_env(pod: &mut Pod) {
     let spec = pod.spec.get_or_insert_default();
     let inits = spec.init_containers.iter_mut().flatten();

@@ -1,4 +1,4 @@
-//! Which pods go when a Job has too many: first those that do what another one does, then those that have done the least.
+//! Selects a Job's excess pods for deletion: duplicates of an index first, then those with the least progress.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::HashSet;
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::claim::OwnedPod;
 use super::sync::{Run, is_indexed};
 
-/// Pods that have no index of their own, and as many others as it takes to be `least`.
+/// Pods with an invalid or duplicate index, plus enough others to reach `least`.
 pub(super) fn excess_objects(run: &Run<'_>, least: usize) -> Vec<OwnedPod> {
     let mut ranked: Vec<&OwnedPod> = run.active().collect();
     ranked.sort_by(|a, b| compare(&a.pod, &b.pod));
@@ -29,7 +29,7 @@ pub(super) fn excess_objects(run: &Run<'_>, least: usize) -> Vec<OwnedPod> {
     going.into_iter().cloned().collect()
 }
 
-/// `Less` goes first.
+/// The pod that compares `Less` is deleted first.
 fn compare(a: &Pod, b: &Pod) -> Ordering {
     let bound = |pod: &Pod| {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
@@ -45,7 +45,7 @@ fn compare(a: &Pod, b: &Pod) -> Ordering {
         let statuses = status.flat_map(|status| status.container_statuses.iter().flatten());
         statuses.map(|status| status.restart_count).max()
     };
-    // What has no time is younger than all.
+    // A missing timestamp sorts as the newest.
     let age = |since: Option<jiff::Timestamp>| (since.is_some(), Reverse(since));
     let created = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
     bound(a)

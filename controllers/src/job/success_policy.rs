@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::{SuccessPolicy, SuccessPolicyRule};
 
 use super::intervals::Intervals;
 
-/// Which rule is met, in upstream's words.
+/// Upstream's message for the first rule that is met.
 pub(super) fn met(
     policy: Option<&SuccessPolicy>,
     completions: i32,
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_rule_that_is_met_is_told() {
+    fn the_first_rule_that_is_met_is_reported() {
         let cases: [(Value, &str, Option<usize>); 8] = [
             (json!([{"succeededIndexes": "0-2"}]), "0-3", Some(0)),
             (json!([{"succeededIndexes": "0-2"}]), "0,1,3", None),

@@ -1,4 +1,4 @@
-//! One run of a Job: what it sees, and the order of its parts.
+//! One reconcile of a Job: its inputs and the order of its steps.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) struct Inputs {
     pub(super) job: Arc<Job>,
     /// Pods that the Job manages.
     owned: Vec<Arc<Pod>>,
-    /// Pods that match and nobody manages.
+    /// Matching pods without a controller.
     orphans: Vec<Arc<Pod>>,
     record: Record,
 }
@@ -42,7 +42,7 @@ impl Inputs {
         let namespace = meta.namespace.as_deref().unwrap_or_default();
         let mut orphans = controller.pods.list_namespace(namespace);
         orphans.retain(free);
-        // A pod that we deleted ourselves lost its finalizer before: its end is no failure.
+        // A pod that the controller deleted lost its finalizer first, and does not count as failed.
         let failed = owned.iter().filter(|pod| match has_finalizer(pod) {
             true => has_failed(job.spec.as_ref(), pod),
             false => {
@@ -64,7 +64,7 @@ impl Inputs {
     }
 }
 
-/// A run, and what its parts ask of it.
+/// The state that the steps of one reconcile share.
 pub(super) struct Run<'a> {
     pub(super) job: &'a Job,
     pub(super) spec: &'a JobSpec,
@@ -74,9 +74,9 @@ pub(super) struct Run<'a> {
     pub(super) pods: Vec<OwnedPod>,
     /// The status as it is.
     pub(super) status: JobStatus,
-    /// Pods that the status names as succeeded, and does not count yet.
+    /// `status.uncountedTerminatedPods.succeeded`.
     pub(super) uncounted_succeeded: HashSet<String>,
-    /// Pods that the status names as failed, and does not count yet.
+    /// `status.uncountedTerminatedPods.failed`.
     pub(super) uncounted_failed: HashSet<String>,
     /// Since when the Job counts as running.
     pub(super) started: Option<Timestamp>,
@@ -124,7 +124,7 @@ impl<'a> Run<'a> {
         run
     }
 
-    /// Pods of a kind that are neither counted nor named in the status.
+    /// Matching pods that are neither counted nor in `uncountedTerminatedPods`.
     fn fresh(
         &self,
         named: &HashSet<String>,
@@ -155,7 +155,7 @@ impl<'a> Run<'a> {
             .filter(|mine| rules::pod::is_active(&mine.pod))
     }
 
-    /// Pods on their way out that have not ended.
+    /// Terminating pods that have not finished.
     pub(super) fn terminating(&self) -> impl Iterator<Item = &OwnedPod> {
         self.pods.iter().filter(|mine| {
             mine.pod.metadata.deletion_timestamp.is_some() && !rules::pod::is_terminal(&mine.pod)
@@ -187,12 +187,12 @@ pub(super) fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode.as_deref() == Some("Indexed")
 }
 
-/// Whether a pod on its way out is made up for only when it has ended.
+/// Whether a terminating pod is replaced only after it has finished.
 pub(super) fn replaces_only_failed_pods(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }
 
-/// Whether the pod failed, or will not come to another end that we wait for.
+/// Whether the pod failed, or is terminating and already counts as failed.
 fn has_failed(spec: Option<&JobSpec>, pod: &Pod) -> bool {
     let going = pod.metadata.deletion_timestamp.is_some();
     match rules::pod::phase(pod) {
@@ -202,7 +202,7 @@ fn has_failed(spec: Option<&JobSpec>, pod: &Pod) -> bool {
     }
 }
 
-/// A Job that is resumed starts anew: its deadline is about the time that it runs without a break.
+/// Resuming a Job resets its start time: the deadline applies to continuous run time.
 fn started(spec: &JobSpec, status: &JobStatus, now: Timestamp) -> Option<Timestamp> {
     let conditions = status.conditions.as_deref().unwrap_or_default();
     let was_suspended = conditions::holding(conditions, "Suspended").is_some();
@@ -238,7 +238,7 @@ pub(super) fn plan(seen: &Inputs, now: Timestamp) -> Plan {
         .then(|| manage::decide(&run, &mut plan));
     let finish = decided.or_else(|| outcome::completed(&run));
     let untracked = track::update(&run, finish.as_ref(), managed.is_some(), &mut plan);
-    // From here on a pod that is in the way of nothing else must not hold up the others.
+    // From here on, a failed write for one pod must not block the others.
     for mine in &run.pods {
         let goes = finish.is_some() && rules::pod::is_active(&mine.pod);
         let counted = untracked.contains(mine.uid());

@@ -1,5 +1,4 @@
-//! Plans of a Job. `ends` has how Jobs end, `indexed` what indexes add, `life` whole lives with a server that is made of
-//! maps; here are the parts, the number of pods, and who owns them.
+//! Job plans: fixtures, pod counts and ownership. The submodules cover outcomes, Indexed Jobs and whole life cycles.
 
 mod ends;
 mod indexed;
@@ -75,7 +74,7 @@ fn plan(job: Job, pods: Vec<Pod>) -> Plan {
     controller.plan(&controller.view(&Key::Job(name("j"))), now())
 }
 
-/// The plan as words, without the events that follow pods.
+/// The plan's actions as strings, without per-pod events.
 fn summarize(plan: &Plan) -> Vec<String> {
     let word = |action: &Action| match action {
         Action::Create { .. } => Some("create".to_owned()),
@@ -158,7 +157,7 @@ fn a_new_job_starts_and_makes_its_pods() {
 }
 
 #[test]
-fn so_many_pods_run_as_are_wanted() {
+fn active_pods_follow_parallelism_and_completions() {
     let run = |name: &str| pod(name, "Running", json!({}));
     let done = |name: &str| pod(name, "Succeeded", json!({}));
     let cases: [(Value, Vec<Pod>, &[&str]); 9] = [
@@ -177,7 +176,7 @@ fn so_many_pods_run_as_are_wanted() {
             vec![run("a")],
             &["create", "create"],
         ),
-        // A work queue: the first success ends the making of pods, and those that run go on.
+        // A work queue Job: the first success stops pod creation, and running pods continue.
         (
             json!({"parallelism": 3, "completions": null}),
             vec![run("a"), done("b")],
@@ -198,7 +197,7 @@ fn so_many_pods_run_as_are_wanted() {
             vec![run("a")],
             &["untrack a", "delete a"],
         ),
-        // A pod on its way out is made up for at once, or when it has ended.
+        // A terminating pod is replaced at once, or after it has finished.
         (
             json!({}),
             vec![pod("a", "Running", going())],
@@ -223,7 +222,7 @@ fn so_many_pods_run_as_are_wanted() {
 }
 
 #[test]
-fn failed_pods_are_made_up_for_after_a_while() {
+fn failed_pods_are_replaced_after_a_delay() {
     let failed = |name: &str, second: u8| {
         let mut pod = pod(name, "Failed", json!({}));
         let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": format!("2026-01-01T00:59:{second:02}Z")});
@@ -245,7 +244,7 @@ fn failed_pods_are_made_up_for_after_a_while() {
 }
 
 #[test]
-fn ended_pods_are_named_and_then_counted() {
+fn finished_pods_are_listed_as_uncounted_and_then_counted() {
     let spec = || json!({"parallelism": 4, "completions": 9, "backoffLimit": 9});
     let pods = || {
         vec![
@@ -254,7 +253,7 @@ fn ended_pods_are_named_and_then_counted() {
             pod("c", "Running", json!({})),
         ]
     };
-    // First they are named.
+    // First they are listed as uncounted.
     let first = plan(job(spec(), json!({"succeeded": 1})), pods());
     assert_eq!(
         &summarize(&first)[..3],
@@ -267,11 +266,11 @@ fn ended_pods_are_named_and_then_counted() {
         (&status(&first)["active"], &status(&first)["failed"]),
         (&json!(1), &Value::Null)
     );
-    // What is named is not named again, whatever became of the finalizers.
+    // A listed pod is not listed twice, whatever happened to its finalizer.
     let named = json!({"succeeded": 1, "active": 1, "uncountedTerminatedPods": wanted});
     let again = plan(job(spec(), named.clone()), pods());
     assert_eq!(&summarize(&again)[..2], ["untrack a", "untrack b"]);
-    // What is named and has no finalizer is counted; a pod that is gone has none.
+    // A listed pod is counted once it has no finalizer or is deleted.
     let free = pod("b", "Failed", json!({"finalizers": []}));
     let counted = plan(
         job(spec(), named),
@@ -286,7 +285,7 @@ fn ended_pods_are_named_and_then_counted() {
 }
 
 #[test]
-fn no_more_pods_are_named_than_a_status_can_hold() {
+fn the_uncounted_pod_list_is_limited() {
     let pods = (0..600).map(|n| pod(&format!("p{n:03}"), "Succeeded", json!({})));
     let plan = plan(job(json!({"completions": 1000}), json!({})), pods.collect());
     let named = status(&plan)["uncountedTerminatedPods"]["succeeded"].clone();
@@ -328,7 +327,7 @@ fn pods_are_adopted_with_their_finalizer_and_released_without() {
 }
 
 #[test]
-fn a_job_that_goes_lets_its_pods_go() {
+fn a_terminating_job_removes_its_pod_finalizers() {
     let mut gone = job(json!({}), json!({"active": 1}));
     gone.metadata.deletion_timestamp = Some(serde_json::from_value(json!(NOW)).expect("time"));
     let plan = plan(gone, vec![pod("a", "Running", json!({}))]);
@@ -336,7 +335,7 @@ fn a_job_that_goes_lets_its_pods_go() {
 }
 
 #[test]
-fn jobs_that_are_over_or_of_others_are_left_alone() {
+fn finished_and_externally_managed_jobs_are_ignored() {
     let complete = json!({"conditions": [{"type": "Complete", "status": "True"}]});
     let failed = json!({"conditions": [{"type": "Failed", "status": "True"}]});
     let cases = [
@@ -392,7 +391,7 @@ fn finalizers_come_off_pods_that_nobody_counts() {
 }
 
 #[test]
-fn changes_wake_jobs_and_the_pods_that_they_leave() {
+fn changes_enqueue_jobs_and_the_pods_that_they_leave() {
     let over = json!({"conditions": [{"type": "Failed", "status": "True"}]});
     let pods = vec![
         pod("a", "Failed", json!({})),

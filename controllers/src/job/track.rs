@@ -1,5 +1,6 @@
-//! The status, and the counting of ended pods in two steps: a run names them and takes their finalizers off, a later one
-//! that sees no finalizer counts them. Indexes need no names: an index is in the list or it is not.
+//! Writes a Job's status. Finished pods are counted in two steps: one reconcile lists them in `uncountedTerminatedPods`
+//! and removes their finalizers, and a later one counts them. Completion indexes skip this, because adding to a set is
+//! idempotent.
 
 use std::collections::HashSet;
 
@@ -14,8 +15,8 @@ use super::conditions::{self, ensure};
 use super::outcome::JobOutcome;
 use super::sync::{Run, count, is_indexed};
 
-/// So many names at most, so that a status stays below 20 KB; the others keep their finalizers until there is room.
-/// Upstream's number.
+/// Maximum uncounted pods, which keeps the status below 20 KB. Other pods keep their finalizers until there is room.
+/// Same as upstream.
 const UNCOUNTED_MAX: usize = 500;
 
 /// Writes the status if it changed, and the events that belong to it. Gives the uids of pods that need their finalizer no
@@ -90,7 +91,7 @@ fn is_settled(run: &Run<'_>) -> bool {
     run.active().next().is_none() && run.terminating().next().is_none()
 }
 
-/// Counts what was named and has lost its finalizer, and names what has newly ended.
+/// Counts listed pods that have lost their finalizer, and lists newly finished ones.
 fn count_ended(
     run: &Run<'_>,
     finish: Option<&JobOutcome>,
@@ -99,7 +100,7 @@ fn count_ended(
     let tracked = run.pods.iter().filter(|mine| mine.tracked);
     let tracked: HashSet<&str> = tracked.map(OwnedPod::uid).collect();
     let uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
-    // What is left keeps its place.
+    // The remaining uids keep their order.
     let settle = |uids: Option<Vec<String>>, counter: &mut Option<i32>| {
         let (left, gone): (Vec<String>, Vec<String>) = uids
             .unwrap_or_default()
@@ -153,11 +154,11 @@ fn can_remove_finalizer(run: &Run<'_>, finish: Option<&JobOutcome>, mine: &Owned
     run.has_failed(&mine.pod) && !mine.index.is_some_and(waits)
 }
 
-/// What the end of a pod means for the numbers.
+/// How a finished pod affects the counters.
 enum PodOutcome {
     Succeeded,
     Failed,
-    /// It is named or counted, or it does not count.
+    /// It is already listed or counted, or is ignored.
     Unchanged,
 }
 
@@ -173,7 +174,7 @@ fn end_of(run: &Run<'_>, finish: Option<&JobOutcome>, mine: &OwnedPod) -> PodOut
             false => PodOutcome::Succeeded,
         };
     }
-    // Of a Job that failed, every pod that has not ended did, too.
+    // When a Job fails, its unfinished pods count as failed.
     let cut_off = finish.is_some_and(|finish| !finish.success);
     let failed = run.has_failed(&mine.pod) || cut_off;
     match failed && !uncounted_failed && run.is_valid(mine) && run.verdict(&mine.pod).counts() {

@@ -1,4 +1,4 @@
-//! What a terminating namespace says about itself, in upstream's words: people and tools wait for these. Pure.
+//! The conditions of a terminating namespace, with upstream's reasons and messages, which tools depend on. Pure.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::Content;
 
-/// Type, truth, reason and message.
+/// Type, status, reason and message.
 type ConditionFields = (&'static str, bool, &'static str, String);
 
 /// All conditions, with their times kept where the status did not change.
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_named_and_times_stay() {
+    fn conditions_list_remaining_content_and_keep_transition_times() {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("time");
         let later: Timestamp = "2026-01-01T00:01:00Z".parse().expect("time");
         let content = Content {

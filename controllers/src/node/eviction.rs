@@ -1,8 +1,8 @@
-//! Taint eviction: deletes pods that do not tolerate a node's `NoExecute` taints, at once or when their patience ends.
+//! Taint eviction: deletes pods that do not tolerate a node's `NoExecute` taints, at once or after `tolerationSeconds`.
 //! Watches Nodes and pods; writes `pods/status` (DisruptionTarget) and deletes pods. Keyed by node.
 //!
-//! A pod's patience begins when this process has seen both the taint and the pod on the node: a pod that comes later, and
-//! tolerates a taint for a while, has all of that while.
+//! The toleration period starts when this process has seen both the taint and the pod, so a pod that arrives later gets
+//! its full period.
 
 mod seen;
 mod tolerate;
@@ -23,7 +23,7 @@ use crate::app::Starter;
 use crate::pods;
 pub use seen::FirstSeen;
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct TaintEviction {
     /// All nodes.
     pub nodes: Cache<Node>,
@@ -46,7 +46,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
     /// Taints that evict, with their age.
@@ -60,7 +60,7 @@ fn evicting(node: &Node) -> impl Iterator<Item = &Taint> {
 }
 
 impl TaintEviction {
-    /// Keys to wake for a changed node.
+    /// Keys to enqueue for a changed node.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let node = change.object();
         let name = node.metadata.name.as_deref().unwrap_or_default();
@@ -79,7 +79,7 @@ impl TaintEviction {
         }
     }
 
-    /// Keys to wake for a changed pod: its node, if that evicts.
+    /// Enqueues a changed pod's node, if it has a `NoExecute` taint.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let pod = change.object();
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -164,7 +164,7 @@ fn evict(pod: &Arc<Pod>, now: Timestamp, plan: &mut Plan) {
         namespace.unwrap_or_default(),
         name.unwrap_or_default()
     );
-    // One pod that cannot be written must not save the others.
+    // A failed write for one pod must not block the other evictions.
     plan.begin_group();
     plan.push(Action::event(
         &**pod,

@@ -1,8 +1,7 @@
-//! Node IPAM: gives every node its range of pod addresses. Watches Nodes; writes `spec.podCIDR` and `spec.podCIDRs`, once
-//! per node.
+//! Node IPAM: allocates a pod CIDR to every node. Watches Nodes; writes `spec.podCIDR` and `spec.podCIDRs`, once per
+//! node.
 //!
-//! There is one key for all nodes: a plan sees every range that is taken, so two nodes never get the same. A range is free
-//! again when its node is gone.
+//! All nodes share one key, so allocation is serialized and no CIDR is assigned twice. Deleting a node frees its CIDR.
 
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
@@ -19,11 +18,11 @@ use serde_json::json;
 
 use crate::app::Starter;
 
-/// The controller over its cache.
+/// The controller and the cache that it reads.
 pub struct NodeIpam {
     /// All nodes.
     pub nodes: Cache<Node>,
-    /// Addresses of all pods.
+    /// The cluster's pod CIDR.
     pub cluster: Ipv4Net,
     /// Length of a node's prefix.
     pub node_prefix: u8,
@@ -43,7 +42,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 }
 
 impl NodeIpam {
-    /// The one key, if the change is about a range.
+    /// Enqueues the single key if the change affects CIDR allocation.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<()> {
         let matters = matches!(change, Change::Deleted(_)) || cidr(change.object()).is_none();
         if matters { vec![()] } else { Vec::new() }
@@ -102,7 +101,7 @@ impl Controller for NodeIpam {
                 continue;
             };
             let range = range.to_string();
-            // The revision says that nobody gave it another one meanwhile.
+            // The resourceVersion precondition guards against a concurrent assignment.
             let version = &node.metadata.resource_version;
             let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"podCIDR": range, "podCIDRs": [range]}});
             plan.push(Action::merge(&**node, patch));
@@ -130,7 +129,7 @@ impl FreeCidrs {
             .iter()
             .filter(|range| cluster.contains(&range.network()))
         {
-            // A range of another length than ours takes all of ours that it touches.
+            // A CIDR with a different prefix length occupies every subnet that it overlaps.
             let first = (u64::from(range.network().to_bits()) - base) / size;
             let last = (u64::from(range.broadcast().to_bits()) - base) / size;
             indexes.extend(first..=last);

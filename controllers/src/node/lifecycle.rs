@@ -1,12 +1,13 @@
-//! Node life cycle: owns the taints and, of silent nodes, the conditions. Watches Nodes, Leases of `kube-node-lease` and
-//! pods; writes `nodes/status`, `nodes` (taints) and `pods/status` (not ready).
+//! Node lifecycle controller: taints nodes by condition, and marks nodes without heartbeats as Unknown. Watches Nodes
+//! and the Leases of `kube-node-lease`, reads pods; writes `nodes/status`, `nodes` (taints) and `pods/status` (not
+//! ready).
 //!
 //! ```text
 //!  heartbeats (lease or status changed) ── silent for 50 s ── conditions Unknown ── taints ── pods not ready
 //! ```
 //!
-//! A run writes one of these and the next follows from what it wrote. When every node is silent the fault is likelier on
-//! our side: then no node gets a taint that evicts.
+//! Each reconcile makes one of these writes, which triggers the next. If all nodes miss their heartbeats, the control
+//! plane is the likelier cause, and no `NoExecute` taint is set.
 
 mod heartbeats;
 mod marks;
@@ -34,7 +35,7 @@ pub use heartbeats::Heartbeats;
 /// Where nodes renew their leases.
 pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct NodeLifecycle {
     /// All nodes.
     pub nodes: Cache<Node>,
@@ -42,11 +43,11 @@ pub struct NodeLifecycle {
     pub leases: Cache<Lease>,
     /// All pods, indexed by [`BY_NODE`].
     pub pods: Cache<Pod>,
-    /// When each node was last heard of.
+    /// The last heartbeat of each node.
     pub heartbeats: Heartbeats,
-    /// How long a node may be silent.
+    /// Time without a heartbeat before a node is unreachable.
     pub grace: Duration,
-    /// Uids of the nodes that this process has told of, by name.
+    /// Uids of the nodes whose registration event was recorded, by name.
     pub known: Mutex<HashMap<String, String>>,
 }
 
@@ -68,7 +69,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// What there is to tell of a node that came or went.
+/// A node registration or removal to record as an event.
 pub enum NodeEvent {
     /// This process sees it for the first time.
     Registered,
@@ -104,25 +105,25 @@ impl NodeEvent {
     }
 }
 
-/// What one plan depends on.
+/// The inputs of one plan.
 #[derive(Default)]
 pub struct View {
-    /// Whether it came or went since the last look.
+    /// Set if the node was registered or removed since the last reconcile.
     pub node_event: Option<NodeEvent>,
-    /// The node, unless it is gone.
+    /// The node; `None` if it is deleted.
     pub node: Option<Arc<Node>>,
-    /// How long it has not been heard of.
+    /// Time since its last heartbeat.
     pub silent: Duration,
-    /// How long it may be silent.
+    /// The heartbeat grace period.
     pub grace: Duration,
-    /// Whether every node is silent.
+    /// Whether all nodes have missed their heartbeats.
     pub all_silent: bool,
     /// The pods on it.
     pub pods: Vec<Arc<Pod>>,
 }
 
 impl NodeLifecycle {
-    /// Keys to wake for a changed node: itself, and all others when it changes whether any node is heard of.
+    /// Enqueues a changed node, and all others if it may change whether every node is unreachable.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let node = change.object();
         let name = node.metadata.name.clone().unwrap_or_default();
@@ -146,7 +147,7 @@ impl NodeLifecycle {
         vec![ObjectName::of(&**node)]
     }
 
-    /// Compares a node with what was last told of its name.
+    /// Compares a node with the uid last recorded for its name.
     fn node_event(&self, name: &str, node: Option<&Node>) -> Option<NodeEvent> {
         let mut known = self.known.lock();
         let Some(node) = node else {
@@ -159,7 +160,7 @@ impl NodeLifecycle {
         (before != Some(uid)).then_some(NodeEvent::Registered)
     }
 
-    /// Notes a renewal; wakes its node only if that is held for silent.
+    /// Records a lease renewal; enqueues the node only if it is marked Unknown.
     pub fn of_lease(&self, change: &Change<Lease>) -> Vec<ObjectName> {
         let lease = change.object();
         if lease.metadata.namespace.as_deref() != Some(LEASE_NAMESPACE)
@@ -246,7 +247,7 @@ impl Controller for NodeLifecycle {
                 return plan;
             }
         } else {
-            // One more, so that the look is not a moment too early.
+            // The margin ensures that the grace period has expired by then.
             plan.requeue(view.grace - view.silent + Duration::from_millis(50));
         }
         let taints = marks::taints(node, view.all_silent, now);

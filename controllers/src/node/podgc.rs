@@ -1,7 +1,6 @@
-//! Pod garbage: removes pods that no node agent will ever finish. Looks at Nodes and pods every 20 seconds; writes
-//! `pods/status` (DisruptionTarget) and deletes without grace: pods of nodes that are gone, terminating pods that were
-//! never bound, terminating pods of nodes that people declared out of service, and the oldest finished pods beyond a
-//! threshold.
+//! Pod garbage collector. Every 20 seconds it reads Nodes and pods, writes `pods/status` (DisruptionTarget) and
+//! force-deletes: pods of deleted nodes, terminating pods that were never bound, terminating pods of out-of-service
+//! nodes, and the oldest finished pods beyond a threshold.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,16 +19,16 @@ use super::{condition_status, node_of, taints};
 use crate::app::Starter;
 use crate::pods;
 
-/// Time between two looks.
+/// The interval between reconciles.
 const PERIOD: Duration = Duration::from_secs(20);
-/// How long a node must be missing before its pods are: the caches of nodes and pods are not equally fast.
+/// How long a node must be missing before its pods are deleted: the node cache may lag behind the pod cache.
 const QUARANTINE: Duration = Duration::from_secs(40);
-/// Finished pods that may stay, for their logs and status. Upstream's number.
+/// Finished pods that may stay, for their logs and status. Same as upstream.
 const TERMINATED_MAX: usize = 12_500;
 /// Set by people on a node that will not come back.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct PodCollector {
     /// All nodes.
     pub nodes: Cache<Node>,
@@ -52,16 +51,16 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
-/// A pod and why it goes, unless it only counts as finished.
+/// A pod that may be deleted, by reason.
 #[derive(Clone, Debug)]
 pub enum Candidate {
     /// Its node has been missing for long enough.
     Orphaned(Arc<Pod>),
-    /// It was to go before it was ever bound.
+    /// It is terminating and was never bound.
     Unbound(Arc<Pod>),
-    /// It was to go, and its node is out of service.
+    /// It is terminating on an out-of-service node.
     OutOfService(Arc<Pod>),
-    /// It has ended.
+    /// It has finished, and is deleted only above the threshold.
     Finished(Arc<Pod>),
 }
 
@@ -76,7 +75,7 @@ impl PodCollector {
         }
     }
 
-    /// The one key: woken by nodes that go, else by time.
+    /// Enqueues the single key when a node is deleted.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<()> {
         if matches!(change, Change::Deleted(_)) {
             vec![()]
@@ -149,7 +148,7 @@ impl Controller for PodCollector {
                 Candidate::Orphaned(pod) => {
                     let node = node_of(pod).pop().unwrap_or_default();
                     plan.begin_group();
-                    // A pod that runs would be told dead: the cache's word is not enough.
+                    // Confirm with a live GET: a stale cache must not cause a running pod to be marked failed.
                     plan.push(Action::expect_gone::<Node>("", &node));
                     let message = "PodGC: node no longer exists";
                     remove(pod, Some(message), now, &mut plan);
@@ -175,7 +174,7 @@ impl Controller for PodCollector {
     }
 }
 
-/// Deletes at once. A pod that was cut off is marked and failed first, so that its owner learns why.
+/// Force-deletes a pod. With `cut_off`, marks it disrupted and failed first, so that its owner sees the reason.
 fn remove(pod: &Pod, cut_off: Option<&str>, now: Timestamp, plan: &mut Plan) {
     if let Some(message) = cut_off.filter(|_| !rules::pod::is_terminal(pod)) {
         let mark = pods::disruption_target("DeletionByPodGC", message, now);
@@ -245,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn terminating_pods_that_no_node_will_finish_go() {
+    fn terminating_pods_without_a_working_node_are_deleted() {
         let going = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
         let pods = vec![
             pod("bound", "n1", "Running", going.clone()),
@@ -264,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_finished_pods_go_beyond_the_threshold() {
+    fn the_oldest_finished_pods_above_the_threshold_are_deleted() {
         let finished = |name: &str, hour: u8| {
             pod(
                 name,

@@ -1,7 +1,8 @@
-//! Node roles: a host on which an API server answers is one of the control plane, and its Node says so. Watches Nodes and the
-//! Endpoints `default/kubernetes`, which hold the servers' addresses; writes the label by which `kubectl get nodes` shows it.
+//! Node role controller: sets the control-plane label on nodes that run an API server. Watches Nodes and the Endpoints
+//! `default/kubernetes`, which list the servers' addresses.
 //!
-//! Agents may not give such labels to themselves. Invariant: no label is taken away: a server that does not answer may come back.
+//! Node agents may not set role labels themselves. Invariant: the label is never removed, because a server that is down
+//! may return.
 
 use std::sync::Arc;
 
@@ -14,10 +15,10 @@ use serde_json::json;
 
 use crate::app::Starter;
 
-/// Hosts of the control plane have it, without a value.
+/// The role label; its value is empty.
 pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
-/// The controller over its caches.
+/// The controller and the caches that it reads.
 pub struct NodeRoles {
     /// All nodes.
     pub nodes: Cache<Node>,
@@ -43,14 +44,14 @@ fn servers() -> ObjectName {
 }
 
 impl NodeRoles {
-    /// Keys to wake for a changed node.
+    /// Keys to enqueue for a changed node.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let missing = !change.is_removed() && !has_role(change.object());
         let key = missing.then(|| ObjectName::of(&**change.object()));
         key.into_iter().collect()
     }
 
-    /// Keys to wake for changed Endpoints: every node, when they are the API servers'.
+    /// Keys to enqueue for changed Endpoints: every node, when they are the API servers'.
     pub fn of_endpoints(&self, change: &Change<Endpoints>) -> Vec<ObjectName> {
         if ObjectName::of(&**change.object()) != servers() {
             return Vec::new();

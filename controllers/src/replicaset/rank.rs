@@ -1,4 +1,4 @@
-//! Which pods go first when a ReplicaSet has too many, after upstream's order: what serves least and was placed worst.
+//! Ranks pods for deletion on scale-down, in upstream's order.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -8,7 +8,7 @@ use corten_api::rules;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-/// Users may say what a pod costs to lose.
+/// Pods with a lower value are deleted first.
 const COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The `count` pods to delete.
@@ -34,7 +34,7 @@ fn node(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// `Less` goes first.
+/// The pod that compares `Less` is deleted first.
 fn compare(a: &Pod, b: &Pod, on_node: &HashMap<&str, i64>, now: Timestamp) -> Ordering {
     let unassigned = |pod: &Pod| node(pod).is_empty();
     let phase = |pod: &Pod| match rules::pod::phase(pod) {

@@ -1,6 +1,6 @@
-//! What a ReplicaSet and its elder, the ReplicationController, have in common: both keep a number of pods of one template.
+//! The common interface of ReplicaSet and ReplicationController.
 //!
-//! Status is computed in the ReplicaSet's form and written in the kind's own.
+//! The status is computed as a `ReplicaSetStatus` and converted when it is written.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{
 
 /// A kind that keeps a number of pods.
 pub trait Replicated: Object + Clone {
-    /// The controller's name, as leaders and events know it.
+    /// The controller's name in logs, metrics and events.
     const CONTROLLER: &'static str;
 
     /// How many pods are wanted.

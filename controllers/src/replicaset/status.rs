@@ -1,4 +1,4 @@
-//! The status of a ReplicaSet, or of its elder, out of its pods.
+//! Computes the status of a ReplicaSet or ReplicationController from its pods.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::Replicated;
 
-/// The write that brings the status up to date, if it is not. Asks for another look when a pod's readiness only has to age.
+/// The write that brings the status up to date, if it is not. Requeues for pods that are waiting for `minReadySeconds`.
 pub(super) fn update<K: Replicated>(
     set: &K,
     mine: &[&Arc<Pod>],
@@ -25,7 +25,7 @@ pub(super) fn update<K: Replicated>(
     if wanted.available_replicas != wanted.ready_replicas && min_ready > 0 {
         plan.requeue(Duration::from_secs(u64::try_from(min_ready).unwrap_or(1)));
     }
-    // Compared in the kind's own form, which may have no place for all of it.
+    // Compare after conversion, because the kind's own status may lack some fields.
     let changed = set.with_status(wanted);
     (changed.status() != set.status()).then(|| Action::update_status(&changed))
 }
@@ -71,7 +71,7 @@ fn compute<K: Replicated>(
     }
 }
 
-/// `ReplicaFailure` appears with the first failed create or delete and goes with the next good run.
+/// Sets `ReplicaFailure` on a failed create or delete, and clears it after a successful reconcile.
 fn conditions<K: Replicated>(
     set: &K,
     failed: &[Failed],

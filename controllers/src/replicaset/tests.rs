@@ -38,7 +38,7 @@ fn plan<K: Replicated>(set: K, pods: Vec<Pod>) -> Plan {
     controller.plan(&view, "2026-01-01T01:00:00Z".parse().expect("time"))
 }
 
-/// The plan as words, so that tables stay readable.
+/// The plan's actions as strings.
 fn summarize(plan: &Plan) -> Vec<String> {
     plan.actions
         .iter()
@@ -93,7 +93,7 @@ fn a_matching_orphan_is_adopted_and_a_stray_released() {
             pod("stray", true, json!({"app": "x"}), true),
         ],
     );
-    // An adoption on the cache's word alone gave pods to a set that was being deleted.
+    // Regression: without a live GET, a terminating set adopted pods.
     assert_eq!(
         summarize(&plan)[..3],
         [

@@ -65,7 +65,7 @@ fn written(request: CertificateSigningRequest) -> Option<Value> {
 const CLIENT: &[&str] = &["client auth", "digital signature"];
 
 #[test]
-fn what_is_approved_is_signed_once() {
+fn an_approved_request_is_signed_once() {
     let jane = asked("jane", "devs", &[]);
     let status = written(request(
         "kube-apiserver-client",
@@ -100,7 +100,7 @@ fn what_is_approved_is_signed_once() {
 }
 
 #[test]
-fn what_a_signer_does_not_take_fails_in_words() {
+fn an_invalid_request_fails_with_a_message() {
     let serving = ["server auth", "digital signature"];
     for (signer, who, usages, message) in [
         (

@@ -1,4 +1,4 @@
-//! What makes a pod of a StatefulSet itself: its ordinal, and the name, host name and labels that follow from it. Pure.
+//! The identity of a StatefulSet pod: its ordinal, name, hostname and labels. Pure.
 
 use std::ops::Range;
 
@@ -61,7 +61,7 @@ pub(super) fn revision(pod: &Pod) -> &str {
         .map_or("", String::as_str)
 }
 
-/// The pod of an ordinal, of this release.
+/// Builds the pod of an ordinal from this revision.
 pub(super) fn new_pod(set: &StatefulSet, release: &PodRevision, ordinal: i32) -> Pod {
     let name = pod_name(set, ordinal);
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();

@@ -7,7 +7,8 @@
 //! whenScaled: Delete   the pod, once it is condemned  the set; the pod, once it is condemned
 //! ```
 //!
-//! Invariant: a claim that an earlier set or pod of the same name owns is not touched: it is about to go with it.
+//! Invariant: a claim owned by an earlier set or pod of the same name is not changed; it is about to be garbage
+//! collected.
 
 use corten_api::rules;
 use corten_client::events::EventKind;
@@ -20,7 +21,7 @@ use serde_json::json;
 
 use super::{Claims, identity, storage};
 
-/// Whether claims are deleted: with the set, and with pods that are scaled away.
+/// Whether `whenDeleted` and `whenScaled` are `Delete`.
 fn policy(set: &StatefulSet) -> (bool, bool) {
     let policy = set
         .spec
@@ -94,7 +95,7 @@ fn wanted(set: &StatefulSet, pod: &Pod) -> (bool, bool) {
     }
 }
 
-/// The owners that a claim is to have, unless it has them.
+/// A claim's desired owner references; `None` if it already has them.
 fn changed(
     claim: &PersistentVolumeClaim,
     set: &StatefulSet,
@@ -112,7 +113,7 @@ fn changed(
         wanted(set, pod)
     };
     let ours = |owner: &&OwnerReference| Some(&owner.uid) == set_uid || Some(&owner.uid) == pod_uid;
-    // An owner of ours that does not control the claim is written anew.
+    // Rewrite a reference of ours that lacks `controller: true`.
     let weak = owners(claim)
         .filter(ours)
         .any(|owner| owner.controller != Some(true));
@@ -128,7 +129,7 @@ fn changed(
     Some(all)
 }
 
-/// Plans the right owners for all claims of a pod; whether there was anything to do.
+/// Plans the right owners for all claims of a pod; returns whether there was anything to do.
 pub(super) fn enforce(set: &StatefulSet, pod: &Pod, claims: &Claims, plan: &mut Plan) -> bool {
     let ordinal = identity::ordinal(pod);
     let names = ordinal.map(|ordinal| storage::names(set, ordinal));
@@ -146,7 +147,7 @@ pub(super) fn enforce(set: &StatefulSet, pod: &Pod, claims: &Claims, plan: &mut 
             plan.push(event);
         }
         let Some(owners) = owners else { continue };
-        // The list is written whole: the revision keeps out what somebody else adds to it meanwhile.
+        // The patch replaces the whole list, so it needs a resourceVersion precondition.
         let patch = json!({"metadata": {
             "uid": meta.uid, "resourceVersion": meta.resource_version, "ownerReferences": owners,
         }});

@@ -1,5 +1,5 @@
-//! What is to be done about the pods, in this order: each replica, then the condemned, then the rolling update. An ordered
-//! set ends at the first thing that has to be waited for; a parallel one does all that can be done. Pure.
+//! Plans a StatefulSet's pods in this order: desired replicas, scale-down, rolling update. `OrderedReady` stops at the
+//! first pod that it must wait for; `Parallel` does not wait. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use super::{Claims, identity, is_rolling, min_ready_seconds, name_of, retention, storage};
 use crate::history::{self, Versioned, data};
 
-/// A revision as pods are made of it.
+/// A revision's name and pod template.
 pub(super) struct PodRevision {
     pub(super) name: String,
     pub(super) template: PodTemplateSpec,
 }
 
 impl PodRevision {
-    /// A revision that says nothing readable counts as the set's own template.
+    /// Falls back to the set's template if the revision cannot be decoded.
     pub(super) fn of(revision: &ControllerRevision, set: &StatefulSet) -> Self {
         let template = data::template_of(revision).or_else(|| set.template().cloned());
         Self {
@@ -32,7 +32,7 @@ impl PodRevision {
     }
 }
 
-/// Whether what comes after may be done now, in an ordered set.
+/// Whether an `OrderedReady` set may proceed to the next pod.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
     GoOn,
@@ -76,7 +76,7 @@ impl<'a> Rollout<'a> {
         let mut condemned = Vec::new();
         for pod in pods {
             let Some(ordinal) = identity::ordinal(pod) else {
-                continue; // a number that no set can have: not ours to judge
+                continue; // ignore a pod without a valid ordinal
             };
             match replicas.get_mut(&ordinal) {
                 Some(slot) => *slot = Some(pod),
@@ -151,10 +151,11 @@ impl<'a> Rollout<'a> {
         rules::pod::phase(pod) == "Running" && self.is_available(pod)
     }
 
-    /// Looks after a pod that is there.
+    /// Reconciles an existing pod.
     fn keep(&self, ordinal: i32, pod: &Pod, plan: &mut Plan) -> Next {
         if rules::pod::is_terminal(pod) {
-            // How it ended says nothing about why: an evicted pod may have succeeded. The next one comes when it is gone.
+            // Replace succeeded pods too: an evicted pod may exit with 0. The new pod is created once this one is
+            // deleted.
             if !is_deleting(pod) {
                 self.delete(pod, plan);
             }
@@ -175,7 +176,8 @@ impl<'a> Rollout<'a> {
         Next::GoOn
     }
 
-    /// Gives a pod back what belongs to its identity. Volumes cannot be changed: the server refuses, and that is told.
+    /// Restores a pod's identity. Volumes are immutable, so the server rejects a change to them, which is recorded as
+    /// an event.
     fn repair_identity(&self, ordinal: i32, pod: &Pod, with_owners: bool, plan: &mut Plan) {
         let mounted = storage::is_mounted(self.set, pod, ordinal);
         let labelled = identity::is_labelled(pod);
@@ -207,7 +209,7 @@ impl<'a> Rollout<'a> {
         self.record_event("SuccessfulDelete", "Delete", pod_name(pod), plan);
     }
 
-    /// Plans the claims that are missing; the names of those that are about to go.
+    /// Plans the missing claims; returns the names of terminating ones.
     fn make_claims(&self, ordinal: i32, pod: &str, plan: &mut Plan) -> Vec<String> {
         let mut going = Vec::new();
         let set = name_of(self.set);
@@ -252,7 +254,7 @@ impl<'a> Rollout<'a> {
         Next::Wait
     }
 
-    /// Of what a new pod is made: below the partition of what was before.
+    /// The revision for a new pod: the current one below the partition, else the update revision.
     fn release_of(&self, ordinal: i32) -> &PodRevision {
         let start = identity::start(self.set);
         let strategy = self
@@ -276,7 +278,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Deletes a pod that is too many.
+    /// Deletes a pod on scale-down.
     fn condemn(&self, pod: &Arc<Pod>, plan: &mut Plan) -> Next {
         if !self.ordered {
             retention::enforce(self.set, pod, self.claims, plan);
@@ -305,7 +307,7 @@ impl<'a> Rollout<'a> {
             .is_some_and(|first| Arc::ptr_eq(first, pod))
     }
 
-    /// Deletes pods of another revision, highest first, as many as may be unavailable; how many.
+    /// Deletes outdated pods within `maxUnavailable`, highest ordinal first. Returns how many.
     fn replace_outdated(&self, plan: &mut Plan) -> i32 {
         let strategy = self
             .set
@@ -316,7 +318,7 @@ impl<'a> Rollout<'a> {
         let partition = rolling.and_then(|rolling| rolling.partition).unwrap_or(0);
         let total = i32::try_from(self.replicas.len()).unwrap_or(i32::MAX);
         let allowed = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-        // A small percentage may round to nothing; then nothing would ever move.
+        // A small percentage may round to zero, which would stall the rollout.
         let allowed = allowed.map_or(1, |allowed| scaled(allowed, total, false).max(1));
         let missing = |pod: &Option<&Arc<Pod>>| pod.is_none_or(|pod| self.is_unavailable(pod));
         let missing = self.replicas.values().filter(|pod| missing(pod)).count();

@@ -1,4 +1,4 @@
-//! The status of a StatefulSet out of its pods.
+//! The status of a StatefulSet from its pods.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use super::{identity, is_rolling, min_ready_seconds, replicas};
 use crate::history::Versioned;
 use crate::pods;
 
-/// Plans the write, if the status is not what it should be. `replaced` pods of the current revision are on their way out
-/// by this same plan. Asks for another look when a pod's readiness only has to age.
+/// Plans a status update if needed. `replaced` is the number of current-revision pods that this plan deletes. Requeues
+/// for pods that are waiting for `minReadySeconds`.
 pub(super) fn update(
     set: &StatefulSet,
     pods: &[Arc<Pod>],
@@ -40,7 +40,7 @@ pub(super) fn update(
     }
 }
 
-/// What is compared: a number that is absent is none.
+/// The fields to compare; an absent count equals zero.
 fn numbers(status: &StatefulSetStatus) -> ([i32; 5], Option<i64>, [Option<&str>; 2]) {
     (
         [
@@ -83,7 +83,7 @@ fn compute(
             .iter()
             .all(|number| *number == wanted)
     {
-        // The update is complete: what it led to is what there is.
+        // The rollout is complete: the update revision becomes the current one.
         (current, of_current) = (update, updated);
     }
     let some = |number: i32| (number > 0).then_some(number);

@@ -1,4 +1,4 @@
-//! The claims of a pod's volumes: their names, how they are made out of templates, how a pod mounts them. Pure.
+//! The claims of a pod's volumes: their names, how they are made from templates, how a pod mounts them. Pure.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,7 @@ pub(super) fn is_mounted(set: &StatefulSet, pod: &Pod, ordinal: i32) -> bool {
     })
 }
 
-/// Gives a pod its claims as volumes. A volume of the template that has a claim's name gives way.
+/// Adds the claims to a pod's volumes, replacing template volumes of the same name.
 pub(super) fn mount(set: &StatefulSet, spec: &mut PodSpec, ordinal: i32) {
     let volume = |template: &PersistentVolumeClaim| Volume {
         name: template_name(template).to_owned(),

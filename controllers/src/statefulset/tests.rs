@@ -1,4 +1,4 @@
-//! Plans of a StatefulSet: order, identity, storage, updates, status. `fixtures` makes what they are about.
+//! Plans of a StatefulSet: order, identity, storage, updates, status. `fixtures` builds the objects.
 
 mod fixtures;
 mod pods;

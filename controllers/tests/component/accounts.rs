@@ -1,4 +1,4 @@
-//! Tokens of service accounts that Secrets hold: the controllers sign them, the API server takes them.
+//! Service account token Secrets: the controllers sign the tokens and the API server accepts them.
 
 use corten_api::account_token::{ACCOUNT_NAME, LAST_USED, SECRET_TYPE};
 use corten_client::client::DeleteOptions;
@@ -24,7 +24,7 @@ async fn token(cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_gets_a_token_that_is_good_until_it_is_taken_back() {
+async fn a_secret_gets_a_token_that_is_valid_until_revoked() {
     let cluster = start(|_| {}).await;
     let robot = json!({"metadata": {"name": "robot", "namespace": "default"}});
     cluster.create::<ServiceAccount>(robot.clone()).await;
@@ -45,7 +45,7 @@ async fn a_secret_gets_a_token_that_is_good_until_it_is_taken_back() {
     })
     .await;
 
-    // Taken out, it is replaced, and the old one is good no more.
+    // A removed token is replaced, and the old one becomes invalid.
     cluster
         .merge::<Secret>("default", "robot-token", json!({"data": {"token": null}}))
         .await;

@@ -45,7 +45,7 @@ async fn held_by(cluster: &Cluster, identity: &str) {
 
 #[test]
 fn a_killed_manager_is_replaced() {
-    // A runtime of its own: when it goes, all tasks of that manager go between two instructions, as by kill -9.
+    // A separate runtime: dropping it stops all of that manager's tasks without cleanup, like kill -9.
     let first = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

@@ -1,4 +1,4 @@
-//! Owners and dependents: the three ways in which an owner goes.
+//! Garbage collection with background, foreground and orphan deletion.
 
 use corten_client::client::{DeleteOptions, Propagation};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -71,14 +71,14 @@ async fn in_the_foreground_the_owner_goes_last() {
         (pods.len() == 3 && asked).then_some(())
     })
     .await;
-    // Something holds them: nobody above them may go.
+    // While the pods remain, their owners must not be deleted.
     assert_eq!(left(&cluster).await, (1, 1, 3));
     hold(json!(null)).await;
     all_go(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn orphans_stay_and_are_taken_up_again() {
+async fn orphans_stay_and_are_adopted_again() {
     let cluster = with_deployment().await;
     cluster
         .delete::<Deployment>("default", "web", &how(Propagation::Orphan))
@@ -140,7 +140,7 @@ async fn a_dependent_stays_while_any_owner_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_that_never_was_takes_its_dependents() {
+async fn dependents_of_a_nonexistent_owner_are_deleted() {
     let cluster = start(|_| {}).await;
     let owner =
         json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "nobody", "uid": "no-such-uid"}]);
@@ -161,7 +161,7 @@ async fn an_owner_that_never_was_takes_its_dependents() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cycle_of_three_owners_was_never_collected() {
+async fn a_cycle_of_three_owners_is_collected() {
     let cluster = start(|_| {}).await;
     let names = ["one", "two", "three"];
     for name in names {
@@ -200,7 +200,7 @@ async fn a_cycle_of_three_owners_was_never_collected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_event_tells_who_names_an_owner_in_another_namespace() {
+async fn a_cross_namespace_owner_reference_records_an_event() {
     let cluster = start(|_| {}).await;
     let owner = json!({"metadata": {"namespace": "kube-public", "name": "owner"}});
     let owner: ConfigMap = cluster.create(owner).await;

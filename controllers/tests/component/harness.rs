@@ -1,7 +1,7 @@
-//! A server with controllers on it, and what a node agent would write.
+//! An API server with controllers, and a simulation of the node agent's writes.
 //!
-//! The controllers come as the user that their certificate names, so that user's roles are tested too. Invariant: everything ends
-//! with the harness.
+//! The controllers authenticate as their real user, so its RBAC roles are tested too. Invariant: dropping the harness
+//! stops everything.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 /// Longer than anything here takes on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Controllers of one test: those that act, and rivals.
+/// Controller managers per test: a leader and a standby.
 const MANAGERS: usize = 2;
 
 pub(crate) struct Cluster {
@@ -112,7 +112,7 @@ pub(crate) async fn start_without_controllers() -> Cluster {
     }
 }
 
-/// Asks until there is an answer.
+/// Polls until `ask` returns a value.
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let asked = async {
         loop {
@@ -197,7 +197,7 @@ impl Cluster {
         .await
     }
 
-    /// Says of every new pod that it runs and is ready, as its node agent would.
+    /// Marks every new pod as running and ready, as its node agent would.
     pub(crate) async fn run_pods(&self, namespace: &str) {
         for pod in self.list::<Pod>(namespace).await {
             let status = pod.status.unwrap_or_default();
@@ -217,7 +217,7 @@ impl Cluster {
         }
     }
 
-    /// Lets pods that are asked to go, go.
+    /// Completes the deletion of terminating pods.
     pub(crate) async fn end_pods(&self, namespace: &str) {
         let pods = self.list::<Pod>(namespace).await;
         let going = pods

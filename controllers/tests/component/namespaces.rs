@@ -1,4 +1,4 @@
-//! Namespaces: what each is furnished with, and that none goes before it is empty.
+//! Default objects in namespaces, and namespace deletion.
 
 use corten_client::client::DeleteOptions;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -16,7 +16,7 @@ async fn room() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_is_furnished_and_stays_so() {
+async fn default_namespace_objects_are_created_and_restored() {
     let cluster = room().await;
     let account = |all: &[ServiceAccount]| {
         all.iter()
@@ -34,7 +34,7 @@ async fn a_namespace_is_furnished_and_stays_so() {
     cluster
         .wait::<ConfigMap>("the root certificates", "room", published)
         .await;
-    // Whoever damages or removes them gets them back.
+    // They are restored after a change or deletion.
     cluster
         .merge::<ConfigMap>(
             "room",
@@ -54,7 +54,7 @@ async fn a_namespace_is_furnished_and_stays_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_goes_when_it_is_empty_and_not_before() {
+async fn a_namespace_is_deleted_only_when_empty() {
     let cluster = room().await;
     cluster
         .wait::<ServiceAccount>("the default account", "room", |all| !all.is_empty())
@@ -71,7 +71,7 @@ async fn a_namespace_goes_when_it_is_empty_and_not_before() {
     cluster
         .delete::<Namespace>("", "room", &DeleteOptions::default())
         .await;
-    // What holds it is said in its conditions.
+    // Its conditions name the blocking finalizer.
     until(
         "the namespace reports its remaining finalizers",
         async || {

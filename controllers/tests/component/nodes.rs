@@ -1,4 +1,4 @@
-//! Nodes: ranges for their pods, and what becomes of one that falls silent.
+//! Pod CIDR allocation, and nodes that stop sending heartbeats.
 
 use corten_client::client::{DeleteOptions, Patch};
 use jiff::Timestamp;
@@ -145,7 +145,7 @@ async fn a_silent_node_is_marked_and_its_pods_move_on() {
         marked.and_then(|it| it.reason.as_deref()),
         Some("DeletionByTaintManager")
     );
-    // The one with more patience is only not ready any more, so that no Service sends to it.
+    // The pod with the longer toleration is only marked not ready, so that it gets no Service traffic.
     let stays: Pod = cluster.client.get("default", "stays").await.expect("read");
     assert!(stays.metadata.deletion_timestamp.is_none());
     let elsewhere: Pod = cluster
@@ -158,7 +158,7 @@ async fn a_silent_node_is_marked_and_its_pods_move_on() {
     assert_eq!(ready_status(&alive).as_deref(), Some("True"));
     assert_eq!(taints(&alive), Vec::<String>::new());
 
-    // It speaks again.
+    // Heartbeats resume.
     cluster.merge_status::<Node>("", "silent", ready()).await;
     until("the marks are taken off", async || {
         renew(&cluster, "alive").await;
@@ -171,7 +171,7 @@ async fn a_silent_node_is_marked_and_its_pods_move_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_of_a_node_that_is_no_more_are_collected() {
+async fn pods_of_a_deleted_node_are_collected() {
     let cluster = start(|_| {}).await;
     cluster
         .wait::<ServiceAccount>("the default account", "default", |all| !all.is_empty())

@@ -258,7 +258,7 @@ async fn endpoints_follow_the_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_budget_knows_how_many_may_go() {
+async fn a_budget_reports_allowed_disruptions() {
     let cluster = start(|_| {}).await;
     cluster
         .create::<PodDisruptionBudget>(json!({"metadata": {"name": "web", "namespace": "default"},

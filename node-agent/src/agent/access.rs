@@ -1,4 +1,4 @@
-//! The server's window on the pods of this node.
+//! Implements `PodAccess`, through which the HTTPS server reaches this node's pods.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Whether this node can run a pod that was bound to it: the scheduler may have raced with others, or been passed by. Pure over
-//! the pods that are here and the Node object; only [`Gate`] asks the API.
+//! Node admission: checks that a bound pod can run here, because the scheduler may have raced or been bypassed. Pure,
+//! except that [`Admission`] reads the Node from the API.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::pressure::Pressures;
 use crate::spec::apparmor;
 use crate::spec::sysctls::{self, Allowed};
 
-/// Why a pod is not run here; becomes its status.
+/// Why a pod is rejected; becomes its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rejection {
     pub(super) reason: String,
@@ -37,13 +37,13 @@ impl Rejection {
         }
     }
 
-    /// In the words of the scheduler's plug-ins, which tools look for.
+    /// Uses the scheduler plugins' names, which tools match on.
     fn predicate(name: &str, cause: &str) -> Self {
         Self::new(name, &format!("Predicate {name} failed: {cause}"))
     }
 }
 
-/// Everything that new pods are judged by.
+/// The inputs for admitting new pods.
 pub(super) struct Admission {
     pub(super) context: Arc<NodeContext>,
     pub(super) client: Client,
@@ -65,7 +65,8 @@ impl Admission {
         }
     }
 
-    /// Checks a new pod against those that are here. What is lacking is only told of pods that others must make room for.
+    /// Checks a new pod against the admitted ones. Returns shortfalls only for a critical pod, which may preempt
+    /// others.
     pub(super) async fn admit(
         &self,
         allocator: &Allocator,
@@ -88,7 +89,7 @@ impl Admission {
         if verdict.is_ok() {
             return verdict;
         }
-        // Final for the pod, so not for a label or a taint that the node had ten seconds ago.
+        // A rejection is final, so recheck against the live Node: cached labels and taints may be ten seconds old.
         match self.client.get::<Node>("", &self.context.node_name).await {
             Ok(node) => evaluate(&node),
             Err(_) => verdict,
@@ -96,7 +97,7 @@ impl Admission {
     }
 }
 
-/// What the host has, and what operators have given the node beside it.
+/// The host's resources plus the Node's extended resources.
 fn with_extended(own: &Capacity, node: &Node) -> Capacity {
     let mut all = own.clone();
     let shown = node.status.as_ref().and_then(|s| s.allocatable.as_ref());
@@ -108,7 +109,7 @@ fn with_extended(own: &Capacity, node: &Node) -> Capacity {
     all
 }
 
-/// This node, as far as pods are concerned.
+/// The node properties that admission checks.
 struct NodeState<'a> {
     node: &'a Node,
     allocatable: Capacity,
@@ -150,7 +151,7 @@ impl NodeState<'_> {
         Err(Rejection::predicate("NodeAffinity", cause))
     }
 
-    /// Only taints that end pods count here; those that keep pods away are the scheduler's.
+    /// Only `NoExecute` taints apply here; the scheduler handles `NoSchedule`.
     fn check_taints(&self, pod: &Pod) -> Result<(), Rejection> {
         let taints = self
             .node
@@ -167,8 +168,8 @@ impl NodeState<'_> {
     }
 }
 
-/// A node that is short of something takes only what keeps it going; with memory alone short, also pods that have asked for
-/// theirs.
+/// A node under pressure admits only critical pods. Under memory pressure alone it also admits pods that are not
+/// BestEffort.
 fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Rejection> {
     let named = [
         (short.memory, "MemoryPressure"),
@@ -197,7 +198,7 @@ fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Rejection> {
     Err(Rejection::new(crate::eviction::REASON, &cause))
 }
 
-/// Pods for another operating system.
+/// Rejects pods for another operating system.
 fn check_system(pod: &Pod) -> Result<(), Rejection> {
     let label = pod.metadata.labels.as_ref();
     let label = label.and_then(|labels| labels.get("kubernetes.io/os"));
@@ -213,14 +214,14 @@ fn check_system(pod: &Pod) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// All of which the others leave too little for a pod.
+/// The resources of which too little is left for the pod.
 pub(super) fn shortfalls(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> Vec<Shortfall> {
     let requests = pod
         .spec
         .iter()
         .flat_map(|spec| desired(spec, Field::Requests));
     let mut names: BTreeSet<String> = requests.map(|(name, _)| name.to_owned()).collect();
-    // What no node has by itself may be handed out by somebody else.
+    // An extended resource that the node does not advertise may be managed elsewhere.
     names.retain(|name| !is_extended_resource(name) || allocatable.contains_key(name));
     let first = ["pods", "cpu", "memory", "ephemeral-storage"];
     let rest = names.iter().map(String::as_str);

@@ -1,7 +1,8 @@
-//! What each pod of this node was promised, and whether a wish for another size is granted. The only place that promises:
-//! one task owns it, so that two wishes cannot both have the last of the room.
+//! Tracks the resources allocated to each pod and decides resize requests. One task owns it, so two requests cannot
+//! claim the same capacity.
 //!
-//! Invariant: a promise is on disk before the pod's worker hears of it, and before the object that asks for more is.
+//! Invariant: an allocation is on disk before the pod's worker receives it, and before the pod spec that requests it
+//! is.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,23 +23,23 @@ use crate::pod::types::Severity;
 use crate::traits::PodRef;
 use crate::worker;
 
-/// How often wishes that wait are looked at without any news of other pods.
+/// How often deferred resizes are retried when no pod changes.
 pub(super) const RETRY: Duration = Duration::from_secs(10);
 
-/// The promises of this node.
+/// The resource allocations of this node.
 pub(super) struct Allocator {
     context: Arc<NodeContext>,
     workers: Workers,
     admitted: BTreeMap<String, AdmittedPod>,
 }
 
-/// One pod that was let in.
+/// An admitted pod and its allocation.
 struct AdmittedPod {
-    /// As the API shows it: with what it asks for.
+    /// The API object, with the desired resources.
     pod: Arc<Pod>,
     allocation: Allocation,
     pending: Option<Pending>,
-    /// Since when it waits, on the agent's clock.
+    /// Since when its resize is pending, on the agent's clock.
     since: Duration,
 }
 
@@ -58,7 +59,7 @@ impl Allocator {
         }
     }
 
-    /// Takes a pod in with what it was promised; a new one with what it asks for.
+    /// Adds a pod with its checkpointed allocation or, for a new pod, its desired resources.
     pub(super) fn hold(&mut self, pod: &Arc<Pod>, allocation: Allocation) {
         let admitted = AdmittedPod {
             allocation,
@@ -73,7 +74,7 @@ impl Allocator {
         self.admitted.remove(uid);
     }
 
-    /// Takes a new version of a pod that is here; its wishes are judged by the next [`Allocator::settle`].
+    /// Records a new version of an admitted pod. The next [`Allocator::settle`] evaluates its resize.
     pub(super) fn note(&mut self, pod: &Arc<Pod>) {
         if let Some(admitted) = self.admitted.get_mut(&PodRef::of(pod).uid) {
             if !admitted.needs_resize() {
@@ -83,12 +84,12 @@ impl Allocator {
         }
     }
 
-    /// Whether some pod waits for room.
+    /// Whether any resize is pending.
     pub(super) fn has_waiting(&self) -> bool {
         self.admitted.values().any(AdmittedPod::needs_resize)
     }
 
-    /// The other pods that take room here, with what they were promised.
+    /// The other pods that hold resources, with their allocations applied.
     pub(super) fn others(&self, uid: &str) -> Vec<Arc<Pod>> {
         let workers = self.workers.read();
         let counted = workers
@@ -104,7 +105,7 @@ impl Allocator {
             .collect()
     }
 
-    /// Judges all wishes, the most urgent first, and tells the workers.
+    /// Evaluates all pending resizes in priority order and notifies the workers.
     pub(super) async fn settle(&mut self) {
         let mut uids: Vec<(Rank, String)> = self
             .admitted
@@ -123,7 +124,7 @@ impl Allocator {
         }
     }
 
-    /// What is new to say of one pod.
+    /// The resize verdict for one pod, if it changed.
     fn evaluate(&mut self, uid: &str) -> Option<Verdict> {
         let others = self.others(uid);
         let admitted = self.admitted.get_mut(uid)?;
@@ -171,7 +172,7 @@ impl Allocator {
     }
 }
 
-/// Writes a promise down; false when that failed, and it must not be made.
+/// Checkpoints an allocation. Returns false on failure; it must not be granted then.
 fn keep(context: &NodeContext, pod: &Pod, allocation: &Allocation) -> bool {
     let reference = PodRef::of(pod);
     let written = worker::write_allocation(&context.pod_dir(&reference.uid), allocation);
@@ -181,7 +182,7 @@ fn keep(context: &NodeContext, pod: &Pod, allocation: &Allocation) -> bool {
     written.is_ok()
 }
 
-/// Whether the node can give a pod what it asks for instead of what it has now, beside what the others were promised.
+/// Whether a pod's desired resources fit next to the other pods' allocations.
 fn decide(
     allocatable: &Capacity,
     others: &[&Pod],
@@ -198,11 +199,11 @@ fn decide(
             return Err((Reason::Infeasible, why));
         }
     }
-    // Giving back is possible however full the node is.
+    // Shrinking is possible even on a full node.
     if !grows(now, desired) {
         return Ok(());
     }
-    // Only these can be had in another size while a pod runs.
+    // Only CPU and memory can be resized in place.
     let shortfalls = admission::shortfalls(allocatable, others, desired);
     let shortfall = shortfalls
         .into_iter()
@@ -219,7 +220,7 @@ fn grows(now: &Pod, desired: &Pod) -> bool {
         .any(|name| pod_request(desired, name) > pod_request(now, name))
 }
 
-/// Who is judged first: those that ask for no more than they have, then by priority, by class, and by how long they wait.
+/// Resize order: those that do not grow first, then by priority, QoS class and waiting time.
 type Rank = (bool, Reverse<i32>, bool, Duration);
 
 fn rank(admitted: &AdmittedPod) -> Rank {
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn wishes_are_granted_put_off_or_refused() {
+    fn resizes_are_granted_deferred_or_infeasible() {
         let allocatable: Capacity = [
             ("cpu".to_owned(), 1000),
             ("memory".to_owned(), 1000),
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_judged_first() {
+    fn pending_resizes_are_ranked() {
         let admitted = |cpu: &str, priority: i32, seconds: u64| {
             let mut desired = pod(cpu, "100");
             if let Some(spec) = &mut desired.spec {
@@ -328,7 +329,7 @@ mod tests {
         }
         guaranteed.pod = Arc::new(pod);
         let order = [
-            admitted("100m", 0, 9), // gives back
+            admitted("100m", 0, 9), // shrinks
             admitted("300m", 7, 9),
             guaranteed,
             admitted("300m", 5, 1),

@@ -37,12 +37,12 @@ use crate::spec::sysctls::Allowed;
 use crate::traits::{ImageService, ObjectSource, PodNetwork, VolumeService};
 use crate::volumes::Volumes;
 
-/// Pulls at one time.
+/// Maximum concurrent image pulls.
 const PULLS: usize = 5;
 /// Linux interface names hold 15 bytes.
 const INTERFACE_MAX: usize = 15;
 
-/// Why an agent cannot be built. All of it is for the operator to mend.
+/// Why an agent cannot be built. Each cause needs operator action.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
     #[error("{what}: {cause}")]
@@ -154,7 +154,7 @@ impl Agent {
     }
 }
 
-/// As configured, else the one of the way out.
+/// The configured addresses, else that of the default route's interface.
 fn addresses(config: &Config) -> Vec<IpAddr> {
     if config.node_ips.is_empty() {
         vec![host::primary_address()]
@@ -207,7 +207,7 @@ fn prepare_directories(config: &Config) -> Result<(), BuildError> {
     for path in [&config.data_dir, &config.run_dir] {
         make_private(path).map_err(fail(path))?;
     }
-    // Log collectors read here as whoever they are.
+    // Log collectors may run as any user.
     std::fs::create_dir_all(&config.pod_log_dir).map_err(fail(&config.pod_log_dir))?;
     for path in [config.data_dir.join("pods"), config.run_dir.join("pods")] {
         share_mounts_of(&path).map_err(|source| BuildError::Path {
@@ -219,8 +219,8 @@ fn prepare_directories(config: &Config) -> Result<(), BuildError> {
     Ok(())
 }
 
-/// Makes a directory that only its owner can enter, or takes the others' rights from one that is there: Secrets and tokens
-/// lie below, in files that users of pods must be able to read. Pods reach those through mounts, which no path leads to.
+/// Creates a directory that only its owner can enter, or restricts an existing one. It contains Secrets and tokens in
+/// files that pod users must be able to read; pods reach them through bind mounts.
 fn make_private(path: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     std::fs::create_dir_all(path)?;
@@ -302,8 +302,8 @@ fn routes(
     })
 }
 
-/// What supervisors run from. A disk that is full or forbids programs is no reason to have no node: the agent's own binary
-/// can do the same, and costs more memory.
+/// The supervisor binary's path. If the disk is full or mounted noexec, falls back to the agent's own binary, which
+/// uses more memory.
 fn supervisor_binary(config: &Config) -> PathBuf {
     if !config.supervisor.as_os_str().is_empty() {
         return config.supervisor.clone();
@@ -380,7 +380,7 @@ fn context(
     Ok((Arc::new(context), capacity))
 }
 
-/// The serving side of port 10250: the given files, or a certificate made now. Without an authority no client is let in.
+/// TLS for port 10250: the configured files, or a generated certificate. Without a client CA no client is authorized.
 fn tls(
     config: &Config,
     name: &str,
@@ -432,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_users_cannot_enter_the_folders_of_the_agent() {
+    fn other_users_cannot_enter_the_directories_of_the_agent() {
         let dir = tempfile::tempdir().expect("temp dir");
         let mode = |path: &Path| {
             let meta = std::fs::metadata(path).expect("stat");

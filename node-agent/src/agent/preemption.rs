@@ -1,17 +1,17 @@
-//! Which pods make room for one that keeps the node itself going, when the node is full. Pure.
+//! Selects the pods to preempt for a critical pod on a full node. Pure.
 
 use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::pod_request;
 use k8s_openapi::api::core::v1::Pod;
 
-/// Pods from this priority on keep the node or the cluster going.
+/// The lowest priority of system-critical pods.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0)
 }
 
-/// Whether the node must run it, and never ends it for another's sake.
+/// Whether the pod is critical, and so never evicted for another pod.
 pub(crate) fn is_critical(pod: &Pod) -> bool {
     priority(pod) >= CRITICAL_PRIORITY
 }
@@ -54,8 +54,8 @@ impl std::fmt::Display for Shortfall {
     }
 }
 
-/// The positions of the pods to end, or None when even all of them would not do. Pods of a better class go only if all of the
-/// worse ones are not enough, and of one class as few as possible.
+/// The indexes of the pods to preempt; `None` if all together would not suffice. A higher QoS class is used only if the
+/// lower ones are not enough, and as few pods of a class as possible.
 pub(super) fn victims(pod: &Pod, others: &[&Pod], shortfalls: &[Shortfall]) -> Option<Vec<usize>> {
     let of_class = |class: QosClass| {
         let humbler = |at: &usize| {
@@ -69,7 +69,7 @@ pub(super) fn victims(pod: &Pod, others: &[&Pod], shortfalls: &[Shortfall]) -> O
         of_class(QosClass::Burstable),
         of_class(QosClass::BestEffort),
     ];
-    // What is missing once these have ended, in thousandths of each lack.
+    // The shortfall that remains after preempting these, in thousandths of each resource's shortfall.
     let missing = |ended: &[usize]| -> i64 {
         let rest = |shortfall: &Shortfall| {
             let given = ended.iter().map(|at| shortfall.given_by(others[*at]));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_critical_pod_ends_as_few_and_as_humble_pods_as_will_do() {
+    fn preemption_picks_the_fewest_pods_of_the_lowest_qos_class() {
         let critical = pod("500m", true, CRITICAL_PRIORITY);
         let cpu = |missing: i64| Shortfall {
             name: "cpu".to_owned(),

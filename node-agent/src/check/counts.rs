@@ -1,4 +1,4 @@
-//! How often probes have ended and how, for `/metrics/probes`. A pod's numbers go with the pod.
+//! Probe result counters for `/metrics/probes`. A pod's counters are removed with the pod.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -21,7 +21,7 @@ struct Key {
 pub struct ProbeCounts(Mutex<BTreeMap<Key, u64>>);
 
 impl ProbeCounts {
-    /// One probe has ended.
+    /// Counts one probe result.
     pub fn note(&self, pod: &PodRef, container: &str, kind: ProbeKind, healthy: bool) {
         let key = Key {
             pod: pod.clone(),

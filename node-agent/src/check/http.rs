@@ -1,5 +1,5 @@
-//! One HTTP GET for a probe or a hook. Certificates are not verified: the answer says whether a server lives, not who it is.
-//! Redirects are followed as long as they stay on the host that was asked; elsewhere nobody asked to look.
+//! One HTTP GET for a probe or hook. Certificates are not verified: a probe checks health, not identity. Only redirects
+//! to the same host are followed.
 
 use bytes::Bytes;
 use corten_base::tasks::{self, TaskKind};
@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 /// Upstream's limit.
 const REDIRECTS_MAX: usize = 10;
 
-/// Where to and what to say.
+/// The URL and headers of a GET.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) https: bool,
@@ -23,11 +23,11 @@ pub(super) struct Request {
     pub(super) port: u16,
     pub(super) path: String,
     pub(super) headers: Vec<(String, String)>,
-    /// Who asks, unless a header says so.
+    /// The default User-Agent.
     pub(super) agent: &'static str,
 }
 
-/// What came back. The body is only read where it is told: of a redirect that was not followed.
+/// A response. The body is read only for a redirect that is not followed, whose warning includes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct HttpResponse {
     pub(super) status: u16,
@@ -96,7 +96,7 @@ impl Request {
     }
 }
 
-/// The last answer: not a redirect, or one to somewhere else.
+/// Follows same-host redirects and returns the final response.
 pub(super) async fn get(request: &Request) -> Result<HttpResponse, Failure> {
     let mut current = request.clone();
     for _ in 0..REDIRECTS_MAX {
@@ -113,7 +113,8 @@ pub(super) async fn get(request: &Request) -> Result<HttpResponse, Failure> {
     Err(format!("stopped after {REDIRECTS_MAX} redirects").into())
 }
 
-/// Sends a message whose answer does not matter. A server that was to speak TLS and does not gets it in plain text: true then.
+/// Sends a hook request and ignores the response. Falls back to plain HTTP if the server does not speak TLS, and then
+/// returns true.
 pub(super) async fn send_hook(request: &Request) -> Result<bool, Failure> {
     match get(request).await {
         Ok(_) => Ok(false),
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_reaches_a_server_without_tls_but_no_credentials_do() {
+    async fn a_hook_falls_back_to_plain_http_without_credentials() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await;
         let server = server.expect("a port");

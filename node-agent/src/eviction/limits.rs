@@ -1,4 +1,4 @@
-//! Whether a pod has taken more of the node's disk than it may. Pure over what was measured.
+//! Checks measured disk usage against a pod's ephemeral storage limits. Pure.
 
 use corten_api::quantity::Format;
 use corten_api::rules::quantity;
@@ -10,7 +10,7 @@ use crate::spec::resources::summed_limit;
 
 const STORAGE: &str = "ephemeral-storage";
 
-/// Volumes with the most that may be in them.
+/// The emptyDir volumes that have a `sizeLimit`.
 fn sized(pod: &Pod) -> impl Iterator<Item = (&str, &Quantity, i64)> {
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
     volumes.filter_map(|volume| {
@@ -20,7 +20,7 @@ fn sized(pod: &Pod) -> impl Iterator<Item = (&str, &Quantity, i64)> {
     })
 }
 
-/// Containers with the most that they may write.
+/// The containers that have an ephemeral storage limit.
 fn limited(pod: &Pod) -> impl Iterator<Item = (&str, &Quantity, i64)> {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     containers.filter_map(|container| {
@@ -30,14 +30,14 @@ fn limited(pod: &Pod) -> impl Iterator<Item = (&str, &Quantity, i64)> {
     })
 }
 
-/// Whether there is anything to hold the pod to.
+/// Whether the pod has any storage limit.
 pub(super) fn has_any(pod: &Pod) -> bool {
     sized(pod).next().is_some()
         || limited(pod).next().is_some()
         || summed_limit(pod, STORAGE).is_some()
 }
 
-/// Which limit a pod is over, in the words of its status.
+/// The status message for an exceeded limit, if any.
 pub(super) fn exceeded(pod: &Pod, disk: &PodDisk) -> Option<String> {
     let used = |volume: &str| disk.volumes.get(volume).map_or(0, |taken| taken.bytes);
     if let Some((name, limit, _)) = sized(pod).find(|(name, _, most)| used(name) > *most) {

@@ -1,8 +1,7 @@
-//! Images of another store on this machine, taken over when a pod asks for them: the hosts of a lab have what
-//! `corten image import` brought.
+//! Imports images on demand from an additional local store, so lab hosts see what `corten image import` added.
 //!
-//! The other store belongs to somebody else, who may remove images at any time, so their layers are made ours: by hard links
-//! where the file system allows, else by copies. Invariant: nothing is changed there.
+//! That store's owner may remove images at any time, so layers are hard-linked or copied. Invariant: the additional
+//! store is never modified.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -13,8 +12,8 @@ use super::store::Store;
 use crate::traits::{ImageError, ImageRecord};
 
 impl Images {
-    /// The image of this name that is on this machine. One of the additional store comes before one that was pulled: who
-    /// imports an image again under its name wants it used.
+    /// Finds a local image. The additional store takes precedence over a pulled image, so that a re-imported image is
+    /// used.
     pub(super) async fn present(&self, name: &str) -> Result<Option<ImageRecord>, ImageError> {
         let Some(root) = self.additional.clone() else {
             return Ok(self.store.find(name));
@@ -67,7 +66,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
     if run("--link")?.status.success() {
         return Ok(());
     }
-    // On another file system. What was begun goes first, or the copy would land in it.
+    // Hard links fail across file systems. Remove the partial tree first, or the copy would be nested in it.
     let _ = std::fs::remove_dir_all(to);
     let output = run("--reflink=auto")?;
     if output.status.success() {

@@ -20,7 +20,7 @@ pub enum ImportError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// It is not an image archive, or is damaged.
@@ -58,7 +58,7 @@ struct Manifest {
     layers: Vec<Descriptor>,
 }
 
-/// One image of an archive, by files below the scratch folder.
+/// One image of an archive, by files below the scratch directory.
 struct Found {
     config: PathBuf,
     layers: Vec<PathBuf>,

@@ -28,7 +28,7 @@ struct Entry {
 pub(super) struct Credentials(Vec<(String, RegistryAuth)>);
 
 impl Credentials {
-    /// Reads secrets; what is malformed is passed over with a warning, as the pull may need none of it.
+    /// Reads secrets; what is malformed is skipped with a warning, as the pull may need none of it.
     pub(super) fn from_secrets(secrets: &[PullSecret]) -> Self {
         let mut found = Vec::new();
         for secret in secrets {

@@ -1,5 +1,5 @@
-//! Which images go when the disk fills: those that no container has, the longest unused first, until enough is free. The
-//! choice is pure; the disk is asked again after each removal, since layers are shared and their sizes say little.
+//! Image garbage collection: removes unused images, least recently used first. Disk usage is measured again after each
+//! removal, because images share layers.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -12,22 +12,22 @@ use corten_base::shutdown::Shutdown;
 use super::Images;
 use crate::traits::ImageError;
 
-/// The disk is looked at this often.
+/// The disk is checked at this interval.
 const CHECK: Duration = Duration::from_secs(60);
 
-/// When images go. The defaults are upstream's.
+/// Image garbage collection thresholds, with upstream's defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
     /// Percent of the disk in use at which collection begins; 100 turns it off.
     pub high: u8,
-    /// Percent at which it ends.
+    /// Percent at which collection stops.
     pub low: u8,
     /// An image that was used or found within this stays.
     pub age_min: Duration,
 }
 
 impl Thresholds {
-    /// Refuses what cannot be meant.
+    /// Validates the thresholds.
     pub fn check(self) -> Result<Self, String> {
         if self.low < self.high && self.high <= 100 {
             return Ok(self);
@@ -39,7 +39,7 @@ impl Thresholds {
     }
 }
 
-/// Unused images in the order in which they should go.
+/// Unused images in removal order.
 pub(super) fn order(
     images: &[String],
     in_use: &HashSet<String>,
@@ -57,14 +57,14 @@ pub(super) fn order(
     found.into_iter().map(|(_, id)| id.clone()).collect()
 }
 
-/// What says which images containers on this host have, running or not.
+/// Lists the images of this host's containers, running or not.
 pub type InUse = Box<dyn Fn() -> io::Result<HashSet<String>> + Send + Sync>;
 
-/// The task that keeps room on the disk of the image store.
+/// The image garbage collection task.
 pub struct Collector {
     /// The store.
     pub images: Arc<Images>,
-    /// Where the disk is asked about.
+    /// A path on the file system to measure.
     pub root: PathBuf,
     /// Config ids of images that must stay.
     pub in_use: InUse,
@@ -111,8 +111,8 @@ impl Collector {
 }
 
 impl Images {
-    /// Removes unused images while the disk is too full; returns what went. Blocking. Does nothing while an image is being
-    /// pulled or handed out: what that found on disk must still be there when it is used.
+    /// Removes unused images while the disk is too full, and returns them. Blocking. Does nothing during a pull or
+    /// lookup, whose layers must stay on disk.
     pub(super) fn collect(
         &self,
         thresholds: Thresholds,
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unused_images_go_longest_unused_first() {
+    fn unused_images_are_removed_in_lru_order() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let images: Vec<String> = ["old", "older", "used", "young", "unknown"]
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn thresholds_that_cannot_be_meant_are_refused() {
+    fn invalid_thresholds_are_rejected() {
         let of = |low, high| Thresholds {
             high,
             low,

@@ -10,7 +10,7 @@ pub(super) fn parse(image: &str) -> Result<Reference, ParseError> {
     let Some((registry, rest)) = split_ipv6(image) else {
         return image.parse();
     };
-    // The library knows names of registries only; the rest means the same behind any of them.
+    // The library cannot parse an IPv6 registry, so parse the rest with a placeholder.
     let named: Reference = format!("registry.invalid/{rest}").parse()?;
     let (registry, repository) = (registry.to_owned(), named.repository().to_owned());
     let tag = named.tag().map(str::to_owned);

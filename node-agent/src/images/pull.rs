@@ -18,7 +18,7 @@ use super::store::Store;
 use super::unpack::unpack;
 use crate::traits::{ImageConfig, ImageError, ImageRecord, PullProgress};
 
-/// Layers of one image on their way at once.
+/// Concurrent layer downloads per image.
 const CONCURRENT_LAYERS_MAX: usize = 3;
 
 pub(super) struct Puller<'a> {
@@ -158,7 +158,7 @@ impl Puller<'_> {
         let blob = self.store.scratch();
         download(source, layer, &blob).await.map_err(&fail)?;
         let (store, diff_id) = (Arc::clone(self.store), diff_id.to_owned());
-        // The blob goes along: this runs to its end even if the pull is given up.
+        // The blocking task owns the blob, because it keeps running if the pull is cancelled.
         let unpacked =
             tokio::task::spawn_blocking(move || -> Result<std::path::PathBuf, String> {
                 let file = std::fs::File::open(&*blob).map_err(|e| e.to_string())?;
@@ -190,7 +190,7 @@ async fn download(source: &Source<'_>, layer: &OciDescriptor, to: &Path) -> Resu
         .pull_blob_stream(source.target, layer)
         .await
         .map_err(|e| describe(&e))?;
-    // Made at once: given to another thread, it could be made after the pull was given up and cleaned up behind.
+    // Create it synchronously: on another thread it could appear after a cancelled pull has cleaned up.
     let file = std::fs::File::create(to).map_err(|e| e.to_string())?;
     let mut file = tokio::fs::File::from_std(file);
     let limit = u64::try_from(layer.size).unwrap_or_default();
@@ -239,7 +239,7 @@ fn failure(
                 reference.registry()
             )
         }
-        // Registries say it in the body of a 404 more often than with a plain one.
+        // Registries usually report a missing image in the body of the 404.
         OciDistributionError::RegistryError { envelope, .. } if is_unknown(envelope) => {
             format!(
                 "failed to resolve reference {:?}: {}: not found",
@@ -325,7 +325,7 @@ pub(super) fn parse_config(text: &[u8]) -> Result<ParsedConfig, String> {
     }
     let raw: Raw = serde_json::from_slice(text)
         .map_err(|e| format!("the image's configuration is not valid: {e}"))?;
-    // They become names of directories: nothing but a digest may.
+    // They become directory names, so only digests are accepted.
     if let Some(bad) = raw.rootfs.diff_ids.iter().find(|id| !is_sha256(id)) {
         return Err(format!(
             "the image's configuration names a layer {bad:?}, which is not a sha256 digest"

@@ -7,12 +7,12 @@ use std::time::Duration;
 use oci_client::Client;
 use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
 
-/// A registry that does not answer within this is passed over.
+/// A registry that does not accept a connection within this time is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A download that stands still this long is given up.
+/// A download that stalls for this long fails.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One place to ask.
+/// A registry or mirror endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Host {
     /// `host` or `host:port`.
@@ -31,7 +31,7 @@ impl Registries {
         Self { dir }
     }
 
-    /// The places to ask for a registry's images, in order. The files are read at each pull, so changes need no restart.
+    /// The endpoints to try for a registry, in order. The files are read at each pull, so changes need no restart.
     pub(super) fn hosts(&self, registry: &str) -> Vec<Host> {
         let configured = self.dir.as_deref().and_then(|dir| {
             [registry, "_default"]
@@ -57,8 +57,8 @@ impl Registries {
     }
 }
 
-/// A new client for a host. Clients keep tokens and credentials by registry, so one must never serve two pulls: the second
-/// would be made with the first one's rights.
+/// A new client for a host. Clients cache tokens per registry, so sharing one would let a pull use another pull's
+/// credentials.
 pub(super) fn client(host: &Host) -> Result<Client, String> {
     let mut config = ClientConfig {
         protocol: if host.plain_http {

@@ -1,7 +1,7 @@
-//! The image store on disk. Names point at images, images at layers; a layer goes when no image names it.
+//! The image store on disk. Names refer to images and images to layers; unreferenced layers are deleted.
 //!
-//! The agent owns it, and `corten image import` adds to it from a process of its own. Invariant: every answer and every change
-//! is made from the records that are on disk at that moment.
+//! The agent owns it, and `corten image import` adds to it from another process. Invariant: every read and write uses
+//! the records currently on disk.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
@@ -14,7 +14,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::traits::{ImageError, ImageRecord};
 
-/// File systems tell times in steps of up to this: a second change within one cannot be told from the first.
+/// The coarsest mtime granularity: two changes within it may have the same timestamp.
 const TIME_STEP: Duration = Duration::from_secs(2);
 
 pub(super) struct Store {
@@ -27,7 +27,7 @@ pub(super) struct Store {
 struct RecordCache {
     /// By config id.
     images: BTreeMap<String, ImageRecord>,
-    /// When their folder had last been changed by then; none while a later change could have the same time.
+    /// The directory's mtime at that read; `None` while a later change could still have the same mtime.
     changed: Option<SystemTime>,
 }
 
@@ -46,7 +46,7 @@ fn is_layer(path: &Path, layers: &Path) -> bool {
 }
 
 impl Store {
-    /// Opens the store as its only owner: what was left half-done, and records that are damaged or whose layers are, go.
+    /// Opens the store as its owner, and removes partial work and records that are corrupt or lack layers.
     pub(super) fn open(root: &Path) -> Result<Self, ImageError> {
         let store = Self::attach(root)?;
         let tmp = root.join("tmp");
@@ -102,7 +102,7 @@ impl Store {
     }
 
     fn reload(&self, known: &mut RecordCache) -> Result<(), ImageError> {
-        // Asked before they are read: a change meanwhile makes another time.
+        // Read the mtime first, so that a concurrent change invalidates the cache.
         let changed = self.changed();
         let is_past = |time: &SystemTime| time.elapsed().is_ok_and(|age| age > TIME_STEP);
         let records = self.records()?.into_iter().filter_map(|(_, record)| record);
@@ -179,8 +179,8 @@ impl Store {
         self.publish(scratch, diff_id, sync_files)
     }
 
-    /// What has its final name counts as complete for ever, so its content must be on the disk first: thousands of files,
-    /// for which one sync of the file system is far cheaper than one of each.
+    /// Syncs before the rename, because a layer with its final name is trusted to be complete. One syncfs is far
+    /// cheaper than an fsync for each of thousands of files.
     fn publish(
         &self,
         scratch: &Scratch,
@@ -197,7 +197,7 @@ impl Store {
         Ok(path)
     }
 
-    /// Keeps an image under its names; a name leaves the image that had it before.
+    /// Stores an image record, moving its tags from any older image.
     pub(super) fn put(&self, mut record: ImageRecord) -> Result<ImageRecord, ImageError> {
         let _alone = self.lock()?;
         let mut known = self.known.write();
@@ -257,7 +257,7 @@ impl Store {
         std::fs::remove_file(&path).map_err(|e| failed("remove", &path, &e))?;
         let used: HashSet<&PathBuf> = images.values().flat_map(|r| &r.layers).collect();
         for layer in record.layers.iter().filter(|layer| !used.contains(layer)) {
-            // Under its name a layer is complete: it is given up first, and deleted where a crash may leave a part of it.
+            // Rename before deleting, so that a crash cannot leave a partial layer under its final name.
             let aside = self.scratch();
             std::fs::rename(layer, &*aside).map_err(|e| failed("remove", layer, &e))?;
         }
@@ -286,12 +286,12 @@ impl Store {
     }
 }
 
-/// Everything of the file system that holds this directory.
+/// Syncs the whole file system that holds this directory.
 fn sync_files(directory: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(std::fs::File::open(directory)?)?)
 }
 
-/// The names in the directory that holds `path`.
+/// Syncs the parent directory of `path`.
 fn sync_names(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(parent) => std::fs::File::open(parent)?.sync_all(),
@@ -299,8 +299,8 @@ fn sync_names(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A path for work in progress. What is there goes with this value: a pull may fail or be given up at any point. Nothing is
-/// there any more once it was renamed.
+/// A temporary path that is deleted on drop unless it was renamed, because a pull may fail or be cancelled at any
+/// point.
 pub(super) struct Scratch(PathBuf);
 
 impl std::ops::Deref for Scratch {
@@ -313,7 +313,7 @@ impl std::ops::Deref for Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // What cannot be removed now is at the next start.
+        // The next start removes anything left over.
         let _ = std::fs::remove_file(&self.0).or_else(|_| std::fs::remove_dir_all(&self.0));
     }
 }

@@ -174,7 +174,7 @@ async fn images_of_the_additional_store_are_taken_over() {
         let found = images.ensure_present(&request, None).await;
         let found = found.expect("present").record;
         assert_eq!(found.id, theirs[0].id);
-        // Whoever removes it there takes nothing from here.
+        // Removing it from the additional store does not affect this one.
         std::fs::remove_dir_all(&theirs[0].layers[0]).expect("removed");
         let layer = &found.layers[0];
         assert!(layer.starts_with(dir.path().join("store")));
@@ -186,7 +186,7 @@ async fn images_of_the_additional_store_are_taken_over() {
 }
 
 #[tokio::test]
-async fn policies_and_names_fail_in_upstreams_words() {
+async fn pull_policy_and_name_errors_use_upstream_messages() {
     let dir = tempfile::tempdir().expect("temp dir");
     let images = open(dir.path());
     let never = images
@@ -249,7 +249,7 @@ async fn an_image_cannot_have_a_host_directory_as_its_layer() {
     assert!(!kept.exists() && outside.exists());
 }
 
-/// A registry that wants Basic credentials, has no image, and tells what each request for a manifest carried.
+/// An empty registry that requires Basic auth and reports the credentials of each manifest request.
 async fn registry() -> (std::net::SocketAddr, mpsc::Receiver<Option<String>>) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
@@ -326,7 +326,7 @@ async fn credentials_of_one_pull_are_not_used_by_the_next() {
 }
 
 #[tokio::test]
-async fn a_full_disk_takes_unused_images_and_spares_the_others() {
+async fn a_full_disk_removes_only_unused_images() {
     let dir = tempfile::tempdir().expect("temp dir");
     let images = open(dir.path());
     let mut ids = Vec::new();
@@ -372,7 +372,7 @@ async fn a_full_disk_takes_unused_images_and_spares_the_others() {
     assert_eq!(left, HashSet::from([ids[0].clone(), ids[1].clone()]));
 }
 
-/// A registry with one image whose layer never comes to its end.
+/// A registry with one image whose layer download never finishes.
 async fn stalling_registry() -> std::net::SocketAddr {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let digest = |text: &str| format!("sha256:{}", hex::encode(Sha256::digest(text)));
@@ -434,7 +434,7 @@ async fn stalling_registry() -> std::net::SocketAddr {
 }
 
 #[tokio::test]
-async fn a_pull_that_is_given_up_leaves_nothing_behind() {
+async fn a_cancelled_pull_leaves_no_files() {
     let dir = tempfile::tempdir().expect("temp dir");
     let images = open(dir.path());
     let addr = stalling_registry().await;

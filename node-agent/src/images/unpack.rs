@@ -8,9 +8,9 @@ use std::path::{Component, Path, PathBuf};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use sha2::{Digest, Sha256};
 
-/// A layer may not unpack to more than this: a bound against archives made to fill disks.
+/// Maximum unpacked size of a layer, against decompression bombs.
 const UNPACKED_BYTES_MAX: u64 = 64 << 30;
-/// Nor to more entries.
+/// Maximum entries in a layer.
 const ENTRIES_MAX: u64 = 4_000_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -218,7 +218,7 @@ fn special<R: Read>(
     mknod(&path, kind, Mode::empty(), device)?;
     let owner = |id: u64| u32::try_from(id).ok();
     std::os::unix::fs::lchown(&path, owner(header.uid()?), owner(header.gid()?))?;
-    // Not by `mknod`, from whose modes the agent's umask is taken.
+    // Set the mode separately, because `mknod` applies the umask.
     let mode = std::os::unix::fs::PermissionsExt::from_mode(header.mode()? & 0o7777);
     std::fs::set_permissions(&path, mode)
 }

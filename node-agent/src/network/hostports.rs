@@ -19,7 +19,7 @@ pub(super) struct HostPort {
 }
 
 impl HostPort {
-    /// Whether the table has room for one of them only.
+    /// Whether the two ports conflict.
     pub(super) fn meets(&self, other: &Self) -> bool {
         (&self.protocol, self.host_port, &self.host_ip)
             == (&other.protocol, other.host_port, &other.host_ip)

@@ -1,5 +1,5 @@
-//! Addresses of one pod CIDR. A lease is a file named after its address, made before the address is used; the directory is
-//! the truth, memory is its copy. Addresses are handed out in turn, so that a freed one rests before it is used again.
+//! IP allocation within one pod CIDR. A lease is a file named after its address, written before the address is used;
+//! memory only caches the directory. Allocation is round-robin, so a freed address is not reused at once.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -171,7 +171,7 @@ impl Pool {
         self.dir.join(ip.to_string())
     }
 
-    /// Whole or not at all. Not synced: after a crash of the host there are no sandboxes left to collide with.
+    /// Atomic but not synced: after a host crash no sandbox is left to conflict with.
     fn write(&self, lease: &Lease) -> Result<(), IpamError> {
         let path = self.path(lease.ip);
         let aside = self.dir.join(format!(".{}", lease.ip));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_freed_address_rests() {
+    fn a_freed_address_is_not_reused_at_once() {
         let dir = tempfile::tempdir().expect("temp dir");
         let pool = Pool::open(dir.path(), "10.244.3.0/24".parse().expect("cidr")).expect("open");
         let first = pool.acquire(lease("a")).expect("free");

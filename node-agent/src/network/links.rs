@@ -43,7 +43,7 @@ pub(super) async fn ensure_bridge(
     run("ip", &["-batch", "-"], &batch).await.map(drop)
 }
 
-/// What routing between pods needs; a fault is logged, since a host may forbid it and be set up by other means.
+/// Enables IP forwarding. A failure is only logged, because the host may be configured by other means.
 pub(super) fn forwarding() {
     let key = "net/ipv4/ip_forward";
     if let Err(error) = switch_on(&Path::new("/proc/sys").join(key)) {
@@ -54,7 +54,7 @@ pub(super) fn forwarding() {
 /// Whether the kernel shows bridged packets to the packet filter.
 pub(super) const BRIDGE_FILTER: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 
-/// Loads what [`BRIDGE_FILTER`] belongs to. It may be built in, or modprobe absent: what counts is whether the key is there.
+/// Loads br_netfilter. It may be built in or modprobe may be missing; only the presence of [`BRIDGE_FILTER`] matters.
 pub(super) async fn load_bridge_filter() {
     if !Path::new(BRIDGE_FILTER).exists()
         && let Err(error) = run("modprobe", &["br_netfilter"], "").await
@@ -63,8 +63,8 @@ pub(super) async fn load_bridge_filter() {
     }
 }
 
-/// Turns it on, or says what is wrong. Without it the answer of a pod to another pod of this node goes straight over the
-/// bridge, past the translation that its question went through, and every Service fails between the two.
+/// Enables netfilter on bridges. Without it, replies between pods of one node bypass reverse NAT, which breaks Services
+/// between them.
 pub(super) fn filter_bridge(key: &Path) -> Result<(), String> {
     if !key.exists() {
         return Err(
@@ -135,7 +135,7 @@ pub(super) async fn wire(wiring: &Wiring<'_>) -> Result<(), CommandError> {
 /// Puts a sandbox's interface on the bridge, which it has left if the bridge was removed and made again.
 pub(super) async fn attach(veth: &str, bridge: &str) -> Result<(), CommandError> {
     if !exists(veth).await {
-        return Ok(()); // the sandbox is found broken, and made anew
+        return Ok(()); // the sandbox is detected as broken and rebuilt
     }
     let script = format!(
         "link set dev {veth} master {bridge} up\n\

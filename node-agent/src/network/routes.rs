@@ -1,7 +1,7 @@
-//! Routes to the pods of other hosts: which ones (pure), and the keeper that follows the Node objects and sets them. Peers on
-//! a segment of ours are reached directly; others through VXLAN, whose addresses follow from the peer's address alone, so
-//! that nothing needs to be exchanged. The tunnel's own address is the network address of our pods: what this host itself
-//! sends through the tunnel is answered through the tunnel, where the network between would drop it.
+//! Routes to the pods of other hosts, reconciled from Node objects. Peers on the same segment are routed directly,
+//! others through VXLAN with MAC addresses derived from the peer's IP, so nothing needs to be exchanged. The tunnel's
+//! own address is the network address of our pod CIDR: replies to this host's traffic then return through the tunnel,
+//! and are not dropped by the underlay.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -24,7 +24,7 @@ pub enum Overlay {
     Auto,
     /// By VXLAN always.
     Vxlan,
-    /// Directly always: the hosts' network knows the way.
+    /// Always directly: the underlay routes pod CIDRs.
     Direct,
 }
 
@@ -33,14 +33,14 @@ pub enum Overlay {
 pub struct Peer {
     /// Its address.
     pub host: Ipv4Addr,
-    /// Its pods.
+    /// Its pod CIDR.
     pub pods: Ipv4Net,
 }
 
 /// VXLAN as flannel sets it up, so that firewalls need nothing new.
 const VXLAN_PORT: u16 = 8472;
 const VXLAN_ID: u32 = 1;
-/// A change may have been undone by others; this is how long that can last.
+/// How often routes are reapplied, in case something else removed them.
 const RESYNC: Duration = Duration::from_secs(60);
 
 /// Sets routes as nodes come, go and move.
@@ -126,7 +126,7 @@ impl RouteReconciler {
         Ok(())
     }
 
-    /// Takes a peer's route away, and what the tunnel knows of it. Any of it may be gone with its link already.
+    /// Removes a peer's route and tunnel entries. They may already be gone with their link.
     async fn forget(&self, peer: &Peer) {
         let (name, mac, host) = (&self.vxlan, mac(peer.host), peer.host.to_string());
         let gateway = peer.pods.network().to_string();
@@ -172,7 +172,7 @@ impl RouteReconciler {
             );
             run("ip", &["-batch", "-"], &make).await?;
         }
-        // The kernel's own choice would be that of a link without a parent, and packets would leave in fragments.
+        // Set the MTU explicitly: the default for a link without a parent would cause fragmentation.
         let mut batch = format!("link set dev {name} mtu {} up\n", self.mtu);
         if let Some(own) = own {
             batch.push_str(&format!(
@@ -211,7 +211,7 @@ impl RouteReconciler {
     }
 }
 
-/// A locally administered address that every host can compute for every other.
+/// A locally administered address that every host can compute forevery other.
 fn mac(host: Ipv4Addr) -> String {
     let [a, b, c, d] = host.octets();
     format!("02:c0:{a:02x}:{b:02x}:{c:02x}:{d:02x}")

@@ -1,4 +1,4 @@
-//! The node's lease in kube-node-lease: proof of life every ten seconds.
+//! The node's heartbeat: renews its Lease in kube-node-lease every ten seconds.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, Owne
 const NAMESPACE: &str = "kube-node-lease";
 const RENEW: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(500);
-/// How long the node counts as alive after its last sign, in seconds.
+/// The lease's `leaseDurationSeconds`.
 const DURATION_SECONDS: i32 = 40;
 
 /// Renews until `shutdown`.

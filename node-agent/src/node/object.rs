@@ -116,7 +116,7 @@ pub(super) fn status(
             user_namespaces: Some(keeper.facts.user_namespaces),
         }),
     });
-    // What operators give the node is theirs to change, and all of it can be asked for.
+    // Extended resources are set by operators and are fully allocatable.
     let extended = old.capacity.iter().flatten();
     let extended: BTreeMap<String, Quantity> = extended
         .filter(|(name, _)| is_extended_resource(name))
@@ -258,8 +258,8 @@ pub(super) fn differs(left: &NodeStatus, right: &NodeStatus) -> bool {
     strip(left) != strip(right)
 }
 
-/// Whether the API shows one of our conditions with another status than it has: while we were cut off, the controllers
-/// declared it unknown. Conditions of others do not count.
+/// Whether the API has a different status for one of our conditions, as after a partition in which the node lifecycle
+/// controller set it to Unknown.
 pub(super) fn is_contradicted(shown: &NodeStatus, ours: &NodeStatus) -> bool {
     let shown = shown.conditions.as_deref().unwrap_or(&[]);
     let mut ours = ours.conditions.iter().flatten();
@@ -270,7 +270,7 @@ pub(super) fn is_contradicted(shown: &NodeStatus, ours: &NodeStatus) -> bool {
     })
 }
 
-/// Whether the API shows other amounts than the node has: others may write them, too.
+/// Whether the API has a different capacity or allocatable, which other clients can also write.
 pub(super) fn resources_differ(shown: &NodeStatus, ours: &NodeStatus) -> bool {
     let values = |list: &Option<BTreeMap<String, Quantity>>| -> BTreeMap<String, Option<i64>> {
         let names = list.iter().flat_map(|list| list.keys());
@@ -289,7 +289,7 @@ pub(super) fn status_patch(shown: &NodeStatus, status: &NodeStatus) -> Value {
         ("capacity", &shown.capacity, &status.capacity),
         ("allocatable", &shown.allocatable, &status.allocatable),
     ] {
-        // A patch takes out only what it names.
+        // A patch removes only the keys that it sets to null.
         let gone = shown.iter().flat_map(|list| list.keys());
         for name in gone.filter(|name| !ours.iter().any(|list| list.contains_key(*name))) {
             patch["status"][field][name] = Value::Null;
@@ -320,7 +320,7 @@ mod tests {
         let ours = status(&[("Ready", "True"), ("DiskPressure", "False")]);
         assert!(is_contradicted(&status(&[("Ready", "Unknown")]), &ours));
         assert!(!is_contradicted(&ours, &ours));
-        // Not ours to judge: another component's condition, and one that is not there yet.
+        // Another component's condition and a missing one are ignored.
         assert!(!is_contradicted(
             &status(&[("KernelDeadlock", "True")]),
             &ours
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_wrote_over_the_amounts_of_a_node_is_put_right() {
+    fn overwritten_node_capacity_is_restored() {
         let status = |capacity: Value, allocatable: Value| -> NodeStatus {
             serde_json::from_value(json!({"capacity": capacity, "allocatable": allocatable}))
                 .expect("a status")

@@ -1,4 +1,4 @@
-//! Doubling delays between tries: 10 s to 5 min, as users of Kubernetes know them. Pure.
+//! Exponential back-off from 10 s to 5 min, like the kubelet's. Pure.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const INITIAL: Duration = Duration::from_secs(10);
 /// Longest delay.
 pub const MAX: Duration = Duration::from_secs(300);
-/// A calm this long forgets everything.
+/// The back-off resets after this long without a failure.
 const FORGET: Duration = Duration::from_secs(600);
 
 /// The delay of one container or image. The first failure costs nothing; the next 10 s, 20 s, ...
@@ -16,7 +16,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// One that an earlier process had come to: the delay of the next failure, and when the last try began.
+    /// Restores a checkpointed back-off from its next delay and the start of the last attempt.
     pub fn resumed(delay: Duration, updated: Duration) -> Self {
         Self {
             current: Some((delay.min(MAX), updated)),
@@ -45,7 +45,7 @@ impl Backoff {
         self.current = Some((next, now));
     }
 
-    /// All is well again.
+    /// Resets the back-off.
     pub fn reset(&mut self) {
         self.current = None;
     }

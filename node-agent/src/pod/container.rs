@@ -1,4 +1,4 @@
-//! One container of a pod: where it stands, what its last run left, and whether it runs again. Pure.
+//! The state machine of one container: current state, last run and restart decision. Pure.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::types::{Exit, Now};
 use crate::spec::ContainerKind;
 use crate::traits::ImageRecord;
 
-/// A run that is over.
+/// A run that has exited.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ended {
     pub id: String,
@@ -33,7 +33,7 @@ pub struct Run {
     pub startup: Option<ProbeMachine>,
     pub liveness: Option<ProbeMachine>,
     pub readiness: Option<ProbeMachine>,
-    /// Its image is no longer the one that the pod asks for: it ends then.
+    /// When to restart it because the pod's image changed.
     pub replace_at: Option<Duration>,
     pub stop: Option<Stop>,
 }
@@ -47,7 +47,7 @@ impl Run {
     }
 }
 
-/// A run that is being ended.
+/// A run that is being stopped.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stop {
     /// SIGKILL comes at this moment.
@@ -57,10 +57,10 @@ pub struct Stop {
     pub killed: bool,
 }
 
-/// Where a container stands.
+/// The state of a container.
 #[derive(Clone, Debug, PartialEq)]
 pub enum State {
-    /// Not running and not (any more) told why; `since` is when the reason arose.
+    /// Not running; `since` is when the waiting reason was set.
     Waiting {
         reason: String,
         message: Option<String>,
@@ -85,15 +85,15 @@ pub struct ContainerMachine {
     /// How many runs there were before the current or next one.
     pub restart_count: u32,
     pub image: Option<Box<ImageRecord>>,
-    /// Who its newest run runs as; unknown of runs that an older agent began.
+    /// The user of its latest run; `None` if an older agent started it.
     pub user: Option<LinuxContainerUser>,
-    /// What the pod asked for when that image was looked for; unknown of runs that an older agent began.
+    /// The image reference in the spec when the image was resolved; `None` if an older agent started the run.
     pub asked: Option<String>,
-    /// What its present run has, which need not be what it is promised.
+    /// The actual resources of the current run, which may differ from the allocation.
     pub resources: ResourceRequirements,
-    /// Its run ends only to begin anew with other resources or another image: neither policy nor back-off are asked.
+    /// It is restarting for a resize or image change, so restart policy and back-off do not apply.
     pub again: bool,
-    /// Its run is ended for a failed probe: it counts as failed then, whatever its exit code.
+    /// It is being stopped for a failed probe, and counts as failed whatever its exit code.
     pub probe_failed: bool,
     pub backoff: Backoff,
     pub image_backoff: Backoff,
@@ -101,11 +101,11 @@ pub struct ContainerMachine {
     pub backoff_reported: bool,
 }
 
-/// Back-off of configuration errors, which people mend by hand.
+/// Retry interval for configuration errors, which need a manual fix.
 pub const CONFIG_RETRY: Duration = Duration::from_secs(10);
 /// The policy of containers that run once.
 const NEVER: &str = "Never";
-/// What a rule for exit codes can ask for.
+/// The action in `restartPolicyRules`.
 const RESTART: &str = "Restart";
 
 impl ContainerMachine {
@@ -169,7 +169,7 @@ impl ContainerMachine {
         matches!(self.state, State::Waiting { .. } | State::Ended(_))
     }
 
-    /// On its way from the pull of its image to the end of its postStart hook.
+    /// Whether it is between the image pull and the completion of its postStart hook.
     pub fn is_starting(&self) -> bool {
         match &self.state {
             State::Pulling | State::Creating => true,
@@ -262,7 +262,7 @@ impl ContainerMachine {
         ended.at + self.backoff.delay(ended.at)
     }
 
-    /// Takes the start of a run.
+    /// Records the start of a run.
     pub fn started(&mut self, id: String, started_at: Timestamp, now: Now) {
         let probe = |kind, probe: &Option<_>| {
             probe
@@ -289,7 +289,7 @@ impl ContainerMachine {
         }));
     }
 
-    /// Takes the end of a run.
+    /// Records the exit of a run.
     pub fn exited(&mut self, id: String, exit: Exit, now: Now) {
         let reason = if exit.start_error.is_some() {
             "StartError"

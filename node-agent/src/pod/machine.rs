@@ -1,5 +1,5 @@
-//! The pod machine: takes an event, then looks at the whole state and says what to do next. Planning is level-triggered:
-//! it depends on where things stand, never on which event woke it. Pure.
+//! The pod state machine: applies an event, then plans actions. Planning is level-triggered: it depends on the whole
+//! state, never on the event. Pure.
 
 mod containers;
 mod replace;
@@ -24,7 +24,7 @@ use crate::traits::PodRef;
 
 pub use resize::{Resize, Resized};
 
-/// Something that is made once for the pod and taken down at its end.
+/// The state of the pod's volumes or sandbox, which are set up once and torn down at the end.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SetupState {
     Absent { retry_at: Duration },
@@ -44,26 +44,26 @@ pub const SHOW_ERROR: Duration = Duration::from_secs(2);
 /// One pod over its whole life on this node.
 #[derive(Clone, Debug)]
 pub struct PodMachine {
-    /// With the resources that the node has promised, which need not be those that are asked for.
+    /// The pod with its allocated resources, which may differ from the desired ones.
     pub pod: Arc<Pod>,
     pub allocation: Allocation,
     pub resize: Resize,
     pub pod_ref: PodRef,
     pub host_ips: Vec<IpAddr>,
-    /// The kernel can make read-only what is mounted below a read-only volume.
+    /// Whether the kernel supports recursive read-only mounts.
     pub recursive_read_only: bool,
     pub containers: Vec<ContainerMachine>,
     pub sandbox: SetupState,
     pub volumes: SetupState,
     pub ips: Vec<IpAddr>,
     pub start_time: Timestamp,
-    /// All init containers are through; survives restarts of app containers.
+    /// All init containers have completed; survives restarts of app containers.
     pub initialized: bool,
     /// Failed for a reason of the pod's own (rejected, deadline).
     pub failed: Option<(String, String)>,
-    /// The node never took it.
+    /// Node admission rejected it.
     pub rejected: bool,
-    /// Ended by the node for the sake of others, and why; a Job may forgive that.
+    /// Why the node evicted or preempted it, for the `DisruptionTarget` condition.
     pub disruption: Option<String>,
     pub stop: Option<PodStop>,
     pub removed: bool,
@@ -74,7 +74,7 @@ pub struct PodMachine {
 }
 
 impl PodMachine {
-    /// A pod that this node has just met.
+    /// The initial state for a pod.
     pub fn new(pod: Arc<Pod>, host_ips: Vec<IpAddr>, now: Now) -> Self {
         let status = pod.status.as_ref();
         let start_time = status
@@ -123,14 +123,14 @@ impl PodMachine {
         }
     }
 
-    /// One turn: the event, then the plan.
+    /// Applies one event and returns the planned actions.
     pub fn step(&mut self, event: Event, now: Now) -> Vec<Action> {
         self.take(event, now);
         self.plan(now);
         std::mem::take(&mut self.actions)
     }
 
-    /// Whether the pod has come to its end and its worker may go.
+    /// Whether the pod is finished and its worker may exit.
     pub fn is_finished(&self) -> bool {
         self.finished
     }
@@ -154,7 +154,7 @@ impl PodMachine {
         self.removed || self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// Ended by this node at once, for want of something or over a limit.
+    /// Whether the node evicted it for resource pressure or an exceeded limit.
     pub fn is_evicted(&self) -> bool {
         self.failed
             .as_ref()
@@ -182,7 +182,7 @@ impl PodMachine {
             .position(|container| container.name() == name)
     }
 
-    /// How long this pod's containers get to stop when a container is ended for its own sake.
+    /// The grace period for stopping a single container.
     pub(super) fn grace(&self) -> Duration {
         let spec = self.pod.spec.as_ref();
         positive_seconds(
@@ -251,7 +251,7 @@ impl PodMachine {
             .collect()
     }
 
-    /// When the machine must be looked at again without any event.
+    /// When the next timer is due.
     pub fn wake_at(&self, now: Now) -> Option<Duration> {
         let mut times: Vec<Duration> = Vec::new();
         for part in [&self.sandbox, &self.volumes] {

@@ -1,10 +1,10 @@
-//! When a probe is due and what its results add up to. Pure: how a probe is carried out is `crate::probe`'s business.
+//! Probe timing and thresholds. Pure; `crate::check` executes the probes.
 
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Probe;
 
-/// Which question a probe answers.
+/// Startup, liveness or readiness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeKind {
     Startup,
@@ -13,7 +13,7 @@ pub enum ProbeKind {
 }
 
 impl ProbeKind {
-    /// The word in events.
+    /// The name used in events.
     pub fn title(self) -> &'static str {
         match self {
             Self::Startup => "Startup",
@@ -65,7 +65,7 @@ impl ProbeMachine {
         true
     }
 
-    /// When to look again; None while a run is under way.
+    /// When the next probe is due; `None` while one is in flight.
     pub fn next_due(&self) -> Option<Duration> {
         (!self.in_flight).then_some(self.due)
     }

@@ -7,8 +7,8 @@ use super::types::Severity;
 use crate::spec::ContainerKind;
 
 impl PodMachine {
-    /// Takes it that the sandbox of the runs known so far is gone: init containers that were through wait for their next
-    /// attempt. Nothing changes for pods that will not run again, and for those that never start anything twice.
+    /// Records the loss of the sandbox: completed init containers will run again. Has no effect on pods that are
+    /// finished or never restart.
     pub fn sandbox_lost(&mut self) {
         self.initialized = false;
         let policy = self.restart_policy();
@@ -33,7 +33,7 @@ impl PodMachine {
 }
 
 impl ContainerMachine {
-    /// An ended run becomes the one before the next, which waits for nothing.
+    /// Moves the exited run to the last state, and starts the next without back-off.
     fn run_again(&mut self) {
         let fresh = Self::new(self.kind, self.spec.clone()).state;
         if let State::Ended(ended) = &self.state {

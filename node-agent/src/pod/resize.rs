@@ -1,5 +1,5 @@
-//! Words for a change of a pod's size: what its node has promised it, what the node says to a wish, and what a container
-//! has. Pure; who decides is `agent::allocation`, what follows from it is the machine's.
+//! Types for in-place pod resize: desired, allocated and actual resources. Pure; `agent::allocation` decides and the
+//! pod state machine applies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,20 +15,20 @@ use crate::cgroup::GroupLimits;
 use crate::spec::resources::group_of;
 use crate::spec::{ContainerKind, containers};
 
-/// Condition of a pod whose node does not give what is asked for, and says why.
+/// Condition of a pod whose resize is deferred or infeasible.
 pub const PENDING: &str = "PodResizePending";
-/// Condition of a pod whose containers do not have yet what the node promised.
+/// Condition of a pod whose allocated resources are not yet applied.
 pub const IN_PROGRESS: &str = "PodResizeInProgress";
 /// Reason of [`IN_PROGRESS`] when a try has failed.
 pub const ERROR: &str = "Error";
 const RESTART: &str = "RestartContainer";
 
-/// What the node has promised to the containers of a pod whose size can change, by name.
+/// The allocated resources of a pod's resizable containers, by name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Allocation(BTreeMap<String, ResourceRequirements>);
 
 impl Allocation {
-    /// What a pod asks for.
+    /// The pod's desired resources.
     pub fn of(pod: &Pod) -> Self {
         let sized = containers(pod)
             .into_iter()
@@ -39,7 +39,7 @@ impl Allocation {
         Self(sized.map(allocated).collect())
     }
 
-    /// The pod as the node lets it be. The same object when it asks for nothing else.
+    /// The pod with this allocation applied; the same `Arc` if nothing differs.
     pub fn onto(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         if Self::of(pod) == *self {
             return pod.clone();
@@ -63,20 +63,20 @@ pub fn is_sized(kind: ContainerKind) -> bool {
     matches!(kind, ContainerKind::App | ContainerKind::Sidecar)
 }
 
-/// What the node says to the size that a pod asks for.
+/// The allocator's decision on a resize.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verdict {
-    /// It has it.
+    /// The desired resources are already allocated.
     Settled,
     Pending(Pending),
     Allocated {
         allocation: Allocation,
-        /// Of the object that asked for it.
+        /// The generation of the pod that requested it.
         generation: Option<i64>,
     },
 }
 
-/// A wish that the node does not fulfil, at least not now.
+/// A resize that is not granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     pub reason: Reason,
@@ -84,10 +84,10 @@ pub struct Pending {
     pub generation: Option<i64>,
 }
 
-/// Why a wish waits.
+/// Why a resize is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Other pods take the room now.
+    /// Other pods currently hold the resources.
     Deferred,
     /// The node is too small.
     Infeasible,
@@ -101,7 +101,7 @@ impl Reason {
         }
     }
 
-    /// The reason of the event that tells of it.
+    /// The reason of the corresponding event.
     pub fn event(self) -> &'static str {
         match self {
             Self::Deferred => "ResizeDeferred",
@@ -111,7 +111,7 @@ impl Reason {
 }
 
 impl Pending {
-    /// What an earlier agent said of the pod.
+    /// Restores it from the pod's conditions.
     pub fn shown(pod: &Pod) -> Option<Self> {
         let condition = condition(pod.status.as_ref()?, PENDING)?;
         let known = [Reason::Deferred, Reason::Infeasible].into_iter();
@@ -126,7 +126,7 @@ impl Pending {
     }
 }
 
-/// A resize that is under way.
+/// A resize in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub generation: Option<i64>,
@@ -135,7 +135,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// What an earlier agent was at.
+    /// Restores it from the pod's conditions.
     pub fn shown(pod: &Pod) -> Option<Self> {
         let condition = condition(pod.status.as_ref()?, IN_PROGRESS)?;
         let failed = condition.reason.as_deref() == Some(ERROR);
@@ -175,7 +175,7 @@ pub fn same_size(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
         .all(|name| numbers(a, name) == numbers(b, name))
 }
 
-/// Whether a container that has `from` must restart to have what it is promised.
+/// Whether a container must restart to change from `from` to its allocation.
 pub fn must_restart(container: &Container, from: &ResourceRequirements) -> bool {
     let to = container.resources.clone().unwrap_or_default();
     let policies = container.resize_policy.iter().flatten();
@@ -187,7 +187,7 @@ pub fn must_restart(container: &Container, from: &ResourceRequirements) -> bool 
         })
 }
 
-/// What a container has, by the limits that its group shows: what it was to get, what it had, or else a number.
+/// A container's actual resources from its cgroup limits. Reuses the target or previous quantity where it matches.
 pub fn present(
     sizing: &ContainerResize,
     shown: &GroupLimits,
@@ -218,13 +218,13 @@ pub fn present(
             "memory",
             bytes.filter(|_| other),
         );
-        // Memory that is only asked for stands in no group: it goes with the limit.
+        // A memory request has no cgroup setting, so it follows the limit.
         take(&mut has.requests, &from.requests, "memory");
     }
     has
 }
 
-/// Makes one amount what it is in `from`.
+/// Copies one resource's quantity from `from`.
 fn take(to: &mut Amounts, from: &Amounts, name: &str) {
     match from.as_ref().and_then(|amounts| amounts.get(name)) {
         Some(amount) => {
@@ -252,7 +252,7 @@ fn take_or(to: &mut Amounts, from: &Amounts, name: &str, found: Option<String>) 
     }
 }
 
-/// What an event about a resize says: the resources of all containers, for people and programs.
+/// The message of a resize event, with the resources of all containers.
 pub fn message(what: &str, pod: &Pod, generation: Option<i64>, error: Option<&str>) -> String {
     let list = |wanted: &[ContainerKind]| -> Vec<_> {
         let all = containers(pod).into_iter();
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_promise_is_laid_over_the_wish() {
+    fn the_allocation_overrides_desired_resources() {
         let allocated = Allocation::of(&pod());
         assert!(Arc::ptr_eq(&allocated.onto(&pod()), &pod()) || allocated.onto(&pod()) == pod());
         let mut desired = (*pod()).clone();
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_only_where_the_policy_of_what_changes_says_so() {
+    fn only_the_changed_resources_policy_causes_a_restart() {
         let container: Container = serde_json::from_value(json!({
             "name": "c",
             "resources": {"requests": {"cpu": "1", "memory": "1Gi"}},
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_group_shows_is_told_in_the_words_of_the_spec() {
+    fn cgroup_limits_are_reported_as_spec_quantities() {
         let old = json!({"requests": {"cpu": "100m", "memory": "1Mi"}, "limits": {"cpu": "200m", "memory": "2Mi"}});
         let new = json!({"requests": {"cpu": "0.3", "memory": "3Mi"}, "limits": {"cpu": "0.4", "memory": "4Mi"}});
         let sizing = ContainerResize {
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn events_tell_all_sizes() {
+    fn resize_events_list_all_resources() {
         assert_eq!(
             message("Deferred", &pod(), Some(3), Some("no room")),
             r#"Pod resize Deferred: {"initContainers":[{"name":"i","resources":{"limits":{"cpu":"1"}}},{"name":"s","resources":{"requests":{"cpu":"100m"}}}],"containers":[{"name":"c","resources":{"limits":{"cpu":"100m"},"requests":{"cpu":"50m"}}}],"generation":3,"error":"no room"}"#
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_agent_said_is_read_back() {
+    fn resize_state_is_restored_from_conditions() {
         let with = |condition: Value| -> Pod {
             serde_json::from_value(json!({"metadata": {}, "status": {"conditions": [condition]}}))
                 .expect("a pod")

@@ -1,5 +1,5 @@
-//! What the API shows of a pod, rendered from its machine. Pure: the same machine at the same moment gives the same status.
-//! Conditions of other owners (readiness gates, disruption) are not ours and are left out.
+//! Renders a pod's status from its state machine. Pure. Conditions of other owners (readiness gates, disruption) are
+//! left out.
 
 use corten_api::rules::pod::is_terminal_phase;
 use corten_api::rules::qos::QosClass;
@@ -19,7 +19,7 @@ use crate::spec::ContainerKind;
 /// Prefix of container ids.
 pub const ID_SCHEME: &str = "corten://";
 
-/// What a container waits for that nothing else is known of.
+/// The default waiting reason.
 const CREATING: &str = "ContainerCreating";
 
 /// The status of the pod.
@@ -44,7 +44,7 @@ pub fn render(machine: &PodMachine, now: Now) -> PodStatus {
         None => (None, None),
     };
     if machine.rejected {
-        // Nothing of it was ever here: clients show the reason only where no container has a state.
+        // No container statuses: clients show the pod's reason only if no container has a state.
         return PodStatus {
             phase: Some(phase.to_owned()),
             reason,
@@ -128,8 +128,8 @@ pub fn phase(machine: &PodMachine) -> &'static str {
     }
 }
 
-/// The run of a container as the API shows it: while its postStart hook runs it is still being started. A pod that is being
-/// ended shows what there is to end.
+/// The run to report as running. One whose postStart hook is pending counts as still starting, unless the pod is
+/// terminating.
 fn shown_run<'a>(machine: &PodMachine, container: &'a ContainerMachine) -> Option<&'a Run> {
     container
         .run()
@@ -306,7 +306,8 @@ fn go_duration(seconds: u64) -> String {
     }
 }
 
-/// What a container that has not begun waits for: upstream says the same of all containers of a pod that has ones to initialize it.
+/// The waiting reason of a container that has not started. As upstream, it is `PodInitializing` for all containers of a
+/// pod with init containers.
 pub fn initial_waiting_reason(machine: &PodMachine) -> &'static str {
     let init = |container: &ContainerMachine| {
         matches!(container.kind, ContainerKind::Init | ContainerKind::Sidecar)

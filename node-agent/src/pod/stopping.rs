@@ -1,4 +1,4 @@
-//! How a pod and its containers are brought to a stop: who first, with how much grace, and when to lose patience. Pure.
+//! Pod and container termination: order, grace periods and escalation to SIGKILL. Pure.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::spec::ContainerKind;
 const GRACE_MIN: Duration = Duration::from_secs(2);
 /// SIGKILL is repeated this often: the supervisor's socket may have been full.
 const KILL_AGAIN: Duration = Duration::from_secs(5);
-/// The least time that an evicted pod has before people are told that it does not end.
+/// The minimum time before a warning that an evicted pod has not stopped.
 const OVERDUE_MIN: Duration = Duration::from_secs(10);
 
 /// The pod as a whole is being stopped.
@@ -21,7 +21,7 @@ const OVERDUE_MIN: Duration = Duration::from_secs(10);
 pub struct PodStop {
     pub deadline: Duration,
     pub deleted: bool,
-    /// People are told when an evicted pod still runs at this moment.
+    /// When to warn that an evicted pod is still running.
     overdue_at: Option<Duration>,
 }
 
@@ -30,7 +30,7 @@ impl PodMachine {
     pub(super) fn plan_stop(&mut self, now: Now) {
         if self.is_deleted() {
             let asked = self.pod.metadata.deletion_grace_period_seconds;
-            // An object that is gone already leaves nothing to wait for but the container's own reaction.
+            // The API object is already deleted, so wait only for the container to handle the signal.
             let grace = if self.removed {
                 positive_seconds(1)
             } else {
@@ -54,7 +54,7 @@ impl PodMachine {
         }
         if self.stop.is_none() && (self.failed.is_some() || self.is_frozen() || self.is_complete())
         {
-            // Memory that is short cannot wait for a grace period.
+            // Memory pressure cannot wait for a grace period.
             let grace = if self.is_evicted() {
                 positive_seconds(1)
             } else {
@@ -96,7 +96,7 @@ impl PodMachine {
         init_failed || apps.peek().is_some() && apps.all(over)
     }
 
-    /// Begins to end one container. A second call can only shorten the wait.
+    /// Starts to stop one container. A second call can only shorten the grace period.
     pub(super) fn stop_container(&mut self, at: usize, grace: Duration, why: &str, now: Now) {
         let container = &mut self.containers[at];
         let (name, attempt) = (container.name().to_owned(), container.restart_count);
@@ -158,7 +158,7 @@ impl PodMachine {
         }
     }
 
-    /// Moves every container that is being ended: hook, TERM, KILL.
+    /// Advances every stopping container: preStop hook, SIGTERM, SIGKILL.
     pub(super) fn plan_container_stops(&mut self, now: Now) {
         if self.stop.is_some() {
             self.stop_all(now);
@@ -198,7 +198,7 @@ impl PodMachine {
         }
     }
 
-    /// Tells once that an evicted pod does not end.
+    /// Warns once that an evicted pod has not stopped.
     fn check_overdue(&mut self, now: Now) {
         let due = |stop: &&mut PodStop| stop.overdue_at.is_some_and(|at| at <= now.mono);
         let Some(stop) = self.stop.as_mut().filter(due) else {
@@ -237,7 +237,7 @@ impl PodMachine {
         }
     }
 
-    /// Once nothing runs: sandbox and volumes go, then the object.
+    /// Once nothing runs, tears down the sandbox and volumes, then deletes the object.
     pub(super) fn plan_take_down(&mut self, now: Now) {
         if !self.containers.iter().all(is_quiet) {
             return;
@@ -278,7 +278,7 @@ fn is_quiet(container: &ContainerMachine) -> bool {
     container.is_quiet() || container.state == State::Pulling
 }
 
-/// A part that must go now; also one that was never seen complete, for half of it may be there.
+/// Whether to tear it down now. Includes an unfinished setup, which may have left partial state.
 fn is_due(part: &SetupState, now: Now) -> bool {
     match part {
         SetupState::Ready => true,

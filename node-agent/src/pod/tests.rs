@@ -59,7 +59,7 @@ impl Fixture {
         now_at(self.seconds)
     }
 
-    /// Actions without the events for people.
+    /// Applies an event; returns the actions except API events.
     fn send(&mut self, event: Event) -> Vec<Action> {
         let actions = self.send_all(event);
         actions
@@ -288,7 +288,7 @@ fn init_containers_gate_the_rest() {
     assert_eq!(fixture.send(probed), [pull("c")]);
     fixture.run("c", 0);
     assert_eq!(fixture.phase(), "Running");
-    // The app is done: only now is the sidecar told to stop.
+    // The sidecar is stopped only after the app container has exited.
     assert_eq!(fixture.exit("c", 0, 0), [terminate("side-0")]);
     fixture.exit("side", 0, 143);
     assert_eq!(fixture.phase(), "Succeeded");
@@ -491,7 +491,7 @@ fn an_evicted_pod_ends_at_once_and_says_why() {
 }
 
 #[test]
-fn people_are_told_once_of_an_evicted_pod_that_does_not_end() {
+fn an_evicted_pod_that_keeps_running_causes_one_warning() {
     let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
     fixture.sandbox();
     fixture.run("c", 0);

@@ -1,4 +1,4 @@
-//! What goes into the pod machine and what comes out of it.
+//! The events and actions of the pod state machine.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -13,12 +13,12 @@ use super::probing::ProbeKind;
 use super::resize::{ContainerResize, Verdict};
 use crate::traits::ImageRecord;
 
-/// The present, in both kinds of time.
+/// The current monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
     /// Since an arbitrary origin; for durations and deadlines.
     pub mono: Duration,
-    /// For what people read.
+    /// For timestamps in the API.
     pub wall: Timestamp,
 }
 
@@ -30,7 +30,7 @@ pub struct Exit {
     pub oom_killed: bool,
     pub started_at: Option<Timestamp>,
     pub finished_at: Timestamp,
-    /// Create or start failed; the runtime's words.
+    /// The runtime's error if create or start failed.
     pub start_error: Option<String>,
     /// The supervisor vanished without a record.
     pub lost: bool,
@@ -38,7 +38,7 @@ pub struct Exit {
     pub message: Option<String>,
 }
 
-/// What happened.
+/// An input of the state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The object changed (or time passed: the machine always looks at the clock).
@@ -50,21 +50,21 @@ pub enum Event {
         reason: String,
         message: String,
     },
-    /// The node is short of something, and this pod must go at once.
+    /// It is evicted for node pressure and must stop at once.
     Evicted {
         message: String,
     },
-    /// It uses more of the node's disk than it may, and must go at once.
+    /// It exceeds its ephemeral storage limit and must stop at once.
     OverLimit {
         message: String,
     },
-    /// A pod that keeps the node going needs its room.
+    /// A critical pod needs its resources.
     Preempted,
-    /// What the node says to the size that the pod asks for; comes before the object that asks.
+    /// The allocator's verdict; arrives before the pod update that requested the resize.
     Resize(Verdict),
     Resized(Box<Resized>),
     Tick,
-    /// Something that people should know, though the pod goes on.
+    /// A warning event that does not affect the pod.
     Warning {
         reason: &'static str,
         message: String,
@@ -140,7 +140,7 @@ pub enum Event {
         attempt: u32,
         kind: ProbeKind,
         ok: bool,
-        /// What was seen; of a probe that is ok, what is to be warned about.
+        /// The failure message, or a warning if the probe succeeded.
         output: String,
     },
 }
@@ -194,7 +194,7 @@ pub enum Action {
         kind: ProbeKind,
         probe: Box<Probe>,
     },
-    /// Give the pod's group, and these containers, the size that is promised.
+    /// Apply the allocation to the pod cgroup and these containers.
     Resize {
         containers: Vec<ContainerResize>,
     },

@@ -1,5 +1,5 @@
-//! The small binary of supervisors and pause processes (docs/decisions/0013). The agent carries it and writes it to its data
-//! directory, because processes are started from files. Invariant: what lies there is whole, and fits this agent.
+//! Installs the embedded supervisor and pause binary in the data directory (docs/decisions/0013). Invariant: the
+//! installed file is complete and matches this agent's version.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
@@ -11,8 +11,8 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 /// Made by the build script.
 const EMBEDDED: &[u8] = include_bytes!(env!("CORTEN_SUPERVISOR_BINARY"));
 
-/// Writes the binary below `data_dir`, unless it is there, and returns its path. Processes that run from an older one keep
-/// that. An error where nothing may be started from this file system.
+/// Writes the binary below `data_dir` if needed, and returns its path. Running processes keep their older binary. Fails
+/// on a noexec file system.
 pub fn install(data_dir: &Path) -> io::Result<PathBuf> {
     let path = data_dir.join("bin/corten-supervisor");
     let directory = data_dir.join("bin");
@@ -31,7 +31,7 @@ pub fn install(data_dir: &Path) -> io::Result<PathBuf> {
     let mut file = File::create(&new)?;
     file.write_all(EMBEDDED)?;
     file.set_permissions(Permissions::from_mode(0o755))?;
-    // Not synced, as nobody waits for the disk here: what a power cut leaves torn is replaced at the next start.
+    // Not synced: a file torn by a power loss is replaced at the next start.
     drop(file);
     std::fs::rename(&new, &path)?;
     Ok(path)

@@ -39,7 +39,7 @@ fn register(file: File) -> io::Result<AsyncFd<File>> {
 }
 
 impl PtyMaster {
-    /// Tells the other side how large the terminal is.
+    /// Sets the terminal's window size.
     pub fn resize(&self, size: TerminalSize) -> io::Result<()> {
         let size = rustix::termios::Winsize {
             ws_row: size.height,

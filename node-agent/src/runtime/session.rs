@@ -29,7 +29,7 @@ async fn send(stream: &mut UnixStream, kind: Kind, payload: &[u8]) -> io::Result
     stream.write_all(&frame).await
 }
 
-/// Returns when the supervisor says that it is over, or goes away, or cannot be reached.
+/// Returns when the supervisor reports the exit, disconnects, or cannot be reached.
 pub(super) async fn wait_for_exit(dir: &ContainerDir) {
     let Ok(mut stream) = connect(dir).await else {
         return;
@@ -49,8 +49,8 @@ pub(super) async fn signal(dir: &ContainerDir, number: i32) -> io::Result<()> {
     stream.shutdown().await
 }
 
-/// Joins the container's streams. The session ends with the client's input, and the container runs on; but where the input is given
-/// once and no terminal is there, its end is the container's, and the session lasts as long as the container.
+/// Attaches to the container's streams. EOF on the client's stdin detaches and leaves the container running. With
+/// `stdinOnce` and no TTY it closes the container's stdin instead, and the session lasts until the container exits.
 pub(super) async fn attach(
     dir: &ContainerDir,
     request: &StreamRequest,
@@ -90,7 +90,7 @@ pub(super) async fn attach(
                 },
                 count = from_client.read(&mut buffer), if reading => match count {
                     Ok(count) if count > 0 => protocol::encode(Kind::Stdin, &buffer[..count], &mut frame),
-                    // Closing our direction makes the supervisor let go of us, once it has read all input.
+                    // After our half-close the supervisor reads the remaining input and disconnects.
                     _ if ends_with_input => return,
                     _ => {
                         reading = false;

@@ -11,7 +11,7 @@ use super::{OciRuntime, RuntimeError};
 use crate::supervisor::record::{ContainerDir, SuperviseSpec};
 use crate::supervisor::{mounts, staged};
 
-/// Starts a supervisor and returns its first word: `started`, `failed`, or nothing when it died.
+/// Starts a supervisor and returns its status: `started`, `failed`, or empty if it died.
 pub(super) async fn supervisor(binary: &Path, dir: &ContainerDir) -> Result<String, RuntimeError> {
     let log = File::create(dir.path("supervisor.log"))
         .map_err(RuntimeError::io("creating the supervisor's log"))?;
@@ -48,8 +48,8 @@ pub(super) async fn supervisor(binary: &Path, dir: &ContainerDir) -> Result<Stri
     Ok(word)
 }
 
-/// Gives a child its own mount namespace with `cover` hidden, and for a container with users of its own with the directory
-/// that its root was mounted on: runc begins an exec there. Does nothing when neither is needed.
+/// Runs a child in its own mount namespace with `cover` hidden. For a container with a user namespace it also creates
+/// the rootfs mount point, where runc starts an exec. Does nothing if neither is needed.
 #[expect(unsafe_code, reason = "the steps must run between fork and exec")]
 pub(super) fn hide(command: &mut Command, cover: Option<PathBuf>, has_users: bool) {
     if cover.is_none() && !has_users {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// What the cluster offers.
+/// The cluster's DNS settings.
 #[derive(Clone, Debug, Default)]
 pub struct DnsSettings {
     pub servers: Vec<IpAddr>,

@@ -1,6 +1,6 @@
-//! The namespaces of a pod that has a user namespace of its own: they belong to it, so that root in the pod rules over them
-//! and over nothing else. Only a process with one thread can enter a new user namespace, so the agent runs its
-//! small binary as `pause --namespaces`, gives it its ids and pins what it has made.
+//! Creates the namespaces of a pod with `hostUsers: false`. Its user namespace owns the others, so the pod's root is
+//! privileged only there. Only a single-threaded process can enter a new user namespace, so the agent runs `pause
+//! --namespaces`, writes its ID maps and pins the result.
 //!
 //! ```text
 //! helper                                agent
@@ -19,7 +19,7 @@ use super::users::IDS_PER_POD;
 use crate::spec::generate::SharedNamespaces;
 use crate::supervisor::namespaces::{NamespaceSettings, OK};
 
-/// Who makes the namespaces, and whose they are.
+/// The helper binary and ID range for a pod's user namespace.
 #[derive(Clone, Debug)]
 pub struct Owner {
     /// The binary with the `pause` command.
@@ -42,7 +42,7 @@ pub(super) fn create(
         .stderr(Stdio::null())
         .spawn()?;
     let made = guide(&mut child, wanted, owner.first_id, settings);
-    // Without its input it ends; the pins hold what it has made.
+    // The helper exits on EOF; the bind mounts keep the namespaces alive.
     drop(child.stdin.take());
     child.wait()?;
     made

@@ -1,5 +1,5 @@
-//! Which ids of the host the users of a pod have when the pod has a user namespace of its own. Each such pod gets a range
-//! that no other pod has, so that one that breaks out is nobody on the host and nobody to its neighbours.
+//! Allocates host UID and GID ranges to pods with a user namespace. Ranges do not overlap, so an escaped process has no
+//! privileges over the host or other pods.
 //!
 //! ```text
 //! <data>/users/<first id>    the uid of the pod that has the range; free once that pod's directory is gone
@@ -15,7 +15,7 @@ use crate::supervisor::record::{read_json, write_json_durably};
 /// Ids of each pod, as many as images expect of a host.
 pub const IDS_PER_POD: u32 = 1 << 16;
 
-/// One finds a free range at a time: two pods must not find the same.
+/// Serializes allocation, so two pods cannot get the same range.
 static ASSIGNING: Mutex<()> = Mutex::new(());
 
 /// The first of the pod's ids on the host. A pod that has a range keeps it, also over a restart of the agent.

@@ -93,7 +93,7 @@ pub(super) async fn serve(
             buffer: Vec::new(),
             left: options.limit_bytes,
         };
-        // An error here is a reader that went away, or a file that did: either way the answer ends.
+        // The client disconnected or the file was removed; either way the response is over.
         if let Err(error) = stream(&path, &options, &alive, &mut out).await {
             tracing::debug!(%error, path = %path.display(), "log stream ended");
         }
@@ -205,7 +205,7 @@ async fn stream(
     }
     let mut reader = BufReader::new(File::open(path).await?);
     loop {
-        // Asked before reading, so that what is written before the end is read too.
+        // Check before reading, so that output written just before the exit is not missed.
         let running = options.follow && alive.check();
         copy(&mut reader, options, &mut lines, out).await?;
         out.flush().await?;
@@ -303,7 +303,8 @@ async fn skip_for_tail(files: &[PathBuf], tail: u64, options: &Options) -> std::
     Ok(total.saturating_sub(tail))
 }
 
-/// Finds lines in entries: a long one is several, and the last may never get its newline. Those of stdout and stderr come mixed.
+/// Groups CRI entries into lines. A long line spans several entries, the last may lack a newline, and stdout and stderr
+/// are interleaved.
 #[derive(Default)]
 struct Lines {
     /// Lines that are yet to be left out.
@@ -312,7 +313,7 @@ struct Lines {
     stderr: Progress,
 }
 
-/// Where a stream stands.
+/// The line state of one stream.
 #[derive(Default)]
 struct Progress {
     within_line: bool,
@@ -349,7 +350,7 @@ impl Lines {
 struct Entry<'a> {
     time: &'a str,
     stream: &'a str,
-    /// False for pieces that more follows, and for the last words of a container that wrote no newline.
+    /// False for partial entries, including final output without a newline.
     ends_line: bool,
     text: &'a [u8],
 }

@@ -1,5 +1,5 @@
-//! Connecting from inside a pod's network namespace. The change of namespace is per thread, so a thread is made for it and
-//! ends with it: no thread of the runtime ever stands in a pod.
+//! Connects from inside a pod's network namespace. `setns` is per thread, so it runs on a temporary thread and never on
+//! a tokio worker.
 
 use std::net::{SocketAddr, TcpStream as StdStream};
 use std::path::Path;

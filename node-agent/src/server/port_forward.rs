@@ -35,7 +35,7 @@ const WEBSOCKET_PROTOCOLS: &[&str] = &[
     "v4.channel.k8s.io",
     "v4.base64.channel.k8s.io",
 ];
-/// Streams that wait for their partner; a client that opens more is broken.
+/// Maximum streams that wait for the other stream of their pair.
 const UNPAIRED_STREAMS_MAX: usize = 256;
 const CHUNK_BYTES: usize = 32 * 1024;
 
@@ -85,7 +85,7 @@ pub(super) fn serve(
     Ok(response)
 }
 
-/// How a client's connections come.
+/// The port-forward transport.
 enum Transport {
     Spdy,
     /// SPDY within a WebSocket.
@@ -144,7 +144,7 @@ async fn pair(data: IncomingStream, error: IncomingStream, netns: Option<PathBuf
     error.finish().await;
 }
 
-/// Our direction of what a client opened.
+/// The write half of a client's stream or channel.
 enum Outgoing {
     Stream(StreamWriter),
     Channel(ChannelWriter),
@@ -162,7 +162,7 @@ impl Outgoing {
         }
     }
 
-    /// Ends this direction alone, where there is a way to.
+    /// Half-closes the stream, if the transport supports it.
     async fn finish(&self) {
         if let Self::Stream(writer) = self {
             writer.finish().await;
@@ -170,7 +170,7 @@ impl Outgoing {
     }
 }
 
-/// One connection to a port of the pod, to its end. Why there is none is told as an error.
+/// Proxies one connection to a pod's port. A connect failure is sent on the error stream.
 async fn connect_and_copy(
     netns: Option<&Path>,
     port: u16,
@@ -209,7 +209,7 @@ async fn connect_and_copy(
         tokio::join!(inward, outward);
         return;
     }
-    // Nobody can say that a channel's input has ended.
+    // WebSocket channels cannot signal EOF.
     let inward = async {
         inward.await;
         std::future::pending::<()>().await;

@@ -1,4 +1,4 @@
-//! Between a session (the process's streams) and whatever carries it to the client: bounded queues both ways, one exit.
+//! Connects an exec or attach session to its transport: bounded queues in both directions, and one exit status.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) const BACKLOG: usize = 16;
 /// What is read from a process at once.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// How long a process may take for what a client sent just before it left.
+/// Time for the process to read the input that a client sent just before disconnecting.
 pub(super) const LAST_INPUT: Duration = Duration::from_secs(1);
 
 /// What goes to the client.
@@ -93,7 +93,7 @@ pub(super) async fn run(session: StreamSession, remote: Remote) {
         () = input => {}
     }
     if !feed.is_terminated() {
-        // The session is still whole: to drop `work` would end it. A process that does not read is not waited for.
+        // Keep `work` alive, because dropping it closes the session. The timeout covers a process that does not read.
         let _ = tokio::time::timeout(LAST_INPUT, feed).await;
     }
 }
@@ -105,7 +105,7 @@ async fn pump(
 ) {
     let Some(mut from) = from else { return };
     let mut buffer = vec![0; CHUNK_BYTES];
-    // A terminal's end shows as an error: the other side was closed.
+    // A terminal reports EOF as an error.
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         if to
             .send(wrap(Bytes::copy_from_slice(&buffer[..count])))

@@ -13,10 +13,10 @@ use super::query::{Query, decode};
 use super::{logs, port_forward, stats, upgrade};
 use crate::traits::{AccessError, ContainerView, PodAccess, PodView, StreamRequest};
 
-/// A streamed or whole answer.
+/// A streamed or buffered response body.
 pub(super) type Body = BoxBody<Bytes, std::io::Error>;
 
-/// What one connection may ask for.
+/// Routes the requests of one connection.
 #[derive(Clone)]
 pub(super) struct Router {
     pub(super) access: Arc<dyn PodAccess>,
@@ -24,7 +24,7 @@ pub(super) struct Router {
     pub(super) allowed: bool,
 }
 
-/// A refusal.
+/// An error response: status code and message.
 #[derive(Debug)]
 pub(super) struct HttpError(pub(super) StatusCode, pub(super) String);
 

@@ -10,10 +10,10 @@ use crate::disk::DiskUsage;
 use crate::pressure::Availability;
 use crate::usage::{CgroupUsage, NodeUsage, PodUsage};
 
-/// Prometheus' text format, in which most of those who read it know nothing newer.
+/// The classic Prometheus text format, the only one that most consumers support.
 pub(super) const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// One sample: labels, value, and when it was taken, if that is told.
+/// One sample: labels, value and optional timestamp.
 type Sample = (String, f64, Option<Timestamp>);
 
 /// Lines of one metric.
@@ -48,7 +48,7 @@ fn memory(used: &CgroupUsage) -> f64 {
     number(used.stats.memory_working_set_bytes)
 }
 
-/// The answer to `/metrics/resource`. Names of pods and containers need no escapes.
+/// The response to `/metrics/resource`. Names of pods and containers need no escapes.
 pub(super) fn resource_metrics(usage: &NodeUsage) -> String {
     let at = Some(usage.at);
     let of_node = |value: f64| vec![(String::new(), value, at)];
@@ -111,7 +111,7 @@ fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// The answer to `/stats/summary`.
+/// The response to `/stats/summary`.
 pub(super) fn summary(usage: &NodeUsage) -> Value {
     let at = time(usage.at);
     let mut node = of_group(&usage.used, &at);

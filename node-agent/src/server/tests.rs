@@ -84,7 +84,7 @@ impl PodAccess for TwoPods {
         })
     }
 
-    /// A program that tells the test what was typed.
+    /// Forwards its stdin to the test.
     async fn attach(&self, _: &str, _: &StreamRequest) -> Result<StreamSession, AccessError> {
         let (stdin, mut input) = tokio::io::duplex(1 << 16);
         let (sender, exit) = oneshot::channel();
@@ -269,7 +269,7 @@ async fn a_line_has_one_time_and_counts_once_whatever_pieces_it_is_in() {
 }
 
 #[tokio::test]
-async fn strangers_and_strange_paths_are_refused() {
+async fn unauthorized_clients_and_unknown_paths_are_rejected() {
     let fixture = start(LOG).await;
     assert_eq!(
         fixture
@@ -300,7 +300,7 @@ async fn strangers_and_strange_paths_are_refused() {
 }
 
 #[tokio::test]
-async fn idle_strangers_do_not_keep_the_api_server_out() {
+async fn idle_unauthorized_connections_do_not_lock_out_the_api_server() {
     let fixture = start(LOG).await;
     let mut idle = Vec::new();
     for _ in 0..UNAUTHORIZED_CONNECTIONS_MAX {
@@ -313,7 +313,7 @@ async fn idle_strangers_do_not_keep_the_api_server_out() {
     assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     let (code, _) = fixture.get(ALLOWED_USER, "x", "/containerLogs/d/p/c").await;
     assert_eq!(code, 200);
-    // Those who wait are cut in the end, and make room.
+    // Idle connections are eventually closed, which frees their slots.
     let first = idle.first_mut().expect("some");
     let ended = tokio::time::timeout(UNAUTHORIZED_LIFETIME * 2, first.read(&mut byte)).await;
     assert!(matches!(ended.expect("cut in time"), Ok(0) | Err(_)));

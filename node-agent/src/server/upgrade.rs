@@ -1,5 +1,5 @@
-//! From an HTTP request to a stream: which protocol the client and we both speak, the 101 answer, and the task that carries
-//! on behind it. A session is opened before the 101, so that its errors are still plain HTTP errors.
+//! HTTP upgrades: protocol negotiation, the 101 response and the task that serves the stream. The session is opened
+//! before the 101, so its errors are plain HTTP errors.
 
 use std::future::Future;
 
@@ -15,9 +15,9 @@ use super::route::{Body, HttpError, full};
 use super::{spdy, websocket};
 use crate::traits::{AccessError, StreamRequest, StreamSession};
 
-/// How SPDY clients say which versions they speak, and hear which was chosen.
+/// The header for SPDY subprotocol negotiation.
 pub(super) const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// Ours for remote commands, best first.
+/// Supported exec and attach subprotocols, in order of preference.
 const WEBSOCKET_COMMAND: &[&str] = &[
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
@@ -27,7 +27,7 @@ const WEBSOCKET_COMMAND: &[&str] = &[
 ];
 const SPDY_COMMAND: &[&str] = &["v5.channel.k8s.io", "v4.channel.k8s.io"];
 
-/// What the client wants to change to.
+/// The protocol in the `Upgrade` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UpgradeKind {
     WebSocket,

@@ -1,6 +1,6 @@
-//! Remote commands over WebSocket: one byte names the channel, the rest is its data (v4.channel.k8s.io, and v5, which adds
-//! that a channel can be closed). In the base64 protocols that byte is a digit and all is text; in those without a version the
-//! end is told in words, and only when it was not a good one. Port-forwarding uses the same messages.
+//! Exec and attach over WebSocket. A message is one channel byte followed by data (v4.channel.k8s.io; v5 can also close
+//! a channel). The base64 protocols use a digit and text. The unversioned ones report only failures, as plain text.
+//! Port forwarding uses the same framing.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Framing {
     base64: bool,
-    /// Whether the end comes as a Status.
+    /// Whether the exit is reported as a metav1.Status.
     status: bool,
 }
 
@@ -52,7 +52,7 @@ impl Framing {
 
     pub(super) fn message(self, channel: u8, bytes: &[u8]) -> Message {
         if self.base64 {
-            // Beyond 9 the characters after it go on.
+            // Channels above 9 use the following ASCII characters.
             let digit = char::from(b'0'.saturating_add(channel));
             return Message::Text(format!("{digit}{}", BASE64.encode(bytes)).into());
         }
@@ -112,7 +112,7 @@ pub(super) async fn remote(socket: Socket, framing: Framing, session: StreamSess
             output,
         },
     );
-    // The writer ends behind the session. When the reader is first, the client is gone, and without a writer the session ends.
+    // The writer stops after the session. If the client disconnects first, dropping the writer closes the session.
     let carrying = async {
         tokio::select! {
             biased;
@@ -124,7 +124,7 @@ pub(super) async fn remote(socket: Socket, framing: Framing, session: StreamSess
     close(sink, source).await;
 }
 
-/// Takes the client's messages apart until it has gone.
+/// Demultiplexes the client's messages until it disconnects.
 async fn read(
     source: &mut SplitStream<Socket>,
     framing: Framing,
@@ -132,7 +132,7 @@ async fn read(
     resize: mpsc::Sender<TerminalSize>,
 ) {
     let mut stdin = Some(stdin);
-    // A close ends this too, once it is answered.
+    // A Close frame also stops the loop, once it is acknowledged.
     while let Some(Ok(message)) = source.next().await {
         let Some((channel, data)) = framing.read(message) else {
             continue;
@@ -147,7 +147,7 @@ async fn read(
             }
             RESIZE => {
                 if let Some(size) = terminal_size(&data) {
-                    // A lost size is followed by the next.
+                    // A dropped resize is corrected by the next one.
                     let _ = resize.try_send(size);
                 }
             }
@@ -157,7 +157,7 @@ async fn read(
     }
 }
 
-/// Sends what comes as the messages that it makes, to its end, and says so.
+/// Encodes and sends all output, then a Close frame.
 pub(super) async fn write<T>(
     sink: &mut SplitSink<Socket, Message>,
     mut results: mpsc::Receiver<T>,
@@ -186,7 +186,7 @@ fn normal_close() -> Message {
     }))
 }
 
-/// Ends the connection below a socket, so that the last messages are not lost.
+/// Closes the underlying connection gracefully, so that the last messages are not lost.
 pub(super) async fn close(sink: SplitSink<Socket, Message>, source: SplitStream<Socket>) {
     if let Ok(socket) = sink.reunite(source) {
         linger::close(socket.into_inner()).await;
@@ -230,7 +230,7 @@ pub(super) fn tunnel(socket: Socket) -> (DuplexStream, impl Future<Output = ()>)
             () = outward => {}
             () = inward => {}
         }
-        drop((read, write)); // whoever still writes need not wait for the client's goodbye
+        drop((read, write)); // writers need not wait for the client's Close frame
         close(sink, source).await;
     };
     (ours, pump)

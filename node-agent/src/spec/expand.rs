@@ -33,8 +33,8 @@ pub fn expand(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> String {
     out
 }
 
-/// Like `expand`, but names without a value are an error that lists them (subPathExpr). An empty value counts as none: it would
-/// mount the whole volume in place of one of its folders.
+/// Like `expand`, but names without a value are an error that lists them (subPathExpr). An empty value counts as none:
+/// it would mount the whole volume in place of one of its directories.
 pub fn expand_strictly(
     text: &str,
     lookup: &dyn Fn(&str) -> Option<String>,

@@ -15,7 +15,7 @@ use super::{SpecError, seccomp};
 use crate::sandbox::users::IDS_PER_POD;
 use crate::traits::ImageConfig;
 
-/// What this host and process can give; containers never ask for more.
+/// The host's features and limits; container configurations stay within them.
 #[derive(Clone, Debug)]
 pub struct HostFacts {
     pub bounding: CapabilityMask,
@@ -31,7 +31,7 @@ pub struct HostFacts {
     /// Whether everything below a mount can be made read-only at once.
     pub recursive_read_only: bool,
     pub apparmor: bool,
-    /// Whether containers can be held to the huge pages that they ask for.
+    /// Whether huge page limits can be enforced.
     pub huge_pages: bool,
 }
 
@@ -44,7 +44,7 @@ pub struct SharedNamespaces {
     pub user: Option<PathBuf>,
 }
 
-/// The process namespace of a container.
+/// The PID namespace of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PidNamespace {
     Own,
@@ -294,7 +294,7 @@ fn linux(inputs: &ContainerInputs<'_>, privileged: bool) -> Value {
     linux
 }
 
-/// A volume can only share its mounts with the host if the container's root does not keep them all to itself.
+/// The rootfs propagation type, which must permit the propagation of the volumes.
 fn root_propagation(volumes: &[BindMount]) -> &'static str {
     let shares = |mount: &BindMount| mount.propagation == Propagation::Bidirectional;
     if volumes.iter().any(shares) {
@@ -337,7 +337,7 @@ fn limits(inputs: &ContainerInputs<'_>, privileged: bool) -> Value {
     if let Some(bytes) = numbers.memory_limit_bytes {
         all["memory"] = json!({"limit": bytes});
         if inputs.host.cgroup_v2 {
-            // One victim takes the whole container down, as users of Kubernetes know it.
+            // An OOM kill takes down the whole container, as with the kubelet.
             all["unified"] = json!({"memory.oom.group": "1"});
         }
     }

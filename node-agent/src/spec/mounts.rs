@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::supervisor::staged::{MAPPED, READ_ONLY_BELOW};
 
-/// The runtime's word for a mount whose own mounts travel both ways.
+/// The mount option for bidirectional propagation.
 pub const SHARED: &str = "rshared";
 
 /// One volume mount, ready for the runtime.
@@ -16,12 +16,12 @@ pub struct BindMount {
     pub host_path: PathBuf,
     pub container_path: String,
     pub read_only: bool,
-    /// Read-only with everything that is mounted below it.
+    /// Recursively read-only.
     pub read_only_below: bool,
     pub propagation: Propagation,
 }
 
-/// How mounts made later travel between host and container.
+/// Mount propagation between host and container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Propagation {
     #[default]
@@ -31,7 +31,7 @@ pub enum Propagation {
 }
 
 impl Propagation {
-    /// The API's words; absent means None.
+    /// Parses `mountPropagation`; absent means None.
     pub fn of(text: Option<&str>) -> Self {
         match text {
             Some("HostToContainer") => Self::HostToContainer,
@@ -64,7 +64,7 @@ pub struct MountOptions {
     pub privileged: bool,
     pub read_only_root: bool,
     pub cgroup_v2: bool,
-    /// The container has a user namespace: files of the host show their owners in it.
+    /// The container has a user namespace, so host files need ID-mapped mounts.
     pub mapped: bool,
 }
 

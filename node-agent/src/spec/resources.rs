@@ -45,7 +45,7 @@ pub fn huge_page_limits(container: &Container) -> Vec<(String, i64)> {
     found.collect()
 }
 
-/// The numbers of a container's group that has these resources.
+/// The numbers of a container's cgroup that has these resources.
 pub fn group_of(resources: &ResourceRequirements) -> GroupLimits {
     let numbers = of_requirements(resources);
     GroupLimits {
@@ -74,7 +74,7 @@ pub fn summed_limit(pod: &Pod, name: &str) -> Option<i64> {
     (limit > 0).then_some(limit)
 }
 
-/// Limits of the pod's own group.
+/// Limits of the pod's own cgroup.
 pub fn of_pod(pod: &Pod, pids_max: Option<i64>) -> GroupLimits {
     GroupLimits {
         cpu_shares: Some(cpu_shares(pod_request(pod, "cpu"))),

@@ -1,6 +1,5 @@
-//! Which kernel settings a pod may set: upstream's safe ones, and those that the operator allows by pattern. Only settings
-//! that the kernel keeps per network or IPC namespace are ever let through, and only where the pod has that namespace to
-//! itself: anything else would be written to the host. Pure.
+//! Which sysctls a pod may set: upstream's safe ones and the operator's patterns. Only sysctls of the network or IPC
+//! namespace are allowed, and only if the pod does not share that namespace with the host. Pure.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -20,14 +19,14 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// The namespace that keeps a setting.
+/// The kernel namespace that scopes a sysctl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SysctlNamespace {
     Network,
     Ipc,
 }
 
-/// Where a setting is kept; `None` for what all of the host shares.
+/// A sysctl's namespace; `None` if it is host-wide.
 fn namespace_of(name: &str) -> Option<SysctlNamespace> {
     let below = |prefix: &str| name.starts_with(prefix);
     if below("net.") {

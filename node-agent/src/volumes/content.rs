@@ -94,7 +94,8 @@ impl Reader<'_> {
                 .await?;
             payload.sensitive = true;
             let (owner, group) = (fs_user(&self.request.pod), fs_group(&self.request.pod));
-            // A user or group that can be named is let in alone; the group's bits come with the group.
+            // Restrict the token if its owner or group is known. The group's mode bits are added when the file is
+            // written.
             let is_private = owner.or(group).is_some();
             let mode = if is_private { Some(0o600) } else { mode };
             insert(payload, &token.path, content.into_bytes(), mode)?;
@@ -250,7 +251,7 @@ fn select(
     Ok(())
 }
 
-/// Validation keeps such paths out; this is the place where one would do harm.
+/// API validation already rejects unsafe paths; this is defence in depth.
 fn insert(
     payload: &mut Payload,
     path: &str,

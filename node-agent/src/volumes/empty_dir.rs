@@ -1,5 +1,5 @@
-//! emptyDir volumes: folders on the disk, in memory, or of huge pages. A medium that the host cannot give is refused, never
-//! replaced by another one.
+//! emptyDir volumes: directories on the disk, in memory, or of huge pages. A medium that the host cannot give is
+//! refused, never replaced by another one.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -36,8 +36,8 @@ pub(super) fn prepare(
     }
 }
 
-/// The mount option for what fits into a volume in memory. What is written there counts as the pod's memory, so it is never
-/// more than the pod may use, nor than the node gives to pods.
+/// The tmpfs size option. Its content counts as pod memory, so it is capped at the pod's limit and the node's
+/// allocatable memory.
 fn memory_size(request: &VolumeRequest, source: &EmptyDirVolumeSource) -> Option<String> {
     let asked = source.size_limit.as_ref().map(|limit| &limit.0);
     let sizes = [

@@ -159,7 +159,7 @@ async fn downward_labels_and_tokens_are_projected_into_memory() {
 }
 
 #[tokio::test]
-async fn what_is_missing_or_not_built_says_so() {
+async fn missing_objects_and_unsupported_volume_types_are_reported() {
     let dir = tempfile::tempdir().expect("temp dir");
     let volumes = Volumes::new(Arc::new(Objects::default()));
     for (volume, expected) in [
@@ -369,7 +369,7 @@ async fn volumes_in_memory_hold_no_more_than_the_pod_may_use() {
     }
 }
 
-/// It used to be a folder on the disk.
+/// It used to be a directory on the disk.
 #[tokio::test]
 async fn the_medium_huge_pages_is_a_file_system_of_huge_pages() {
     let dir = tempfile::tempdir().expect("temp dir");

@@ -1,5 +1,5 @@
-//! Service-account tokens of running pods: minted once, kept in memory, renewed when a fifth of their life is left or after
-//! a day, as upstream does. A restart of the agent mints anew.
+//! Service-account tokens of running pods: minted once, kept in memory, renewed when a fifth of their life is left or
+//! after a day, as upstream does. A restart of the agent mints again.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

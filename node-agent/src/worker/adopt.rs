@@ -1,5 +1,5 @@
-//! Taking over what an earlier agent left of a pod: running containers keep their pids, ended ones keep their history. Reads
-//! the directories that `layout` describes; what is half-made is left to the steps that will be repeated.
+//! Adopts a pod after an agent restart: running containers keep their PIDs, exited ones their history. Reads the
+//! directories that `layout` describes; interrupted steps are repeated later.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

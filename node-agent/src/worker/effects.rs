@@ -158,7 +158,7 @@ async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodI
     let made = cgroup_of_pod(shared, &cgroup, &limits);
     made.map_err(|error| format!("making the pod's cgroup {cgroup}: {error}"))?;
     let name = hostname(pod, &context.dns.domain, &context.node_name);
-    // Asked again although admission did: a pod on disk may be older than the rule.
+    // Check again: an adopted pod may have been admitted under a different configuration.
     let sysctls = sysctls::settings(pod, &context.sysctls)?;
     let owner = owner(context, &sandbox, &shared.pod_ref.uid)?;
     let place = sandbox.clone();
@@ -191,7 +191,7 @@ async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodI
     Ok(ips)
 }
 
-/// Who makes the namespaces of a pod with users of its own. Such a pod is refused where it cannot have them.
+/// The user namespace settings for a pod with `hostUsers: false`. Fails if the pod cannot have one.
 fn owner(context: &NodeContext, sandbox: &Sandbox, uid: &str) -> Result<Option<Owner>, String> {
     if sandbox.host_users {
         return Ok(None);
@@ -202,7 +202,7 @@ fn owner(context: &NodeContext, sandbox: &Sandbox, uid: &str) -> Result<Option<O
         return Err(format!("can't set `spec.hostUsers: false`: {cause}"));
     }
     if sandbox.host_network || sandbox.host_ipc {
-        // The API lets none of these through; what belongs to the host must not belong to the pod's root.
+        // API validation also rejects this: the pod's root must not control host namespaces.
         return Err("a pod with `hostUsers: false` cannot have namespaces of the host".to_owned());
     }
     let first_id = users::first_id(&context.data_dir, uid)
@@ -316,7 +316,7 @@ fn image_failed(container: String, error: &ImageError) -> Event {
     }
 }
 
-/// The pod's imagePullSecrets that exist; a missing one only means fewer credentials to try, and people are told.
+/// Reads the pod's imagePullSecrets. A missing one is skipped with a warning event.
 async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> {
     let references = pod
         .spec
@@ -450,7 +450,7 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
     });
 }
 
-/// Runs a hook; false when it failed. Why stands in this host's log alone: what a hook prints may be secret.
+/// Runs a hook; returns false if it failed. The cause is only logged locally, because hook output may contain secrets.
 async fn run_hook(
     shared: &Shared,
     target: &check::Target<'_>,

@@ -1,6 +1,6 @@
-//! The end of a container: waiting for it, and what is told of it.
+//! Waits for a container's exit and reads its termination message.
 //!
-//! Invariant: however much a container has written, only the end of it is read.
+//! Invariant: reads are limited in size, however much the container wrote.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -16,9 +16,9 @@ use crate::supervisor::record::ExitRecord;
 
 /// Longest termination message, in bytes.
 const MESSAGE_MAX: u64 = 4096;
-/// Where the end of a log is looked for, in bytes: the lines in it carry their times.
+/// Bytes to read from the end of a log, including the per-line timestamps.
 const LOG_TAIL_READ: u64 = 64 * 1024;
-/// What is taken from the end of a log instead, in bytes and lines.
+/// Maximum bytes and lines for `FallbackToLogsOnError`.
 const LOG_TAIL: (usize, usize) = (2048, 80);
 
 /// Waits for the end of a running container and reports it.
@@ -32,7 +32,7 @@ pub(super) async fn follow(shared: Arc<Shared>, spec: ContainerSpec, attempt: u3
     }
 }
 
-/// Tells the worker how a run ended.
+/// Reports a container's exit to the worker.
 pub(super) async fn report_exit(
     shared: &Shared,
     spec: &ContainerSpec,
@@ -91,7 +91,7 @@ fn read_slice(path: &Path, from: SeekFrom, limit: u64) -> Vec<u8> {
         file.seek(from)?;
         file.take(limit).read_to_end(&mut bytes)
     });
-    // A file that cannot be read says as much as an empty one.
+    // An unreadable file counts as empty.
     read.map(|_| bytes).unwrap_or_default()
 }
 
@@ -99,7 +99,7 @@ fn log_tail(path: &Path) -> String {
     let length = std::fs::metadata(path).map_or(0, |meta| meta.len());
     let from = SeekFrom::Start(length.saturating_sub(LOG_TAIL_READ));
     let text = String::from_utf8_lossy(&read_slice(path, from, LOG_TAIL_READ)).into_owned();
-    // A line in pieces ends with its last one; what a container left without an end of line stays so.
+    // Join partial entries. A missing final newline is not added.
     let mut lines: Vec<String> = vec![String::new()];
     for line in text.lines() {
         let mut parts = line.splitn(4, ' ').skip(2);

@@ -212,7 +212,7 @@ fn bind_mounts(
         let propagation = Propagation::of(wanted.mount_propagation.as_deref());
         check_propagation(&host_path, propagation)?;
         if propagation == Propagation::Bidirectional && !shared.sandbox(&request.pod).host_users {
-            // The kernel lets no mount out of a user namespace.
+            // Mounts cannot propagate out of a user namespace.
             let cause = "mount propagation Bidirectional is not possible with `hostUsers: false`";
             return Err(SpecError::Create(cause.to_owned()));
         }
@@ -227,7 +227,7 @@ fn bind_mounts(
     Ok(mounts)
 }
 
-/// Whether what is mounted below a volume is to be read-only, too. A pod that counts on it must not start without.
+/// Resolves `recursiveReadOnly`. Fails if it is required but unsupported.
 fn read_only_below(wanted: &VolumeMount, possible: bool) -> Result<bool, SpecError> {
     let mode = wanted.recursive_read_only.as_deref().unwrap_or("Disabled");
     if mode == "Disabled" {
@@ -249,7 +249,7 @@ fn read_only_below(wanted: &VolumeMount, possible: bool) -> Result<bool, SpecErr
     )))
 }
 
-/// Mounts travel only where the host lets them; a pod that counts on it must not start without.
+/// Fails if the host mount does not permit the requested propagation.
 fn check_propagation(host_path: &std::path::Path, wanted: Propagation) -> Result<(), SpecError> {
     if wanted == Propagation::None {
         return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <data>/pods/<uid>/pod.json                       the newest object seen
-//! <data>/pods/<uid>/allocation.json                what it was promised, once it has asked for something else
+//! <data>/pods/<uid>/allocation.json                allocated resources, once a resize was requested
 //! <data>/pods/<uid>/sandbox.json                   boot, addresses
 //! <data>/pods/<uid>/waits.json                     back-offs: see `waits`
 //! <data>/pods/<uid>/containers/<name>/<attempt>/   one run: see supervisor::record
@@ -37,14 +37,14 @@ pub(super) struct SandboxRecord {
     pub(super) ips: Vec<IpAddr>,
 }
 
-/// What the agent must know again about a run; beside the supervisor's own records.
+/// The agent's checkpoint of a run, stored next to the supervisor's records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct RunRecord {
     pub(super) image: ImageRecord,
-    /// What the pod asked for; not known of runs that an older agent began.
+    /// The image reference in the spec; `None` if an older agent started the run.
     #[serde(default)]
     pub(super) asked: Option<String>,
-    /// What the container has now; runs that an older agent began have what they were promised.
+    /// The actual resources; `None`, from an older agent, means the allocated ones.
     #[serde(default)]
     pub(super) resources: Option<ResourceRequirements>,
     /// Who it runs as; not known of runs that an older agent began.
@@ -52,7 +52,8 @@ pub(super) struct RunRecord {
     pub(super) user: Option<LinuxContainerUser>,
 }
 
-/// The container of one attempt. The id is derived, so that a step that is repeated after a crash meets itself.
+/// The container of one attempt. Its ID is deterministic, so a step that is repeated after a crash finds the same
+/// container.
 pub fn container_of(pod_dir: &Path, uid: &str, name: &str, attempt: u32) -> Container {
     let id = hex::encode(Sha256::digest(format!("{uid}/{name}/{attempt}")));
     let dir = pod_dir
@@ -100,7 +101,7 @@ impl Shared {
 pub(super) fn write_record(shared: &Shared, pod: &Pod) {
     let dir = shared.pod_dir();
     let path = dir.join("pod.json");
-    // The first record must survive a power cut: without it nobody would give the pod's address back.
+    // The first record must survive a power loss, or the pod's IP would leak.
     let write: fn(&Path, &Pod) -> io::Result<()> = if path.exists() {
         write_json
     } else {
@@ -117,13 +118,13 @@ pub fn read_record(pod_dir: &Path) -> Option<Pod> {
     read_json(&pod_dir.join("pod.json")).ok()
 }
 
-/// Keeps what a pod was promised. It must survive a power cut as the object does: more was asked for than was given.
+/// Checkpoints a pod's allocation durably, because the stored pod may request more than was granted.
 pub fn write_allocation(pod_dir: &Path, allocation: &Allocation) -> io::Result<()> {
     std::fs::create_dir_all(pod_dir)?;
     write_json_durably(&pod_dir.join("allocation.json"), allocation)
 }
 
-/// What a pod was promised by an earlier agent; None when that is what its object asks for.
+/// Reads the checkpointed allocation; `None` means that it equals the pod's spec.
 pub fn read_allocation(pod_dir: &Path) -> Option<Allocation> {
     read_json(&pod_dir.join("allocation.json")).ok()
 }

@@ -1,8 +1,7 @@
-//! The one process that some pods need beside their containers: it holds a shared process namespace and reaps in it.
-//! Pods without shareProcessNamespace have none.
+//! Starts and stops the pause process, PID 1 of a pod with `shareProcessNamespace`. Other pods have none.
 //!
-//! Containers see this process, and those with CAP_SYS_PTRACE may take it over: so it has nothing that they do not have.
-//! It is an ordinary user without capabilities, in the pod's own namespaces, under an empty root.
+//! Containers with CAP_SYS_PTRACE can control it, so it runs as an unprivileged user without capabilities, in the pod's
+//! namespaces, with an empty root.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -67,7 +66,7 @@ pub(super) async fn ensure(shared: &Shared, sandbox: &Sandbox, cgroup: &str) -> 
     write_json(&record_path(shared), &record).map_err(|error| error.to_string())
 }
 
-/// Ends the process, and with it everything in its namespace.
+/// Kills the process, and with it everything in its PID namespace.
 pub(super) fn end(shared: &Shared) {
     if let Some(pid) = living(shared) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);

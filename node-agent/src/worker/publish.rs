@@ -36,7 +36,7 @@ impl Publisher {
         }
     }
 
-    /// Wants this status written. What is written or being written already is not written again.
+    /// Queues this status, unless it is already written or in flight.
     pub(super) fn offer(&mut self, pod: &Arc<Pod>, status: PodStatus) {
         let latest = self
             .writing

@@ -1,5 +1,5 @@
-//! Giving the groups of a pod and its containers another size. What is in force afterwards is read back from the groups, so
-//! that the status tells what is there and not what was wished.
+//! Resizes the cgroups of a pod and its containers. The limits are read back afterwards, so the status reports actual
+//! values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::pod::resize::{ContainerResize, present};
 use crate::spec::resources::{group_of, of_pod};
 use crate::supervisor::record::{read_json, write_json};
 
-/// v1's kernel goes on counting a group for a moment after it was removed, and refuses what does not fit beside it: so often
-/// and with such pauses a write is made again.
+/// Attempts and pause for a cgroup write. On v1 a removed cgroup briefly still counts, and conflicting limits are
+/// rejected.
 const TRIES: u32 = 40;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Makes one try.
+/// Makes one resize attempt.
 pub(super) async fn resize(
     shared: Arc<Shared>,
     pod: Arc<Pod>,
@@ -86,8 +86,8 @@ async fn take_steps(cgroups: &Cgroups, steps: &[Step]) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes the groups of runs that are over, should their supervisors not have come to it: v1 lets no pod shrink below what
-/// a group in it may have, empty or not.
+/// Removes leftover cgroups of exited containers: on v1 a pod cannot shrink below the limit of a child, even an empty
+/// one.
 fn sweep(shared: &Shared) {
     for (name, attempt) in attempts(&shared.pod_dir().join("containers")) {
         let container = shared.container(&name, attempt);
@@ -100,7 +100,7 @@ fn sweep(shared: &Shared) {
     }
 }
 
-/// Keeps what a run has, so that the next agent goes on from there.
+/// Checkpoints a container's actual resources.
 fn remember(shared: &Shared, sizing: &ContainerResize, has: &ResourceRequirements) {
     let container = shared.container(&sizing.container, sizing.attempt);
     let path = container.dir.path("run.json");

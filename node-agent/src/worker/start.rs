@@ -29,7 +29,7 @@ pub(super) struct Request {
     pub(super) spec: ContainerSpec,
     pub(super) attempt: u32,
     pub(super) image: ImageRecord,
-    /// As the pod named it.
+    /// The image reference in the pod spec.
     pub(super) asked: Option<String>,
     pub(super) ips: Vec<IpAddr>,
     /// First process of the container whose processes an ephemeral container wants to see.
@@ -115,7 +115,7 @@ pub(super) fn spawn(shared: Arc<Shared>, request: Request) {
 
 async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, SpecError> {
     let container = shared.container(&request.spec.name, request.attempt);
-    // A directory from before a crash: take what runs, forget what never ran.
+    // If the directory predates a crash, adopt a started container and discard one that never ran.
     let create = |error: &dyn std::fmt::Display| SpecError::Create(error.to_string());
     match shared
         .context
@@ -201,7 +201,7 @@ async fn handler(shared: &Shared, request: &Request) -> Result<String, SpecError
     found.map_err(|error| SpecError::Create(error.to_string()))
 }
 
-/// Where the container is counted and bounded.
+/// The container's cgroup path.
 pub(super) fn cgroup_path(shared: &Shared, container: &Container) -> String {
     format!(
         "{}/{}",

@@ -109,7 +109,7 @@ pub(super) fn read_in_layers(layers: &[std::path::PathBuf], name: &str) -> Strin
         else {
             continue;
         };
-        // Not opened for reading yet: opening a device can do things.
+        // Do not open it for reading yet: opening a device can have side effects.
         let found = rustix::fs::openat2(
             &base,
             name,

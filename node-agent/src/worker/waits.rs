@@ -1,5 +1,5 @@
-//! How long a pod's containers wait, on disk: a restarted agent goes on with the same back-off instead of trying at once.
-//! Kept in `<pod dir>/waits.json`, written when a wait begins or ends; nothing is written for pods that never wait.
+//! Checkpoints container back-off in `<pod dir>/waits.json`, so that it survives an agent restart. Written when a
+//! back-off starts or stops, and never for pods without one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,7 +38,7 @@ impl Waits {
         Self(waiting.collect())
     }
 
-    /// Writes them; a fault costs only that a restarted agent is less patient.
+    /// Writes the checkpoint. A failure only makes a restarted agent retry sooner.
     pub(super) fn write(&self, shared: &Shared, now: Now) {
         let records: BTreeMap<&String, Record> = self
             .0
@@ -51,7 +51,7 @@ impl Waits {
     }
 }
 
-/// Gives the containers back what an earlier agent wrote.
+/// Restores the containers' back-off from the checkpoint.
 pub(super) fn restore(pod_dir: &Path, containers: &mut [ContainerMachine], now: Now) {
     let records: BTreeMap<String, Record> = read_json(&pod_dir.join(FILE)).unwrap_or_default();
     for container in containers {
@@ -140,7 +140,7 @@ impl Record {
     }
 }
 
-/// A moment of the monotonic clock on the wall clock. What cannot be said is now.
+/// Converts monotonic to wall-clock time; falls back to now.
 fn wall(at: Duration, now: Now) -> Timestamp {
     let signed = |duration: Duration| SignedDuration::try_from(duration).unwrap_or_default();
     let moved = if at >= now.mono {
@@ -151,7 +151,7 @@ fn wall(at: Duration, now: Now) -> Timestamp {
     moved.unwrap_or(now.wall)
 }
 
-/// The way back.
+/// Converts wall-clock to monotonic time.
 fn mono(at: Timestamp, now: Now) -> Duration {
     let ahead = at.duration_since(now.wall);
     let length = ahead.unsigned_abs();

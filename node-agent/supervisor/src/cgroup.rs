@@ -1,6 +1,6 @@
-//! The host's control groups, v1 (one tree per controller, also "hybrid") and v2, behind one set of verbs. It makes and
-//! removes groups, moves processes and reads counters; what limits a pod gets is decided elsewhere. Paths are absolute
-//! inside the hierarchy (`/corten/pod<uid>`), and the host's cgroup mounts are never changed.
+//! One interface to cgroup v1 (including hybrid) and v2: creates and removes cgroups, moves processes and reads
+//! counters. Limits are computed elsewhere. Paths are absolute within the hierarchy (`/corten/pod<uid>`), and the
+//! host's cgroup mounts are never changed.
 
 mod convert;
 mod read;
@@ -20,7 +20,7 @@ pub use convert::{cpu_shares, cpu_weight_of_shares};
 /// CFS period in microseconds, unless another is asked for.
 pub const PERIOD_US: u64 = 100_000;
 
-/// Limits of a pod's or a container's group; None leaves the kernel's default.
+/// Limits of a pod's or a container's cgroup; None leaves the kernel's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupLimits {
     pub cpu_shares: Option<u64>,
@@ -36,7 +36,7 @@ pub struct ContainerStats {
     pub cpu_usage_nanos: u64,
     pub memory_usage_bytes: u64,
     pub memory_working_set_bytes: u64,
-    /// Without files that the kernel keeps in memory.
+    /// Excludes the page cache.
     pub memory_rss_bytes: u64,
     pub page_faults: u64,
     pub major_page_faults: u64,
@@ -59,7 +59,7 @@ pub enum Cgroups {
 impl Cgroups {
     /// Reads the layout from this process's mounts.
     pub fn detect() -> io::Result<Self> {
-        // Not read whole: it has a line for every mount of the node, and a supervisor keeps what its heap once had.
+        // Do not read it whole: it lists every mount of the node, and a supervisor's heap never shrinks.
         let mut text = String::new();
         for line in BufReader::new(File::open("/proc/self/mountinfo")?).lines() {
             let line = line?;
@@ -112,7 +112,7 @@ impl Cgroups {
         }
     }
 
-    /// Whether pods can be held to limits of this kind.
+    /// Whether this cgroup controller is available.
     pub fn has(&self, controller: &str) -> bool {
         match self {
             Self::V1 { controllers, .. } => controllers.contains_key(controller),
@@ -128,7 +128,7 @@ impl Cgroups {
         matches!(self, Self::V2 { .. })
     }
 
-    /// Every directory that stands for the group.
+    /// Every directory that stands for the cgroup.
     fn directories(&self, path: &str) -> Vec<PathBuf> {
         let relative = path.trim_start_matches('/');
         match self {
@@ -153,7 +153,7 @@ impl Cgroups {
         Some(root.join(path.trim_start_matches('/')).join(name))
     }
 
-    /// Makes the group in every hierarchy, with controllers handed down to it on v2. Idempotent.
+    /// Makes the cgroup in every hierarchy, with controllers handed down to it on v2. Idempotent.
     pub fn create(&self, path: &str) -> io::Result<()> {
         match self {
             Self::V1 {
@@ -192,7 +192,7 @@ impl Cgroups {
         }
     }
 
-    /// Writes the limits of a group.
+    /// Writes the limits of a cgroup.
     pub fn limit(&self, path: &str, limits: &GroupLimits) -> io::Result<()> {
         let period = if limits.cpu_period_us == 0 {
             PERIOD_US
@@ -244,7 +244,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Moves a process into the group in every hierarchy.
+    /// Moves a process into the cgroup in every hierarchy.
     pub fn enter(&self, path: &str, pid: u32) -> io::Result<()> {
         for directory in self.directories(path) {
             if directory.is_dir() {
@@ -254,7 +254,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Processes in the group and below it.
+    /// Processes in the cgroup and below it.
     pub fn pids(&self, path: &str) -> Vec<i32> {
         let mut found = Vec::new();
         for directory in self.directories(path) {
@@ -265,7 +265,7 @@ impl Cgroups {
         found
     }
 
-    /// Kills everything in the group; returns how many processes were told.
+    /// Kills all processes in the cgroup; returns how many were signalled.
     pub fn kill_all(&self, path: &str) -> usize {
         let pids = self.pids(path);
         // v2 kills the whole tree at once, which a process that forks cannot outrun.
@@ -276,13 +276,13 @@ impl Cgroups {
             }
         }
         for pid in &pids {
-            // Gone in the meantime is what we want.
+            // The process may have exited already.
             let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
         }
         pids.len()
     }
 
-    /// How often the kernel killed a process of this group for memory.
+    /// The number of OOM kills in this cgroup.
     pub fn oom_kills(&self, path: &str) -> u64 {
         let name = if self.is_v2() {
             "memory.events"
@@ -293,7 +293,7 @@ impl Cgroups {
             .map_or(0, |file| keyed_value(&file, "oom_kill"))
     }
 
-    /// Removes the group and all groups below it, waiting a moment for dying processes. Absent is fine.
+    /// Removes the cgroup and all cgroups below it, waiting a moment for dying processes. Absent is fine.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         let mut result = Ok(());
         for directory in self.directories(path) {
@@ -308,7 +308,7 @@ impl Cgroups {
         result
     }
 
-    /// Names of the groups directly below.
+    /// Names of the cgroups directly below.
     pub fn children(&self, path: &str) -> Vec<String> {
         let mut names: Vec<String> = self
             .directories(path)
@@ -324,7 +324,7 @@ impl Cgroups {
         names
     }
 
-    /// Usage counters of the group.
+    /// Usage counters of the cgroup.
     pub fn stats(&self, path: &str) -> ContainerStats {
         let number = |controller: &str, name: &str| {
             self.file(controller, path, name).map_or(0, |file| {
@@ -369,7 +369,7 @@ impl Cgroups {
     }
 }
 
-/// v1 cpuset groups start empty and refuse processes until they have CPUs and memory nodes.
+/// v1 cpuset cgroups start empty and refuse processes until they have CPUs and memory nodes.
 fn inherit_cpuset(root: &Path, path: &str) -> io::Result<()> {
     let mut current = root.to_owned();
     for part in path.split('/').filter(|part| !part.is_empty()) {
@@ -390,7 +390,7 @@ fn inherit_cpuset(root: &Path, path: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Enables every available controller for the children of a v2 group; those that cannot be are skipped.
+/// Enables every available controller for the children of a v2 cgroup; those that cannot be are skipped.
 fn enable_controllers(group: &Path) {
     let available = std::fs::read_to_string(group.join("cgroup.controllers")).unwrap_or_default();
     for controller in available.split_whitespace() {

@@ -10,8 +10,7 @@ use jiff::Timestamp;
 
 /// Longest piece of a line, as CRI runtimes cut it.
 const PIECE_BYTES: usize = 16 * 1024;
-/// From here on lines are written out. Short ones grow to many times their size, and memory that was once used stays with the
-/// supervisor.
+/// Flush threshold. Prefixes multiply the size of short lines, and a supervisor's heap never shrinks.
 const PORTION_BYTES: usize = 8 * 1024;
 
 /// Which stream a line came from.
@@ -78,7 +77,7 @@ impl CriLog {
                 }
             }
             if out.len() >= PORTION_BYTES {
-                // The rest is taken all the same: else the next line would begin in the middle of one that was lost.
+                // Keep consuming after an error, or the next entry would start in the middle of a lost line.
                 written = written.and(self.emit(&out));
                 out.clear();
             }
@@ -158,7 +157,7 @@ pub fn rotated_logs(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// What containers print is not for every user of the host; the folders are open, so that collectors find their way.
+/// Logs are not world-readable. Their directories are, so that log collectors can traverse them.
 fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .create(true)

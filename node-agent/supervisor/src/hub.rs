@@ -112,17 +112,17 @@ impl Hub {
         requests
     }
 
-    /// Writers beyond the limit are refused, the newest first: each may have to wait without being heard, and slots must
-    /// stay free for those who watch and signal.
+    /// Rejects stdin clients beyond the limit, newest first. They can be blocked by backpressure, and slots must stay
+    /// free for watch and signal clients.
     fn limit_writers(&mut self) {
         let writers = self.clients.iter_mut().filter(|client| client.writes());
         for client in writers.skip(WRITERS) {
-            client.attach = None; // its leaving ends nobody else's input
+            client.attach = None; // its disconnect must not close stdin for the others
             client.gone = true;
         }
     }
 
-    /// Queues container output for everyone attached to that stream.
+    /// Queues container output foreveryone attached to that stream.
     pub(super) fn broadcast(&mut self, stream: Stream, bytes: &[u8], now: Instant) {
         let kind = if stream == Stream::Stdout {
             Kind::Stdout
@@ -166,7 +166,7 @@ impl Client {
         self.attach.is_some_and(|hello| hello.stdin)
     }
 
-    /// Whether its frames are read now. Only input can pile up; signals and questions are always heard.
+    /// Whether to read its frames now. Backpressure applies only to clients that send stdin.
     fn may_send(&self, stdin_queued: usize) -> bool {
         stdin_queued < STDIN_QUEUE_BYTES || !self.writes()
     }
@@ -226,7 +226,7 @@ impl Client {
                 Ok(hello) => self.attach = Some(hello),
                 Err(_) => self.gone = true,
             },
-            // Input is for those who said so: they alone can be made to wait.
+            // Accept stdin only from clients that requested it, because only they get backpressure.
             Kind::Stdin if self.writes() => requests.push(Request::Stdin(payload)),
             Kind::StdinClose if self.writes() => requests.push(Request::StdinEnded),
             Kind::Stdin | Kind::StdinClose => {}

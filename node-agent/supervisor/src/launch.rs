@@ -155,7 +155,7 @@ pub(super) fn read_pid() -> io::Result<i32> {
         .map_err(|_| io::Error::other("the runtime's pid file is malformed"))
 }
 
-/// The runtime's own words for what went wrong.
+/// Builds an error from the runtime's output.
 fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
     let log = std::fs::read_to_string("runtime.log").unwrap_or_default();
     let from_log = log

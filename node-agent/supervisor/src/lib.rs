@@ -8,8 +8,8 @@
 //!   +---- socket -----+  attach, signals, exit notice
 //! ```
 //!
-//! It is a crate of its own because its memory is spent once for every container: docs/decisions/0013. The agent uses the
-//! library for what both sides must agree on, and starts the small binary that it carries.
+//! It is a separate crate to keep per-container memory low: docs/decisions/0013. The agent links the library for shared
+//! formats, and embeds the binary.
 
 pub mod record;
 

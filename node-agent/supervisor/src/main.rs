@@ -1,4 +1,5 @@
-//! The two helper processes of the node agent, as the small binary that it carries. They outlive the agent.
+//! The small binary that the node agent embeds, with the `supervise` and `pause` commands. Their processes outlive the
+//! agent.
 
 use std::process::ExitCode;
 

@@ -24,10 +24,10 @@ pub fn own_mount_namespace() -> io::Result<()> {
     Ok(())
 }
 
-/// Mounts of the host that stay the host's own in our namespace: detached clones, of the same groups as the originals.
+/// Detached clones of host mounts that remain in the peer groups of the originals.
 pub struct Shared(Vec<(OwnedFd, PathBuf)>);
 
-/// Clones the mounts at these paths. Only before `own_mount_namespace`: that one cuts the way from us to the host.
+/// Clones the mounts at these paths. Call it before `own_mount_namespace`, which stops propagation to the host.
 pub fn clone_mounts(paths: &[PathBuf]) -> io::Result<Shared> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
@@ -40,7 +40,7 @@ pub fn clone_mounts(paths: &[PathBuf]) -> io::Result<Shared> {
 }
 
 impl Shared {
-    /// Lays the clones over the paths that they came from; what is mounted in them shows on the host, and the other way.
+    /// Attaches the clones at their original paths, which restores bidirectional propagation there.
     pub fn attach_all(self) -> io::Result<()> {
         for (clone, path) in self.0 {
             let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;

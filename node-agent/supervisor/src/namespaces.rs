@@ -73,8 +73,8 @@ fn raise_loopback() -> Result<(), Errno> {
     Errno::result(result).map(drop)
 }
 
-/// The helper, `pause --namespaces`: makes the user namespace and says so; gets its ids from the agent, and what to set up by
-/// standard input; makes the others, and lives until its input ends, so that the agent can pin them.
+/// The `pause --namespaces` helper. Creates the user namespace, waits for its ID maps and for settings on stdin,
+/// creates the other namespaces, and stays alive until EOF so that the agent can pin them.
 pub(crate) fn serve() -> io::Result<()> {
     if let Err(error) = make() {
         println(&error.to_string())?;

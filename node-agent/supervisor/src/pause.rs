@@ -1,7 +1,7 @@
-//! The process that holds a pod's shared process namespace and reaps in it. When to start and end it is the agent's business.
+//! The pause process: PID 1 and zombie reaper of a pod's shared PID namespace. The agent starts and stops it.
 //!
-//! Containers see this process, and those with CAP_SYS_PTRACE may take it over: so it has nothing that they do not have.
-//! It is an ordinary user without capabilities, in the pod's own namespaces, under an empty root.
+//! Containers with CAP_SYS_PTRACE can control it, so it runs as an unprivileged user without capabilities, in the pod's
+//! namespaces, with an empty root.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -18,7 +18,7 @@ use nix::unistd::{ForkResult, Gid, Pid, Uid, chdir, chroot, fork, setgid, setgro
 use crate::mounts::own_mount_namespace;
 use crate::namespaces::{self, is_pinned};
 
-/// Whom the process runs as: nobody that a container or the host has.
+/// A UID that neither containers nor the host use.
 const USER: u32 = 65_535;
 
 /// Entry point of `pause RUN`, which starts the process of the sandbox in this directory and prints its pid, and of
@@ -39,7 +39,7 @@ pub fn pause_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Makes the process namespace with its first process, and prints the pid of that.
+/// Makes the PID namespace with its first process, and prints the pid of that.
 fn hold(run: &Path) -> io::Result<()> {
     let open = |name: &str| match run.join(name) {
         path if is_pinned(&path) => File::open(path).map(Some),
@@ -50,7 +50,7 @@ fn hold(run: &Path) -> io::Result<()> {
     for namespace in others.into_iter().flatten() {
         setns(namespace, CloneFlags::empty())?;
     }
-    // Last: what belongs to the host cannot be changed from within.
+    // Enter the user namespace last: host resources cannot be changed from inside it.
     if let Some(namespace) = user {
         setns(namespace, CloneFlags::empty())?;
     }
@@ -66,7 +66,7 @@ fn hold(run: &Path) -> io::Result<()> {
             drop(ready);
             setgroups(&[])?;
             setgid(Gid::from_raw(USER))?;
-            // In a user namespace only its own root loses its capabilities by becoming somebody else.
+            // Become the namespace's root first: only a change away from UID 0 drops capabilities.
             setuid(Uid::from_raw(0))?;
             setuid(Uid::from_raw(USER))?;
             nix::sys::prctl::set_no_new_privs()?;

@@ -14,7 +14,7 @@ pub const HEADER: usize = 5;
 pub enum Kind {
     /// Client: stream bytes to and from the container; payload is `AttachHello`.
     Attach = 1,
-    /// Client: tell me when it exits.
+    /// Client: wait for the container's exit.
     Watch = 2,
     Stdin = 3,
     StdinClose = 4,
@@ -119,7 +119,7 @@ mod tests {
         let hello = serde_json::to_vec(&hello).expect("json");
         encode(Kind::Attach, &hello, &mut wire);
         encode(Kind::Signal, &9_i32.to_be_bytes(), &mut wire);
-        // What runs since before an upgrade reads and writes exactly this.
+        // Supervisors started before an upgrade use exactly these bytes.
         assert_eq!(
             wire,
             b"\x01\0\0\0\x2b{\"stdin\":true,\"stdout\":true,\"stderr\":false}\x06\0\0\0\x04\0\0\0\x09"

@@ -66,7 +66,7 @@ pub struct ExitRecord {
     /// None when the container never started.
     pub started_at: Option<Timestamp>,
     pub finished_at: Timestamp,
-    /// The runtime's words when create or start failed.
+    /// The runtime's error if create or start failed.
     pub start_error: Option<String>,
     /// The supervisor vanished: code and times are the agent's guess.
     #[serde(default)]
@@ -157,11 +157,11 @@ pub fn write_json_durably<T: Serialize>(path: &Path, value: &T) -> io::Result<()
         .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
-/// Tells apart what is written at the same time.
+/// Makes the temporary names of concurrent writes unique.
 static WRITES: AtomicU64 = AtomicU64::new(0);
 
-/// Writes a file so that readers see the old content or the new, never a part, however many write it at once. Nothing here must survive a power cut: no
-/// container does, and an unreadable record counts as lost.
+/// Writes a file so that readers see the old content or the new, never a part, however many write it at once. Nothing
+/// here must survive a power loss: no container does, and an unreadable record counts as lost.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     let write = WRITES.fetch_add(1, Ordering::Relaxed);
@@ -171,7 +171,7 @@ pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
         .and_then(|mut file| file.write_all(bytes))
         .and_then(|()| std::fs::rename(&temporary, path));
     if written.is_err() {
-        // What is half written helps nobody.
+        // Remove the partial file.
         let _ = std::fs::remove_file(&temporary);
     }
     written

@@ -26,12 +26,12 @@ use crate::{launch, mounts};
 
 /// How long output may keep coming after the first process is gone (others may hold the pipes).
 const DRAIN: Duration = Duration::from_secs(2);
-/// Most output taken at a time. Stack that was once used stays with the process, so more would cost each container that much.
+/// Read buffer size. Touched stack pages stay resident, so a larger one would cost memory forevery container.
 const OUTPUT_BYTES: usize = 8 * 1024;
 /// Wakes the loop for stalled clients and stray zombies.
 const TICK_MS: u16 = 5_000;
 
-/// Runs one container to its end.
+/// Supervises one container until it exits.
 pub(super) fn run(path: &Path) -> io::Result<()> {
     let dir = ContainerDir(path.to_owned());
     let spec = dir.spec()?;
@@ -77,7 +77,7 @@ pub(super) fn run(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The lock. An agent that asks whether a supervisor lives holds it for a moment itself.
+/// Takes the lock with retries, because the agent's liveness check holds it briefly.
 fn lock_with_retry(dir: &ContainerDir) -> io::Result<Option<nix::fcntl::Flock<File>>> {
     for _ in 0..50 {
         if let Some(lock) = dir.try_lock()? {
@@ -88,13 +88,13 @@ fn lock_with_retry(dir: &ContainerDir) -> io::Result<Option<nix::fcntl::Flock<Fi
     Ok(None)
 }
 
-/// One word to the agent on our stdout; it may be gone.
+/// Prints the start status for the agent, which may have exited.
 fn announce(word: &str) {
     let mut out = io::stdout();
     let _ = out.write_all(word.as_bytes()).and_then(|()| out.flush());
 }
 
-/// A container and everything that hangs on it.
+/// A running container with its streams, log and clients.
 struct Running {
     spec: SuperviseSpec,
     started: StartedRecord,
@@ -130,7 +130,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
             .ok_or_else(|| io::Error::other("the runtime wrote no pid"))?,
         rustix::process::PidfdFlags::empty(),
     )?;
-    // A leftover kill counter would lie; the group is new, so anything but 0 is a fault of ours.
+    // The cgroup is new, so its OOM kill counter must be 0.
     debug_assert_eq!(cgroups.oom_kills(&spec.cgroup_path), 0);
     let started = StartedRecord {
         pid,
@@ -157,7 +157,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
 }
 
 impl Running {
-    /// Moves bytes until the container is over.
+    /// Relays IO until the container exits.
     fn supervise(&mut self, cgroups: &Cgroups) -> ExitRecord {
         while self.exited.is_none() {
             let output_ready = self.wait(None);
@@ -228,7 +228,7 @@ impl Running {
             match request {
                 Request::Stdin(bytes) if self.stdin.is_some() => self.stdin_queue.extend(bytes),
                 Request::Stdin(_) => {}
-                // A terminal outlives those who sit at it.
+                // A terminal stays open when its clients detach.
                 Request::StdinEnded => {
                     self.stdin_closing |= self.spec.stdin_once && !self.spec.tty;
                 }
@@ -312,7 +312,7 @@ impl Running {
                 }
                 Ok(WaitStatus::StillAlive) | Err(nix::errno::Errno::EINTR) => return,
                 Ok(_) => continue,
-                // No children at all: someone else reaped our container, which cannot be told from a kill.
+                // No children: another process reaped the container, which is indistinguishable from a kill.
                 Err(_) => {
                     self.exited.get_or_insert((137, None));
                     return;

@@ -1,7 +1,7 @@
-//! Bind mounts that are made ready before the runtime sees them: read-only with all that is mounted below, and with owners as
-//! the container's user namespace knows them. Older runtimes pass over the options that ask for this in silence.
+//! Prepares recursive read-only and ID-mapped bind mounts for the OCI runtime, because older runtimes silently ignore
+//! these options.
 //!
-//! Invariant: a mount has what was asked of it, or the container is not made.
+//! Invariant: a mount has the requested attributes, or the container is not created.
 
 use std::fs::File;
 use std::io;
@@ -16,14 +16,13 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Options that older runtimes pass over in silence; the supervisor does what they say, and no runtime sees them. This one is
-/// for a bind mount that is read-only with all that is mounted below.
+/// The option for a recursive read-only mount. The supervisor applies it and removes it from the OCI configuration.
 pub const READ_ONLY_BELOW: &str = "rro";
-/// For one with owners as the container's user namespace knows them.
+/// The option for an ID-mapped mount, handled the same way.
 pub const MAPPED: &str = "idmap";
 
-/// Where they are in the supervisor's own mount namespace. A runtime looks for them when it has become the container's root
-/// already, which may not enter the agent's folders but may enter this; and nothing that is here otherwise makes containers.
+/// Where mounts are staged in the supervisor's mount namespace. The runtime reads them as the container's root user,
+/// who cannot enter the agent's directories. Nothing else under this path is needed to create a container.
 const STAGING_DIR: &str = "/dev/shm";
 
 /// One mount to make ready.
@@ -43,7 +42,7 @@ pub struct Users {
     pub first_id: u32,
 }
 
-/// Takes the mounts that are ours to make out of a runtime's configuration, and leaves what the runtime is to bind instead.
+/// Extracts the mounts to stage from an OCI configuration, and points it at the staged paths.
 pub fn take(config: &mut Value) -> (Vec<Staged>, Option<Users>) {
     let mut staged = Vec::new();
     for mount in config["mounts"].as_array_mut().into_iter().flatten() {
@@ -62,7 +61,7 @@ pub fn take(config: &mut Value) -> (Vec<Staged>, Option<Users>) {
         };
         let (read_only_below, mapped) = (taken(READ_ONLY_BELOW), taken(MAPPED));
         if read_only_below {
-            // Of a mount that is not said to be read-only, crun makes a writable one.
+            // Without `ro`, crun remounts it writable.
             options.push(json!("ro"));
         }
         if mapped {
@@ -82,7 +81,8 @@ pub fn take(config: &mut Value) -> (Vec<Staged>, Option<Users>) {
     (staged, users)
 }
 
-/// What a mount forbids already. In a user namespace none of it can be taken back, and runc 1.1 would try to unless it is told.
+/// The source mount's restrictive flags. They are locked in a user namespace, and runc 1.1 tries to clear them unless
+/// they are listed.
 fn restrictions(source: &Path) -> impl Iterator<Item = &'static str> {
     let flags = statvfs(source).map_or(FsFlags::empty(), |stat| stat.flags());
     let words = [
@@ -118,7 +118,7 @@ impl Users {
         ROOT.into()
     }
 
-    /// Mounts a layer of the image where root in the container owns what root owns in the image.
+    /// Mounts an image layer ID-mapped, so that the container's root owns root's files.
     pub(super) fn mount_layer(&self, layer: &Path, at: &Path) -> io::Result<()> {
         let tree = clone_of(layer)?;
         map(&tree, &File::open(&self.namespace)?, layer)?;
@@ -138,7 +138,7 @@ pub(super) fn prepare(staged: &[Staged], users: Option<&Users>) -> io::Result<()
         let tree = make(mount, namespace.as_ref())?;
         Ok((tree, mount.source.is_dir()))
     });
-    // All before the first is laid down: a source may be in the place itself.
+    // Clone all sources before attaching any: a source may be under the staging directory.
     let made: Vec<(OwnedFd, bool)> = made.collect::<io::Result<_>>()?;
     make_staging_dir()?;
     for (index, (tree, is_dir)) in made.iter().enumerate() {
@@ -153,7 +153,8 @@ pub(super) fn prepare(staged: &[Staged], users: Option<&Users>) -> io::Result<()
     Ok(())
 }
 
-/// An empty place, but for the directory of a container's root. Only system calls: also made between fork and exec.
+/// Mounts an empty staging directory with a rootfs mount point. Makes only system calls, so it is safe between fork and
+/// exec.
 pub fn make_staging_dir() -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = Some("size=1m,mode=755");
@@ -185,7 +186,7 @@ fn clone_of(source: &Path) -> io::Result<OwnedFd> {
         .map_err(|error| io::Error::other(format!("opening {}: {error}", source.display())))
 }
 
-/// Only the mount itself: what is mounted below belongs to nobody whom the container knows, which takes no protection away.
+/// ID-maps only the top mount. Submounts keep unmapped owners, which grants no extra access.
 fn map(tree: &OwnedFd, namespace: &File, source: &Path) -> io::Result<()> {
     let attribute = libc::MOUNT_ATTR_IDMAP;
     set(tree, 0, attribute, Some(namespace.as_fd())).map_err(|error| {
@@ -224,7 +225,7 @@ fn mount_setattr(
     flags: libc::c_int,
     attributes: &libc::mount_attr,
 ) -> Result<(), Errno> {
-    // SAFETY: the kernel only reads an empty string and a structure of the size that it is told.
+    // SAFETY: the kernel only reads an empty string and a structure of the given size.
     let result = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,

@@ -1,5 +1,5 @@
-//! The agent's memory is lost; the containers are not. Killing the agent is played by dropping its runtime: nothing of it
-//! runs on, no destructor of ours helps, and the supervisors are separate processes already.
+//! Adoption of containers after an agent restart. Dropping the agent's tokio runtime simulates a kill; supervisors are
+//! separate processes and keep running.
 
 use corten_node_agent::worker::container_of;
 use serde_json::json;
@@ -59,7 +59,7 @@ fn a_new_agent_adopts_running_containers() {
     });
 }
 
-/// Memory of its own, in KiB. Not the pages of its file, which all supervisors share and the kernel can drop.
+/// Anonymous memory in KiB. File-backed pages are shared and reclaimable, so they are excluded.
 fn anonymous_kib(pid: i32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("a process");
     let line = text.lines().find(|line| line.starts_with("Anonymous:"));
@@ -81,7 +81,7 @@ async fn a_supervisor_takes_little_memory() {
     let run = container_of(&node.context.pod_dir("uid-small"), "uid-small", "c", 0);
     let supervisor = run.dir.started().expect("a record").supervisor_pid;
     let kib = anonymous_kib(supervisor);
-    // It once had 2,500, as each was a copy of the agent's binary; it has 130 now.
+    // About 130 KiB is expected; running from the agent's binary used 2,500.
     assert!(kib < 400, "{kib} KiB for each container");
     node.delete(&worker, &pod, 1).await;
     node.clean_up();

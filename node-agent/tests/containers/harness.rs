@@ -199,7 +199,7 @@ impl Node {
             nix::mount::umount2(&self.dir.join(sub), nix::mount::MntFlags::MNT_DETACH)
                 .expect("unmount");
         }
-        // A supervisor gives its lock back just before it ends; whoever saw that may be here first.
+        // A supervisor releases its lock just before it exits, so it may still be running.
         let deadline = Instant::now() + Duration::from_secs(5);
         loop {
             let left = self.context.cgroups.pids(&self.prefix);

@@ -1,4 +1,4 @@
-//! Hooks and probes in real containers, and what the status tells of who runs there.
+//! Hooks, probes, and the user and mounts in the status, with real containers.
 
 use std::time::Duration;
 
@@ -34,9 +34,9 @@ async fn a_container_starts_after_the_hook_of_the_one_before() {
     node.clean_up();
 }
 
-/// Whoever may read events need not be let in on what hooks print.
+/// Hook output may contain secrets that readers of events must not see.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_hooks_print_stands_in_no_event() {
+async fn hook_output_appears_in_no_event() {
     let node = Node::new("secret");
     let hook = json!({"exec": {"command": ["sh", "-c", "echo my-password; exit 1"]}});
     let line = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
@@ -79,7 +79,7 @@ async fn a_probe_command_gets_its_variables_filled_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readiness_is_asked_while_a_container_ends() {
+async fn readiness_is_probed_during_termination() {
     let node = Node::new("leaving");
     let line =
         "touch /tmp/ready; trap 'rm /tmp/ready; sleep 3; exit 0' TERM; while :; do sleep 0.1; done";
@@ -133,7 +133,7 @@ async fn the_status_says_who_a_container_runs_as_and_what_is_mounted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pull_secret_that_is_missing_is_told_and_stops_nothing() {
+async fn a_pull_secret_that_is_missing_is_reported_and_stops_nothing() {
     let node = Node::new("pull");
     let pod = pod(
         "pull",

@@ -1,4 +1,4 @@
-//! What keeps a pod away from its host: user namespaces, read-only mounts, and the process that pods share.
+//! Isolation from the host: user namespaces, read-only mounts and the pause process.
 
 use serde_json::json;
 
@@ -39,7 +39,7 @@ fn status_line(pid: i32, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn root_of_a_pod_with_users_of_its_own_is_nobody_on_the_host() {
+async fn root_in_a_user_namespace_is_unprivileged_on_the_host() {
     let node = Node::new("users");
     let line = "set -e; cat /proc/self/uid_map; stat -c '%u %n' /bin/busybox /etc/hosts /data; hostname new; \
                 echo x > /data/own; chown 1000 /data/own; echo y > /tmp/root; cat /proc/sys/net/ipv4/ip_unprivileged_port_start; \
@@ -82,7 +82,7 @@ async fn root_of_a_pod_with_users_of_its_own_is_nobody_on_the_host() {
     let output = node.context.runtime.exec_sync(&target, &command, None);
     let output = output.await.expect("exec").expect("an end");
     assert!(output.output.contains("65536"), "{output:?}");
-    // What it keeps has the ids that it knows, so that another pod may go on with it.
+    // Files are stored with container IDs, so that another pod can use them.
     let owner = |path: &str| {
         let path = node.dir.join("data/pods/uid-users").join(path);
         std::os::unix::fs::MetadataExt::uid(&path.metadata().expect("a file"))
@@ -119,7 +119,7 @@ async fn everything_below_a_recursively_read_only_mount_is_read_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mount_that_cannot_be_what_was_asked_keeps_the_container_from_starting() {
+async fn an_unsupported_mount_option_prevents_the_start() {
     let node = Node::new("asked");
     let mut container = shell("c", "sleep 1000");
     container["volumeMounts"] =

@@ -1,4 +1,4 @@
-//! Another size for a container that runs: what its groups and its status show, a limit that is too small, and restarts.
+//! In-place resize of a running container: cgroups, status, a limit below usage, and restarts.
 
 use corten_node_agent::pod::Event;
 use corten_node_agent::pod::resize::{Allocation, Verdict};
@@ -29,7 +29,7 @@ async fn allocate(worker: &WorkerHandle, pod: &Pod) {
     worker.send(Event::Resize(verdict)).await;
 }
 
-/// Whether the status tells of no resize, and shows this size.
+/// Whether the status has these resources and no resize condition.
 fn has(status: &PodStatus, pod: &Pod) -> bool {
     let resources = &pod.spec.as_ref().expect("a spec").containers[0].resources;
     let mut conditions = status.conditions.iter().flatten();
@@ -38,7 +38,7 @@ fn has(status: &PodStatus, pod: &Pod) -> bool {
         && !conditions.any(|condition| condition.type_.starts_with("PodResize"))
 }
 
-/// The limits of both groups are those of the pod.
+/// The limits of both cgroups are those of the pod.
 fn check_groups(node: &Node, pod: &Pod, attempt: u32) {
     let uid = pod.metadata.uid.as_deref().expect("a uid");
     let group = node.context.pod_cgroup(uid);
@@ -91,7 +91,7 @@ async fn a_running_container_is_resized() {
     );
     check_groups(&node, &large, 0);
 
-    // What was promised last counts, whatever became of the one before.
+    // The latest allocation applies, even if the previous one failed.
     allocate(&worker, &small).await;
     node.wait(&small, "resized", |s| has(s, &small)).await;
 
@@ -103,7 +103,7 @@ async fn a_running_container_is_resized() {
     let status = node.wait(&small, "restarted", |s| has(s, &again)).await;
     assert_eq!(first(&status).restart_count, 1);
     check_groups(&node, &again, 1);
-    // Back to the smaller size, while the group of the run before may still be there.
+    // Back to the smaller size, while the cgroup of the run before may still be there.
     let less = sized("50m", "32Mi", "RestartContainer");
     allocate(&worker, &less).await;
     let status = node.wait(&small, "restarted", |s| has(s, &less)).await;

@@ -283,7 +283,7 @@ async fn exec_probes_decide_readiness_and_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_user_of_a_pod_reaches_its_volumes_below_closed_folders() {
+async fn any_user_of_a_pod_reaches_its_volumes_below_closed_directories() {
     let node = Node::new("user");
     let mount = json!([{"name": "v", "mountPath": "/v"}]);
     let mut init = shell("i", "echo text > /v/file; mkdir -m 777 /v/open");

@@ -1,4 +1,4 @@
-//! Graceful and ungraceful ends.
+//! Graceful and forced termination.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the tests are about: a set of the image v2, its revisions `h1` (image v1) and `h2` (image v2), nodes and pods.
+//! Test fixtures: a set of the image v2, its revisions `h1` (image v1) and `h2` (image v2), nodes and pods.
 
 use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
@@ -132,7 +132,7 @@ pub(super) fn pinned(object: &Value) -> &str {
         .unwrap_or_default()
 }
 
-/// What the plan does, as words; pods are created "for" a node.
+/// The plan's actions as strings; a pod create reads "create for <node>".
 pub(super) fn summarize(plan: &Plan) -> Vec<String> {
     let all = plan.actions.iter().map(|action| match action {
         Action::Create { target, object } if target.resource == "pods" => {

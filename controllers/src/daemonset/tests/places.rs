@@ -117,13 +117,13 @@ fn pods_follow_the_verdict() {
         (nodes(&["n"]), vec![], vec!["create for n"]),
         (nodes(&["n"]), here("up"), vec![]),
         (nodes(&["n"]), here("unbound"), vec![]),
-        // Its successor comes when it is gone: two daemons on a node would be in each other's way.
+        // The replacement waits for the deletion: two daemons on one node would conflict.
         (nodes(&["n"]), here("going"), vec![]),
         (tainted("NoSchedule"), vec![], vec![]),
         (tainted("NoSchedule"), here("up"), vec![]),
         (tainted("NoExecute"), here("up"), vec!["delete pods d/p"]),
         (tainted("NoExecute"), here("going"), vec![]),
-        // The node is gone: what was bound is collected elsewhere, what was not never would be.
+        // The node is deleted: the pod garbage collector removes bound pods, but not unbound ones.
         (vec![], here("up"), vec![]),
         (vec![], here("unbound"), vec!["delete pods d/p"]),
     ] {
@@ -137,7 +137,7 @@ fn pods_follow_the_verdict() {
 }
 
 #[test]
-fn nodes_wake_the_sets_that_they_matter_to() {
+fn nodes_enqueue_the_sets_that_they_matter_to() {
     let controller = controller(set(json!({})), vec![], vec![], vec![]);
     let agent = vec![ObjectName::new("d", "agent")];
     let plain = Arc::new(node("n", json!({}), json!([])));

@@ -54,7 +54,7 @@ fn a_pod_is_made_for_its_node() {
 }
 
 #[test]
-fn an_endless_toleration_takes_the_place_of_one_for_a_while() {
+fn an_unlimited_toleration_replaces_a_timed_one() {
     let short = json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]);
     let set = set(json!({"spec": {"template": {"spec": {"tolerations": short}}}}));
     let spec = set
@@ -106,7 +106,7 @@ async fn failed_pods_are_replaced_with_back_off() {
 }
 
 #[test]
-fn a_pod_that_ended_well_is_replaced_too() {
+fn a_succeeded_pod_is_replaced_too() {
     let plan = plan(
         set(json!({})),
         nodes(&["n"]),
@@ -168,7 +168,7 @@ fn equal_revisions_become_one() {
 }
 
 #[test]
-fn the_history_keeps_what_pods_are_of() {
+fn revisions_in_use_are_not_pruned() {
     let mut revisions: Vec<_> = (1..=4)
         .map(|number| revision(&format!("o{number}"), number, &format!("o{number}")))
         .collect();
@@ -218,7 +218,7 @@ fn a_settled_set_writes_nothing() {
 }
 
 #[test]
-fn failures_are_told() {
+fn failures_are_reported() {
     use corten_client::Error;
     use corten_client::error::{Cause, Failure};
 

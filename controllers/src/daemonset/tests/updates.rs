@@ -22,7 +22,7 @@ fn of(texts: &[&str]) -> Vec<Pod> {
 }
 
 #[test]
-fn old_pods_go_as_far_as_nodes_may_be_without() {
+fn old_pods_are_deleted_within_max_unavailable() {
     let old = ["a h1 up", "b h1 up", "c h1 up"];
     for (unavailable, pods, expected) in [
         (json!(1), of(&old), vec!["delete pods d/ah1"]),
@@ -50,7 +50,7 @@ fn old_pods_go_as_far_as_nodes_may_be_without() {
             of(&["a h2 up", "b h1 up", "c h1 up"]),
             vec!["delete pods d/bh1"],
         ),
-        // What does not serve goes at once, whatever is allowed.
+        // Unavailable pods are deleted at once, regardless of `maxUnavailable`.
         (
             json!(1),
             of(&["a h1 up", "b h1 starting", "c h1 starting"]),
@@ -85,25 +85,25 @@ fn surge_puts_new_pods_beside_old_ones() {
             vec!["a h1 up", "a h2 starting", "b h1 up"],
             vec![],
         ),
-        // It serves, and the old one goes.
+        // The new pod is available, so the old one is deleted.
         (
             json!(1),
             vec!["a h1 up", "a h2 up", "b h1 up"],
             vec!["delete pods d/ah1"],
         ),
-        // The old one does not serve: it goes even though the new one does not serve yet.
+        // An unavailable old pod is deleted even before the new one is available.
         (
             json!(1),
             vec!["a h1 starting", "a h2 starting", "b h1 up"],
             vec!["delete pods d/ah1"],
         ),
-        // An old one that does not serve is no loss: its node gets a new pod beyond the surge.
+        // A node whose old pod is unavailable gets a new pod beyond `maxSurge`.
         (
             json!(1),
             vec!["a h1 up", "b h1 starting"],
             vec!["create for b", "create for a"],
         ),
-        // With surge a successor does not wait for the end.
+        // With surge a replacement does not wait for termination.
         (
             json!(1),
             vec!["a h1 going", "b h2 up"],

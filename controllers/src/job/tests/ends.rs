@@ -1,8 +1,8 @@
-//! How Jobs end, are suspended and go on.
+//! Job completion, failure, suspension and resumption.
 
 use super::*;
 
-/// What a plan tells: the conditions, then the actions.
+/// The plan's conditions and actions, as strings.
 fn reported(spec: Value, status: Value, pods: Vec<Pod>) -> (Vec<String>, Vec<String>) {
     let plan = plan(job(spec, status), pods);
     (conditions(&plan), summarize(&plan))
@@ -13,7 +13,7 @@ fn condition(kind: &str, reason: &str) -> Value {
 }
 
 #[test]
-fn success_is_told_and_sealed_when_all_is_counted() {
+fn a_job_is_complete_only_when_all_pods_are_counted() {
     let done = || vec![pod("a", "Succeeded", json!({}))];
     let (conditions, words) = reported(json!({}), json!({"active": 1}), done());
     assert_eq!(conditions, ["SuccessCriteriaMet=True CompletionsReached"]);
@@ -37,7 +37,7 @@ fn success_is_told_and_sealed_when_all_is_counted() {
 }
 
 #[test]
-fn too_many_successes_are_told() {
+fn too_many_successes_are_reported() {
     let met = json!([condition("SuccessCriteriaMet", "CompletionsReached")]);
     let (_, words) = reported(
         json!({}),
@@ -51,7 +51,7 @@ fn too_many_successes_are_told() {
 }
 
 #[test]
-fn a_job_that_failed_ends_its_pods_and_is_sealed_when_they_are_gone() {
+fn a_job_is_failed_only_after_its_pods_have_terminated() {
     let spec = || json!({"parallelism": 2, "completions": 2, "backoffLimit": 0});
     let failed = pod("a", "Failed", json!({}));
     let pods = vec![failed, pod("b", "Running", json!({}))];
@@ -75,7 +75,7 @@ fn a_job_that_failed_ends_its_pods_and_is_sealed_when_they_are_gone() {
         merge(&mut metadata, &more);
         pod("b", "Running", metadata)
     };
-    // It waits for the pod that is on its way out.
+    // It waits for the pod that is terminating.
     let waits = plan(job(spec(), state.clone()), vec![free(going())]);
     assert_eq!(
         conditions(&waits),
@@ -195,7 +195,7 @@ fn the_failure_policy_decides() {
 }
 
 #[test]
-fn a_suspended_job_stops_and_starts_anew() {
+fn a_suspended_job_stops_and_starts_again() {
     let (conditions, words) = reported(
         json!({"suspend": true}),
         json!({"active": 1}),

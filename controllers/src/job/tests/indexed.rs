@@ -76,7 +76,7 @@ fn successes_are_kept_by_index() {
 }
 
 #[test]
-fn pods_without_an_index_of_their_own_go() {
+fn pods_with_invalid_or_duplicate_indexes_are_deleted() {
     let mut late = of_index("late", "0", "Running", None);
     late.metadata.creation_timestamp = Some(serde_json::from_value(json!(NOW)).expect("time"));
     let pods = vec![

@@ -1,5 +1,5 @@
-//! Whole lives of Jobs, on a server that is made of maps: whenever the process ends between two writes, each pod is
-//! counted once.
+//! Job life cycles against a simulated server: each pod is counted once, even if the controller crashes between two
+//! writes.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ impl World {
         usize::try_from(self.random % 1_000_003).unwrap_or(0) % end.max(1)
     }
 
-    /// One run of a new process, which ends after some of its writes.
+    /// One reconcile of a new process that crashes after some of its writes.
     fn run(&mut self) {
         let controller = controller(
             vec![self.job.clone()],
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// A pod that ended, is to go and has no finalizer goes.
+    /// Removes a pod that is finished, terminating and has no finalizer.
     fn collect(&mut self, name: &str) {
         let pod = &self.pods[name];
         if pod.metadata.deletion_timestamp.is_some()
@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    /// What nodes do.
+    /// Simulates the node agents.
     fn nodes(&mut self, failing: usize) {
         let names: Vec<String> = self.pods.keys().cloned().collect();
         for name in names {

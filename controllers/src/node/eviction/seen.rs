@@ -1,4 +1,4 @@
-//! Since when taints and pods are known to this process. Invariant: an entry lives as long as what it is about.
+//! When this process first saw each taint and pod. Invariant: an entry is removed with its taint or pod.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -14,7 +14,7 @@ struct Timestamps {
     pods: HashMap<String, Instant>,
 }
 
-/// What was seen, and when first.
+/// First-seen times on the monotonic clock.
 #[derive(Debug, Default)]
 pub struct FirstSeen(Mutex<Timestamps>);
 
@@ -27,7 +27,7 @@ fn name(taint: &Taint) -> String {
 }
 
 impl FirstSeen {
-    /// A node has these taints now.
+    /// Records a node's current taints.
     pub(super) fn node<'a>(&self, node: &str, taints: impl Iterator<Item = &'a Taint>) {
         let now = Instant::now();
         let mut known = self.0.lock();
@@ -44,7 +44,7 @@ impl FirstSeen {
         }
     }
 
-    /// A pod is on a node.
+    /// Records that a pod is bound.
     pub(super) fn pod(&self, uid: &str) {
         self.0
             .lock()
@@ -58,7 +58,7 @@ impl FirstSeen {
         self.0.lock().pods.remove(uid);
     }
 
-    /// How long a taint is known; nothing for one that is not.
+    /// Time since a taint was first seen; zero if it is unknown.
     pub(super) fn taint_age(&self, node: &str, taint: &Taint) -> Duration {
         let known = self.0.lock();
         known
@@ -68,7 +68,7 @@ impl FirstSeen {
             .map_or(Duration::ZERO, Instant::elapsed)
     }
 
-    /// How long a pod is known; nothing for one that is not.
+    /// Time since a pod was first seen; zero if it is unknown.
     pub(super) fn pod_age(&self, uid: &str) -> Duration {
         self.0
             .lock()

@@ -44,7 +44,7 @@ fn controller(pods: Vec<Pod>) -> TaintEviction {
 }
 
 #[test]
-fn patience_is_the_shortest_that_fits() {
+fn the_shortest_matching_toleration_applies() {
     let equal = |seconds: Value| json!({"key": "k", "value": "v", "effect": "NoExecute", "tolerationSeconds": seconds});
     let all = json!({"operator": "Exists"});
     for (tolerations, pod_age, taint_age, expected) in [

@@ -1,18 +1,18 @@
-//! How long a pod bears the taints of its node. Pure.
+//! How long a pod tolerates the taints of its node. Pure.
 
 use std::time::Duration;
 
 use corten_api::rules::taint::tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
 
-/// How much longer.
+/// The time left until eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TolerationTime {
     Forever,
     Left(Duration),
 }
 
-/// The shortest patience over all taints. `age` is how long the pod is on the node.
+/// The shortest remaining toleration over all taints. `age` is the pod's time on the node.
 pub(super) fn remaining_time(
     pod: &Pod,
     age: Duration,

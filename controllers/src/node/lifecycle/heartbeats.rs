@@ -1,5 +1,5 @@
-//! When each node was last heard of, by our own monotonic clock. Invariant: only a change counts; what a lease says about
-//! time is compared with what it said before, never with a clock.
+//! The last heartbeat of each node, on the local monotonic clock. Invariant: a node's timestamp is compared only with
+//! its previous value, never with a clock, so clock skew has no effect.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,19 +15,19 @@ struct LastHeartbeat {
     at: Instant,
 }
 
-/// Last signs of life, by node.
+/// The last heartbeats, by node name.
 #[derive(Debug, Default)]
 pub struct Heartbeats(Mutex<HashMap<String, LastHeartbeat>>);
 
 impl Heartbeats {
-    /// A node's lease says this.
+    /// Records the renew time of a node's lease.
     pub(super) fn lease(&self, name: &str, renewed: Option<Timestamp>) {
         self.note(name, |last| {
             std::mem::replace(&mut last.lease, renewed) != renewed
         });
     }
 
-    /// A node's status says this.
+    /// Records the heartbeat time in a node's status.
     pub(super) fn node(&self, name: &str, heartbeat: Option<Timestamp>) {
         self.note(name, |last| {
             std::mem::replace(&mut last.node, heartbeat) != heartbeat
@@ -52,7 +52,7 @@ impl Heartbeats {
         self.0.lock().remove(name);
     }
 
-    /// How long a node has been silent. One that was never heard of begins now.
+    /// Time since a node's last heartbeat. For an unknown node it starts now.
     pub(super) fn silent(&self, name: &str) -> Duration {
         let now = Instant::now();
         let mut all = self.0.lock();

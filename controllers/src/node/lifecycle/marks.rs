@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::super::{condition, condition_status};
 
-/// Conditions that a node reports and that nobody can know when it is silent.
+/// The conditions that become Unknown when heartbeats stop.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 const NO_SCHEDULE: &str = "NoSchedule";
@@ -33,7 +33,7 @@ pub(super) fn heartbeat(node: &Node) -> Option<Timestamp> {
         .map(|time| time.0)
 }
 
-/// The node with all that it reports unknown, or `None` if it says so already.
+/// The node with its conditions set to Unknown, or `None` if they already are.
 pub(super) fn unknown(node: &Node, now: Timestamp) -> Option<Node> {
     let mut changed = node.clone();
     let conditions = changed
@@ -85,7 +85,7 @@ pub(super) fn not_ready(pod: &Pod, now: Timestamp) -> Pod {
     changed
 }
 
-/// The taints that the node shall have: others' as they are, ours after its conditions. One that stays keeps its time.
+/// The desired taints: foreign ones unchanged, ours derived from the conditions. Existing taints keep `timeAdded`.
 pub(super) fn taints(node: &Node, skip_no_execute: bool, now: Timestamp) -> Vec<Taint> {
     let mut wanted: Vec<(&str, &str)> = Vec::new();
     let of_ready = match condition_status(node, "Ready") {

@@ -92,7 +92,7 @@ fn a_silent_node_becomes_unknown_with_an_event() {
 }
 
 #[test]
-fn a_node_is_told_of_once_when_it_comes_and_once_when_it_goes() {
+fn node_registration_and_removal_each_record_one_event() {
     let reported = |controller: &NodeLifecycle| {
         let view = controller.view(&ObjectName::new("", "n1"));
         let actions = controller.plan(&view, NOW.parse().expect("time")).actions;
@@ -125,7 +125,7 @@ fn a_node_is_told_of_once_when_it_comes_and_once_when_it_goes() {
 }
 
 #[test]
-fn a_node_that_is_heard_of_is_looked_at_when_its_grace_ends() {
+fn a_healthy_node_is_requeued_when_its_grace_period_expires() {
     let plan = plan(node("n1", "True", json!({})), 10, false);
     assert!(plan.actions.is_empty());
     assert_eq!(plan.requeue_after, Some(Duration::from_millis(30_050)));
@@ -188,7 +188,7 @@ fn when_all_nodes_are_silent_nothing_is_evicted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_change_is_a_sign_of_life() {
+async fn only_a_changed_timestamp_is_a_heartbeat() {
     let controller = controller(vec![node("n1", "True", json!({}))]);
     let lease = |renewed: &str| -> Change<Lease> {
         let lease = json!({"metadata": {"name": "n1", "namespace": LEASE_NAMESPACE}, "spec": {"renewTime": renewed}});

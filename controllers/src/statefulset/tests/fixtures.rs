@@ -1,4 +1,4 @@
-//! What the tests are about: a set of three, its revisions `r1` (image v1) and `r2` (image v2), its pods and claims.
+//! Test fixtures: a set of three, its revisions `r1` (image v1) and `r2` (image v2), its pods and claims.
 
 use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
@@ -110,7 +110,7 @@ pub(super) fn plan(set: StatefulSet, pods: Vec<Pod>) -> Plan {
     plan_of(&controller(set, pods, vec![], revisions))
 }
 
-/// What the plan does to pods and claims, as words.
+/// The plan's actions on pods and claims, as strings.
 pub(super) fn summarize(plan: &Plan) -> Vec<String> {
     let all = plan.actions.iter().map(ToString::to_string);
     all.filter(|word| !word.contains("(status)") && !word.starts_with("event"))

@@ -69,7 +69,7 @@ fn an_ordered_set_waits_for_each_pod() {
         // A gap is filled before what comes after it is looked at.
         (vec!["", "up", "starting"], 0, vec!["create pods d/web-0"]),
         (vec!["up", "up", "up"], 0, vec![]),
-        // Too many: the highest goes, one at a time, when all below serve.
+        // Scale-down deletes the highest ordinal, one at a time, when all lower ones are available.
         (
             vec!["up", "up", "up", "up", "up"],
             0,
@@ -120,7 +120,7 @@ fn a_parallel_set_waits_for_nothing() {
 }
 
 #[test]
-fn readiness_that_has_to_age_is_looked_at_again() {
+fn min_ready_seconds_causes_a_requeue() {
     let plan = plan(
         set(json!({"spec": {"minReadySeconds": 10}})),
         row(&["fresh"]),
@@ -199,7 +199,7 @@ fn the_status_counts_pods_and_completes_updates() {
         (row(&["up", "starting"]), [2, 1, 1, 0, 2], "r1"),
         (row(&["up", "up", "going"]), [3, 3, 3, 0, 2], "r1"),
         (row(&["up", "up", "up"]), [3, 3, 3, 3, 3], "r2"),
-        // One of the current revision is on its way out by this same plan.
+        // One of the current revision is terminating by this same plan.
         (
             vec![old(0, "up"), old(1, "up"), old(2, "up")],
             [3, 3, 3, 2, 0],
@@ -225,7 +225,7 @@ fn a_settled_set_writes_nothing() {
 }
 
 #[test]
-fn a_set_that_is_being_deleted_only_tells_its_status() {
+fn a_set_that_is_being_deleted_only_reports_its_status() {
     let going = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:59:00Z"}});
     let plan = plan(set(going), row(&["up", "failed"]));
     assert_eq!(summarize(&plan), [""; 0]);
@@ -233,7 +233,7 @@ fn a_set_that_is_being_deleted_only_tells_its_status() {
 }
 
 #[test]
-fn failures_are_told_with_their_pod() {
+fn failures_are_reported_with_their_pod() {
     use corten_client::Error;
     use corten_client::error::Failure;
 
@@ -277,7 +277,7 @@ fn failures_are_told_with_their_pod() {
 }
 
 #[test]
-fn changes_wake_the_sets_they_are_about() {
+fn changes_enqueue_the_sets_they_are_about() {
     let templates =
         json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}]}});
     let controller = controller(set(templates), vec![], vec![], vec![]);

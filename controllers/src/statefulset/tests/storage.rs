@@ -92,7 +92,7 @@ fn claims_come_before_their_pod() {
 }
 
 #[test]
-fn claims_are_used_again_unless_they_are_about_to_go() {
+fn claims_are_reused_unless_terminating() {
     let keep = || policy("Retain", "Retain");
     let drop = || policy("Retain", "Delete");
     let earlier = || json!([pod_owner("web-0", "earlier")]);
@@ -137,7 +137,7 @@ fn a_pending_pod_gets_a_claim_that_was_deleted() {
 }
 
 #[test]
-fn a_pod_without_its_volumes_is_written_anew() {
+fn a_pod_without_its_volumes_is_written_again() {
     let claims = (0..3).map(|ordinal| claim(ordinal, json!([]))).collect();
     let plan = plan(stored(json!({})), row(&["up"]), claims);
     assert_eq!(
@@ -195,7 +195,7 @@ fn owners_follow_the_policy() {
             by_pod("web-0"),
             Some(vec!["StatefulSet u"]),
         ),
-        // What earlier ones left goes with them.
+        // Claims of an earlier owner are left to the garbage collector.
         (delete, delete, 1, by_pod("earlier"), None),
         (delete, retain, 1, owner("earlier"), None),
         // Somebody else manages it.
@@ -218,7 +218,7 @@ fn owners_follow_the_policy() {
 }
 
 #[test]
-fn a_claim_that_is_managed_elsewhere_is_told() {
+fn a_claim_that_is_managed_elsewhere_is_reported() {
     let other = json!([{"apiVersion": "x/v1", "kind": "Backup", "name": "b", "uid": "b", "controller": true}]);
     let plan = plan(
         stored(policy("Delete", "Retain")),

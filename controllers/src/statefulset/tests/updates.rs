@@ -21,7 +21,7 @@ fn rolling(partition: i32, max_unavailable: Value) -> Value {
 }
 
 #[test]
-fn outdated_pods_go_from_the_top() {
+fn outdated_pods_are_replaced_highest_ordinal_first() {
     let old = ["r1", "r1", "r1"];
     for (strategy, pods, expected) in [
         (rolling(0, json!(1)), of(&old), vec!["delete pods d/web-2"]),
@@ -163,7 +163,7 @@ fn an_undo_uses_the_old_revision_again() {
 }
 
 #[test]
-fn the_history_keeps_what_is_used_and_a_few() {
+fn history_keeps_used_revisions_plus_the_limit() {
     let revisions = || {
         let old =
             (1..5).map(|number| revision(&format!("o{number}"), number, &format!("o{number}")));

@@ -1,4 +1,4 @@
-//! Which pods this node refuses, and in which words.
+//! Which pods node admission rejects, and with which reasons.
 
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ fn asking(requests: Value) -> Pod {
     pod(json!({"containers": [{"name": "c", "resources": {"requests": requests}}]}))
 }
 
-/// The answer of a node with these taints to a pod.
+/// The admission result for a pod on a node with these taints.
 fn evaluate_on(taints: Value, pressures: Pressures, others: &[&Pod], pod: &Pod) -> String {
     let node: Node = serde_json::from_value(json!({
         "metadata": {"name": "n1", "labels": {"disk": "ssd"}},
@@ -152,7 +152,7 @@ fn a_port_of_the_host_is_given_to_one_pod_only() {
 }
 
 #[test]
-fn taints_that_end_pods_keep_them_out() {
+fn no_execute_taints_reject_pods() {
     let tolerant = pod(json!({"tolerations": [{"key": "a", "operator": "Exists"}]}));
     for (effect, pod, expected) in [
         ("NoSchedule", &pod(json!({})), "runs"),
@@ -168,7 +168,7 @@ fn taints_that_end_pods_keep_them_out() {
 }
 
 #[test]
-fn a_node_under_pressure_takes_only_what_it_must() {
+fn node_pressure_restricts_admission() {
     let memory = Pressures {
         memory: true,
         ..Pressures::default()
@@ -195,7 +195,7 @@ fn a_node_under_pressure_takes_only_what_it_must() {
 }
 
 #[test]
-fn a_critical_pod_is_refused_for_want_of_anything_but_room() {
+fn a_critical_pod_bypasses_only_the_resource_check() {
     let full = asking(json!({"cpu": "1"}));
     let critical = |extra: Value| {
         let mut spec = json!({"priority": 2_000_000_000, "containers": [

@@ -25,7 +25,7 @@ impl PodMachine {
         }
     }
 
-    /// Brings the init containers up in order; true when all are through.
+    /// Starts the init containers in order; returns true when all are done.
     fn plan_init(&mut self, now: Now) -> bool {
         for at in 0..self.containers.len() {
             let container = &self.containers[at];
@@ -45,9 +45,9 @@ impl PodMachine {
         true
     }
 
-    /// Whether a container must wait for another one: they start one by one, each once the postStart hook of the one before has
-    /// ended or its start has failed, and those that have not run yet before those that run again. Ephemeral containers neither
-    /// wait nor are waited for: one may be there to find out why a hook hangs.
+    /// Whether a container must wait for another. Containers start one by one, each after the previous one's postStart
+    /// hook has finished or its start has failed, and first starts precede restarts. Ephemeral containers are exempt,
+    /// because they may be debugging a hanging hook.
     fn is_blocked(&self, at: usize, now: Now) -> bool {
         let container = &self.containers[at];
         if container.kind == ContainerKind::Ephemeral {
@@ -171,8 +171,8 @@ impl PodMachine {
         }
     }
 
-    /// Whether a container's probes of this kind are made now. The startup probe holds the others. Of what is being ended only
-    /// readiness is of interest, and it is to the end: a program may still serve, or say that it takes no more.
+    /// Whether to run this kind of probe now. The startup probe blocks the others. During termination only readiness is
+    /// probed, because the container may still be serving.
     pub(super) fn should_probe(&self, container: &ContainerMachine, kind: ProbeKind) -> bool {
         let Some(run) = container.run().filter(|run| !run.post_start_pending) else {
             return false;

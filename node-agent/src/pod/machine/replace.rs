@@ -1,12 +1,12 @@
-//! Runs of another image than the pod asks for by now: they end, and begin anew with it. Pure.
+//! Restarts containers whose image changed in the pod spec. Pure.
 
 use std::time::Duration;
 
 use super::PodMachine;
 use crate::pod::types::{Now, Severity};
 
-/// A change waits this long before a container is ended for it: several in a row cost one restart, and whoever has just made
-/// one still sees the pod as it was. Upstream's kubelet shows what it has done only when it looks the next time, up to 1 s later.
+/// Debounces image changes: several in a row cause one restart, and the client that made one still reads the old
+/// status. Upstream's kubelet also reports the change up to 1 s later.
 const SETTLE: Duration = Duration::from_millis(500);
 
 impl PodMachine {

@@ -1,6 +1,5 @@
-//! Bringing containers to the size that the node has promised: in place where they may stay, by a restart where their
-//! policy says so. Pure; like everything planned here it looks at where things stand, so that a try that failed, or that an
-//! earlier agent began, is simply made again.
+//! Resizes containers to their allocation, in place or by restart as `resizePolicy` requires. Pure and level-triggered,
+//! so a failed or interrupted attempt is simply repeated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,31 +17,31 @@ use crate::pod::types::{Action, Now, Severity};
 use crate::spec;
 use crate::spec::resources::of_pod;
 
-/// The next try after one that failed: memory may have been given back by then.
+/// Delay before retrying a failed resize; memory usage may have dropped by then.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Where the size of a pod stands.
+/// The resize state of a pod.
 #[derive(Clone, Debug)]
 pub struct Resize {
-    /// What the node does not give.
+    /// A resize that is deferred or infeasible.
     pub pending: Option<Pending>,
-    /// What it has promised and is at.
+    /// A resize that is allocated and being applied.
     pub progress: Option<Progress>,
-    /// The limits that the pod's own group was given; None when nobody knows.
+    /// The limits of the pod cgroup; `None` if unknown.
     group: Option<GroupLimits>,
-    /// A try is being made.
+    /// An attempt is in flight.
     working: bool,
-    /// Something else was promised while a try was made: what comes of it is not about that.
+    /// The allocation changed during the attempt, so its result is outdated.
     outdated: bool,
     retry_at: Duration,
 }
 
-/// What came of a try.
+/// The result of a resize attempt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Resized {
-    /// What each container has now, by name and attempt.
+    /// The actual resources of each container, by name and attempt.
     pub present: BTreeMap<(String, u32), ResourceRequirements>,
-    /// The limits that the pod's group was to get.
+    /// The limits that the pod's cgroup was to get.
     pub group: GroupLimits,
     pub error: Option<String>,
 }
@@ -59,7 +58,7 @@ impl Resize {
         }
     }
 
-    /// An earlier agent may have ended in the middle of a change.
+    /// Forgets the pod cgroup's limits: an earlier agent may have stopped during a resize.
     pub fn invalidate_cgroup(&mut self) {
         self.group = None;
     }
@@ -70,7 +69,7 @@ impl Resize {
 }
 
 impl PodMachine {
-    /// Takes what the node says to the size that the pod asks for.
+    /// Applies the allocator's verdict.
     pub(super) fn take_verdict(&mut self, verdict: Verdict, now: Now) {
         self.resize.pending = None;
         match verdict {
@@ -97,7 +96,7 @@ impl PodMachine {
         }
     }
 
-    /// Takes what came of a try.
+    /// Applies the result of an attempt.
     pub(super) fn resized(&mut self, result: Resized, now: Now) {
         self.resize.working = false;
         let outdated = std::mem::take(&mut self.resize.outdated);
@@ -128,12 +127,12 @@ impl PodMachine {
         self.report(Severity::Warning, "ResizeError", text, None);
     }
 
-    /// The pod's group is made anew, of the size that is promised now.
+    /// Records that the pod cgroup is created with the current allocation.
     pub(super) fn cgroup_created(&mut self) {
         self.resize.group = Some(of_pod(&self.pod, None));
     }
 
-    /// Ends the runs that cannot be resized in place; the next ones begin with what is promised.
+    /// Stops containers that cannot be resized in place; they restart with the new allocation.
     pub(super) fn plan_resize_restarts(&mut self, now: Now) {
         if self.stop.is_some() {
             return;
@@ -151,7 +150,7 @@ impl PodMachine {
         }
     }
 
-    /// Whether a container runs, is to go on, and has another size than promised.
+    /// Whether a container keeps running and differs from its allocation.
     fn is_resized(&self, at: usize) -> bool {
         let container = &self.containers[at];
         let stays = container.run().is_some_and(|run| run.stop.is_none());
@@ -159,7 +158,7 @@ impl PodMachine {
         stays && is_sized(container.kind) && !same_size(&container.resources, &allocated)
     }
 
-    /// Starts a try where one is due, and notes that all is done where it is.
+    /// Starts an attempt if one is due, or marks the resize as complete.
     pub(super) fn plan_resize(&mut self, now: Now) {
         let resized = (0..self.containers.len()).filter(|at| self.is_resized(*at));
         let sizings: Vec<ContainerResize> = resized.map(|at| self.sizing(at)).collect();
@@ -203,13 +202,14 @@ impl PodMachine {
         }
     }
 
-    /// Whether no container may start: the pod's own group is about to change, and must not be smaller than they are.
+    /// Whether container starts are blocked until the pod cgroup is resized; it must not be smaller than its
+    /// containers.
     pub(super) fn resize_holds(&self) -> bool {
         let stopping = |c: &super::ContainerMachine| c.again && c.run().is_some();
         self.resize.working || self.containers.iter().any(stopping)
     }
 
-    /// The conditions that tell of it, with the times of those that said the same before.
+    /// The resize conditions, keeping the transition times of unchanged ones.
     pub(crate) fn resize_conditions(&self, now: Now) -> Vec<PodCondition> {
         let pending = self.resize.pending.as_ref().map(|pending| {
             let message = Some(pending.message.clone());

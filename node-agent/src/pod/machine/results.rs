@@ -1,4 +1,4 @@
-//! What came of pulls, starts, hooks and probes. Pure.
+//! Applies the results of pulls, starts, hooks and probes. Pure.
 
 use jiff::Timestamp;
 
@@ -26,7 +26,7 @@ impl PodMachine {
             None => format!("Container image \"{reference}\" already present on machine"),
         };
         self.report(Severity::Normal, "Pulled", message, Some(name));
-        // A start now would meet a group that is changing: it is asked for again.
+        // Do not start while the pod cgroup is being resized; a later plan retries.
         let stopping = self.stop.is_some() || self.failed.is_some() || self.resize_holds();
         let attempt = self.containers[at].restart_count;
         let container = &mut self.containers[at];

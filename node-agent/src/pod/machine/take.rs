@@ -1,5 +1,4 @@
-//! Taking events: each changes the state it is about, and nothing is planned here. What is not about the current attempt of
-//! a container is dropped.
+//! Applies events to the pod's state, without planning. Events about an earlier attempt of a container are dropped.
 
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ impl PodMachine {
             .filter(|at| self.containers[*at].restart_count == attempt)
     }
 
-    /// The node ends the pod.
+    /// Terminates the pod on the node's initiative.
     fn end_for(&mut self, reason: &'static str, message: String) {
         self.report(Severity::Warning, reason, message.clone(), None);
         self.failed.get_or_insert((reason.to_owned(), message));
@@ -189,8 +188,8 @@ impl PodMachine {
         }
     }
 
-    /// A new version of the object: images, tolerations, deadlines and ephemeral containers may have changed. Resources are
-    /// what was promised, whatever it asks for.
+    /// Applies a new version of the object: images, tolerations, deadlines and ephemeral containers may have changed.
+    /// Resources stay as allocated.
     fn update(&mut self, pod: Arc<Pod>, now: Now) {
         let pod = self.allocation.onto(&pod);
         let mut changed = Vec::new();
@@ -211,7 +210,7 @@ impl PodMachine {
         }
     }
 
-    /// Another image: a wait for the old one is over.
+    /// Cancels any wait for the old image.
     fn image_changed(&mut self, at: usize, now: Now) {
         let container = &mut self.containers[at];
         container.image_backoff.reset();

@@ -1,4 +1,4 @@
-//! The order in which containers start, and what is told while and after their hooks run.
+//! Container start order, and the status and events around lifecycle hooks.
 
 use super::*;
 
@@ -70,7 +70,7 @@ fn a_start_that_fails_holds_nobody_up() {
 }
 
 #[test]
-fn a_hook_that_fails_ends_its_container_and_tells_nothing_of_what_it_printed() {
+fn a_failed_post_start_hook_stops_its_container_and_hides_its_output() {
     let mut fixture = hooked(&["a", "b"]);
     fixture.sandbox();
     fixture.run("a", 0);
@@ -102,7 +102,7 @@ fn a_restart_waits_for_the_hook_of_another_container() {
 }
 
 #[test]
-fn someone_who_looks_into_a_hanging_hook_does_not_wait_for_it() {
+fn an_ephemeral_container_does_not_wait_for_a_hanging_hook() {
     let mut fixture = hooked(&["a"]);
     fixture.sandbox();
     fixture.run("a", 0);
@@ -117,7 +117,7 @@ fn someone_who_looks_into_a_hanging_hook_does_not_wait_for_it() {
 }
 
 #[test]
-fn a_pre_stop_hook_that_fails_tells_nothing_of_what_it_printed() {
+fn a_failed_pre_stop_hook_hides_its_output() {
     let hook = json!({"preStop": {"exec": {"command": ["x"]}}});
     let spec = json!({"containers": [{"name": "c", "image": "i", "lifecycle": hook}]});
     let mut fixture = Fixture::ready(spec);

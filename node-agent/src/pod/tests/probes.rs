@@ -1,4 +1,4 @@
-//! Which probes are made of containers that are being ended.
+//! Which probes run during termination.
 
 use super::*;
 
@@ -42,7 +42,7 @@ fn is_ready(fixture: &Fixture) -> bool {
 }
 
 #[test]
-fn readiness_is_asked_until_the_container_has_ended() {
+fn readiness_is_probed_until_the_container_exits() {
     let mut fixture = probed(&json!({}));
     assert_eq!(fixture.delete(30), [terminate("c-0")]);
     assert!(is_ready(&fixture), "it may still serve");
@@ -51,13 +51,13 @@ fn readiness_is_asked_until_the_container_has_ended() {
     assert_eq!(kinds(&fixture.later(1)), [ProbeKind::Readiness]);
     fixture.send(result(ProbeKind::Readiness, false));
     assert!(!is_ready(&fixture), "it takes no more");
-    // One that was under way when the end began does no harm.
+    // A probe that was in flight when termination began has no effect.
     assert_eq!(fixture.send(result(ProbeKind::Liveness, false)), []);
     assert_eq!(kinds(&fixture.later(1)), [ProbeKind::Readiness]);
 }
 
 #[test]
-fn nothing_is_asked_of_a_pod_that_has_failed() {
+fn a_failed_pod_is_not_probed() {
     let mut fixture = probed(&json!({"activeDeadlineSeconds": 60}));
     assert_eq!(kinds(&fixture.later(60)), []);
     assert_eq!(kinds(&fixture.later(1)), []);

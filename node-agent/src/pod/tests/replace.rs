@@ -23,14 +23,14 @@ fn is_ready(fixture: &Fixture) -> bool {
 }
 
 #[test]
-fn a_container_that_was_replaced_was_shown_as_not_ready_at_once() {
+fn a_container_stays_ready_right_after_an_image_change() {
     let mut fixture = running();
     assert_eq!(change(&mut fixture, "new"), []);
     assert!(is_ready(&fixture), "whoever changed it looks now");
     let wake = fixture.machine.wake_at(fixture.now()).expect("a time");
     assert!(wake <= fixture.now().mono + Duration::from_secs(1));
     assert_eq!(fixture.later(1), [terminate("c-0")]);
-    // Whatever the pod's policy is: the run has not ended for its own sake.
+    // The restart policy does not apply: the agent stopped the container.
     assert_eq!(fixture.exit("c", 0, 143), [pull("c")]);
     assert_eq!(fixture.run("c", 1), []);
     assert_eq!(fixture.later(5), [], "it has what is asked for");
@@ -45,7 +45,7 @@ fn a_change_that_is_taken_back_costs_no_restart() {
 }
 
 #[test]
-fn a_change_while_the_old_image_was_pulled_was_forgotten() {
+fn an_image_change_during_a_pull_is_applied() {
     let mut fixture = Fixture::ready(spec("old"));
     assert_eq!(fixture.sandbox(), [pull("c")]);
     assert_eq!(change(&mut fixture, "new"), []);

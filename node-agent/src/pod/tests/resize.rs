@@ -56,7 +56,7 @@ fn result(fixture: &Fixture, attempt: u32, cpu: &str, error: Option<&str>) -> Ev
     }))
 }
 
-/// What people are told, and what is done.
+/// The events and actions, as strings.
 fn reported(actions: Vec<Action>) -> Vec<String> {
     let reasons = actions.into_iter().filter_map(|action| match action {
         Action::Report { reason, .. } => Some(reason.into_owned()),
@@ -72,7 +72,7 @@ fn conditions(fixture: &mut Fixture) -> Vec<PodCondition> {
     all.filter(|c| c.type_.starts_with("PodResize")).collect()
 }
 
-/// The promised request and the present one, in the status.
+/// The allocated and the actual request in the status.
 fn shown(fixture: &Fixture) -> (String, String) {
     let status = fixture
         .status()
@@ -110,7 +110,7 @@ fn a_container_is_resized_while_it_runs() {
 }
 
 #[test]
-fn the_wish_alone_changes_nothing() {
+fn an_unallocated_resize_changes_nothing() {
     let mut fixture = running("NotRequired");
     let pending = |reason, generation| {
         Event::Resize(Verdict::Pending(Pending {
@@ -149,7 +149,7 @@ fn a_container_restarts_where_its_policy_says_so() {
     let actions = fixture.send_all(allocate("2", 2));
     assert_eq!(reported(actions.clone()), ["Killing"]);
     assert!(actions.contains(&terminate("c-0")), "{actions:?}");
-    // Its group grows before the next run, which a good end does not prevent.
+    // The pod cgroup grows before the restart, which happens even after exit code 0.
     let empty = Action::Resize { containers: vec![] };
     assert_eq!(fixture.exit("c", 0, 0), [empty]);
     assert_eq!(fixture.phase(), "Running");
@@ -174,7 +174,7 @@ fn a_container_restarts_where_its_policy_says_so() {
 }
 
 #[test]
-fn a_failed_try_is_told_and_made_again() {
+fn a_failed_resize_is_reported_and_retried() {
     let mut fixture = running("NotRequired");
     fixture.send(allocate("100m", 2));
     let failed = result(&fixture, 0, "1", Some("in use"));
@@ -197,14 +197,14 @@ fn a_failed_try_is_told_and_made_again() {
         [""; 0],
         "already reported"
     );
-    // Something else is promised: at once, and the fault was not about that.
+    // A new allocation is applied at once and clears the old error.
     assert_eq!(fixture.send(allocate("2", 3)), [sizing(0, "1", "2")]);
     let found = conditions(&mut fixture).remove(0);
     assert_eq!((found.reason, found.observed_generation), (None, Some(3)));
 }
 
 #[test]
-fn a_new_promise_during_a_try_makes_another() {
+fn a_new_allocation_during_a_resize_causes_another_attempt() {
     let mut fixture = running("NotRequired");
     fixture.send(allocate("2", 2));
     assert_eq!(fixture.send(allocate("3", 3)), []);
@@ -217,7 +217,7 @@ fn a_new_promise_during_a_try_makes_another() {
 fn what_does_not_run_begins_with_the_new_size() {
     let mut fixture = Fixture::ready(spec("1", "NotRequired"));
     fixture.sandbox();
-    // The image is being pulled; no run may begin while the pod's group changes.
+    // The image is being pulled; no run may begin while the pod's cgroup changes.
     let empty = Action::Resize { containers: vec![] };
     assert_eq!(fixture.send(allocate("2", 2)), [empty]);
     let image = Event::ImageReady {
@@ -236,9 +236,9 @@ fn what_does_not_run_begins_with_the_new_size() {
     assert_eq!(shown(&fixture), ("2".to_owned(), "2".to_owned()));
 }
 
-/// An agent that ended in the middle leaves a group that nobody knows, and a container of the old size.
+/// An agent that stopped during a resize leaves unknown cgroup limits and a container of the old size.
 #[test]
-fn the_next_agent_goes_on() {
+fn a_restarted_agent_resumes_a_resize() {
     let mut fixture = running("NotRequired");
     fixture.machine.resize.invalidate_cgroup();
     assert_eq!(fixture.later(1), [Action::Resize { containers: vec![] }]);

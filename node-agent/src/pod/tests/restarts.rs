@@ -1,4 +1,4 @@
-//! Which ends of a container are followed by another run.
+//! Which container exits cause a restart.
 
 use serde_json::{Value, json};
 
@@ -53,7 +53,7 @@ fn rules_for_exit_codes_come_before_policies() {
 }
 
 #[test]
-fn a_container_that_a_probe_ended_runs_again_though_it_left_in_peace() {
+fn a_container_stopped_by_a_probe_restarts_even_after_exit_code_0() {
     for (policy, again) in [("OnFailure", true), ("Never", false)] {
         let mut fixture = never(&json!({
             "restartPolicy": policy,

@@ -20,7 +20,7 @@ const PORTS_MAX: usize = 127;
 /// A channel's number, and what goes there.
 type Frame = (u8, Bytes);
 
-/// Our direction of a channel.
+/// The write half of a channel.
 #[derive(Clone)]
 pub(super) struct ChannelWriter {
     number: u8,
@@ -76,7 +76,7 @@ pub(super) async fn forward(socket: Socket, framing: Framing, ports: &[u16], net
             connect_and_copy(netns, port, incoming, &data, &error).await;
         });
     }
-    drop(frames); // the last connection's end is the end of all
+    drop(frames); // the socket closes with the last connection
     let reader = async {
         while let Some(Ok(message)) = source.next().await {
             let Some((channel, data)) = framing.read(message) else {
@@ -85,7 +85,7 @@ pub(super) async fn forward(socket: Socket, framing: Framing, ports: &[u16], net
             if channel % 2 == 0
                 && let Some(input) = inputs.get(usize::from(channel / 2))
             {
-                // What comes for a port that is over is passed over.
+                // Data for a closed port is dropped.
                 let _ = input.send(data).await;
             }
         }
@@ -95,7 +95,7 @@ pub(super) async fn forward(socket: Socket, framing: Framing, ports: &[u16], net
     });
     let connections = join_all(connections).fuse();
     tokio::pin!(connections);
-    // The writer ends behind the last connection, or when the client is gone, as the reader does.
+    // The writer stops after the last connection; both stop when the client disconnects.
     tokio::select! {
         biased;
         () = writer => {}

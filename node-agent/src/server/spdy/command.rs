@@ -45,7 +45,7 @@ pub(in crate::server) async fn remote(
         let (mut data, _writer) = stream.split();
         while let Some(bytes) = data.recv().await {
             for size in bytes.split(|byte| *byte == b'\n').filter_map(terminal_size) {
-                // A lost size is followed by the next.
+                // A dropped resize is corrected by the next one.
                 let _ = sizes.try_send(size);
             }
         }
@@ -64,7 +64,7 @@ pub(in crate::server) async fn remote(
             while connection.accept().await.is_some() {}
         });
     };
-    // Writing ends behind the session. When the connection is first, the client is gone, and without a writer the session ends.
+    // The writer stops after the session. If the client disconnects first, dropping the writer closes the session.
     let carrying = async {
         tokio::select! {
             biased;

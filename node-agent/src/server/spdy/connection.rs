@@ -28,7 +28,7 @@ pub(in crate::server) struct IncomingStream {
     writer: StreamWriter,
 }
 
-/// Our direction of a stream.
+/// The write half of a stream.
 #[derive(Clone)]
 pub(in crate::server) struct StreamWriter {
     id: u32,
@@ -51,7 +51,7 @@ impl StreamWriter {
             .map_err(|_| Gone)
     }
 
-    /// Ends our direction.
+    /// Half-closes the stream.
     pub(in crate::server) async fn finish(&self) {
         // A connection that is gone has ended it already.
         let _ = self
@@ -74,7 +74,7 @@ impl IncomingStream {
             .map(|(_, value)| value.as_str())
     }
 
-    /// The client's data (closed at its end) and our direction.
+    /// Splits the stream into its read and write halves.
     pub(in crate::server) fn split(self) -> (mpsc::Receiver<Bytes>, StreamWriter) {
         (self.data, self.writer)
     }
@@ -144,7 +144,7 @@ impl Reader {
                     }
                 }
                 Frame::Data { id, fin, data } => {
-                    // A stream that nobody reads any more is passed over.
+                    // A stream that nobody reads any more is skipped.
                     if let Some(sender) = self.data.get(&id)
                         && !data.is_empty()
                         && sender.send(data).await.is_err()

@@ -37,7 +37,7 @@ async fn all_output_and_the_exit_code_come_before_an_orderly_end() {
             .await
             .expect("open");
         let (mut sink, mut source) = client.split();
-        // Nobody reads it, and it must not cost the output its end.
+        // Unread input must not truncate the output.
         let typing = async {
             while sink.send(Message::binary(vec![0; 1000])).await.is_ok() {
                 tokio::task::yield_now().await;
@@ -65,7 +65,7 @@ async fn all_output_and_the_exit_code_come_before_an_orderly_end() {
 }
 
 #[tokio::test]
-async fn what_a_client_types_before_it_leaves_goes_in() {
+async fn input_sent_before_a_disconnect_is_delivered() {
     let fixture = start(LOG).await;
     for protocol in ["", "v4.channel.k8s.io", "v5.channel.k8s.io"] {
         let path = "/attach/d/live/c?input=1&output=1";
@@ -81,7 +81,7 @@ async fn what_a_client_types_before_it_leaves_goes_in() {
     fixture.shutdown.trigger();
 }
 
-/// Answers each connection in capitals, to its end.
+/// An echo server that converts to upper case.
 async fn program() -> u16 {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bound");
     let port = listener.local_addr().expect("an address").port();

@@ -1,4 +1,4 @@
-//! Every source, expansion, and what is said about what is missing.
+//! Environment sources, expansion, and errors for missing objects.
 
 use serde_json::json;
 

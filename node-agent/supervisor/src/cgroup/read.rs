@@ -1,6 +1,6 @@
-//! The limits that a group has now, in the same numbers in which they are asked for.
+//! Reads a cgroup's current limits, in the units in which they are written.
 //!
-//! Invariant: what was asked for, once written, reads as [`Cgroups::as_read`] says; a difference is somebody else's doing.
+//! Invariant: written limits read back as [`Cgroups::as_read`] predicts, unless another process changed them.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ const UNLIMITED: i64 = i64::MAX - 0xffff;
 const PAGE: i64 = 4096;
 
 impl Cgroups {
-    /// Reads the limits of a group. What cannot be read counts as not limited.
+    /// Reads the limits of a cgroup. What cannot be read counts as not limited.
     pub fn limits(&self, path: &str) -> GroupLimits {
         let text = |controller: &str, name: &str| {
             let file = self.file(controller, path, name)?;
@@ -71,7 +71,7 @@ fn read(file: &Path) -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// A quota of another period, in ours.
+/// Scales a CPU quota to the default CFS period.
 fn per_period(quota: i64, period: Option<i64>) -> i64 {
     let ours = i64::try_from(PERIOD_US).unwrap_or(i64::MAX);
     match period {

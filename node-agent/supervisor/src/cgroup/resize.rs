@@ -1,14 +1,15 @@
-//! In which order the groups of a pod and of its containers change their size, and when memory cannot be taken away. Pure.
+//! In which order the cgroups of a pod and of its containers change their size, and when memory cannot be taken away.
+//! Pure.
 //!
-//! Invariant: at no moment is a container allowed more than its pod. So the pod grows first and shrinks last, and containers
-//! that shrink go before those that grow.
+//! Invariant: at no moment is a container allowed more than its pod. So the pod grows first and shrinks last, and
+//! containers that shrink go before those that grow.
 
 use super::GroupLimits;
 
-/// A group whose limits change.
+/// A cgroup whose limits change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The container; empty for the pod's own group.
+    /// The container; empty for the pod's own cgroup.
     pub name: String,
     pub path: String,
     /// As they read now, and as they will read.
@@ -16,7 +17,7 @@ pub struct Change {
     pub to: GroupLimits,
 }
 
-/// One write: of a group, only what is some.
+/// One write to a cgroup; only the limits that are set are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub path: String,
@@ -120,7 +121,7 @@ pub fn steps(pod: &Change, containers: &[Change]) -> Vec<Step> {
     steps
 }
 
-/// Why memory cannot be taken away: more is in use than would be left. `used` is by path.
+/// Explains why a memory limit cannot be lowered below current usage. `used` is keyed by cgroup path.
 pub fn too_small(
     pod: &Change,
     containers: &[Change],
@@ -230,7 +231,7 @@ mod tests {
             written(&pod, &[change("a", same, same)]),
             ["pod/ memory=50"]
         );
-        // A limit where there was none takes something away; one that is not asked for stays.
+        // Adding a limit counts as shrinking; an unspecified limit is unchanged.
         let limited = change("a", (4, None, Some(9)), (5, Some(40), None));
         let pod = change("", (4, None, Some(9)), (5, None, None));
         assert_eq!(

@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn layouts_are_told_apart() {
+fn cgroup_layouts_are_detected() {
     let hybrid = "30 20 0:25 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
                   31 20 0:26 / /sys/fs/cgroup/cpu rw shared:3 - cgroup cgroup rw,cpu,cpuacct\n\
                   32 20 0:27 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
@@ -88,7 +88,7 @@ fn limits_read_as_they_were_written() {
         ..GroupLimits::default()
     };
     cgroups.limit("/p", &limits).expect("written");
-    // As the kernel shows what it was told: in whole pages.
+    // The kernel rounds the limit down to whole pages.
     std::fs::write(dir.path().join("p/memory.max"), "8192\n").expect("a file");
     assert_eq!(cgroups.limits("/p"), cgroups.as_read(&limits));
     std::fs::write(dir.path().join("p/cpu.max"), "25000 50000\n").expect("a file");
