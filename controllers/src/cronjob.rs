@@ -7,7 +7,7 @@
 mod children;
 mod history;
 mod job;
-mod moment;
+mod window;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 
 use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
-use moment::ScheduleWindow;
+use window::ScheduleWindow;
 
 /// Added to the scheduled time to allow for clock skew. Same as upstream.
 const CLOCK_SKEW: Duration = Duration::from_millis(100);
@@ -309,7 +309,7 @@ impl Run<'_> {
 
     fn start_at(&mut self, time: Timestamp, zone: &TimeZone) -> Option<Job> {
         let deadline = self.spec.starting_deadline_seconds;
-        if deadline.is_some_and(|max| moment::seconds(time, max).is_ok_and(|end| end < self.now)) {
+        if deadline.is_some_and(|max| window::seconds(time, max).is_ok_and(|end| end < self.now)) {
             let time = time.strftime("%a, %d %b %Y %H:%M:%S +0000");
             let message = format!("Missed scheduled time to start a job: {time}");
             self.warn("MissSchedule", message);

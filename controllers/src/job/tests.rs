@@ -1,8 +1,8 @@
 //! Job plans: fixtures, pod counts and ownership. The submodules cover outcomes, Indexed Jobs and whole life cycles.
 
-mod ends;
 mod indexed;
-mod life;
+mod lifecycle;
+mod outcomes;
 
 use corten_api::rules;
 use corten_client::cache::CacheOptions;

@@ -4,7 +4,7 @@
 //! The toleration period starts when this process has seen both the taint and the pod, so a pod that arrives later gets
 //! its full period.
 
-mod seen;
+mod first_seen;
 mod tolerate;
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use super::{BY_NODE, node_of, taints};
 use crate::app::Starter;
 use crate::pods;
-pub use seen::FirstSeen;
+pub use first_seen::FirstSeen;
 
 /// The controller and the caches that it reads.
 pub struct TaintEviction {

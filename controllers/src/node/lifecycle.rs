@@ -9,8 +9,8 @@
 //! Each reconcile makes one of these writes, which triggers the next. If all nodes miss their heartbeats, the control
 //! plane is the likelier cause, and no `NoExecute` taint is set.
 
+mod conditions;
 mod heartbeats;
-mod marks;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -130,7 +130,7 @@ impl NodeLifecycle {
         if matches!(change, Change::Deleted(_)) {
             self.heartbeats.forget(&name);
         } else {
-            self.heartbeats.node(&name, marks::heartbeat(node));
+            self.heartbeats.node(&name, conditions::heartbeat(node));
         }
         let flipped = change.old().is_some_and(|old| {
             (condition_status(old, "Ready") == "True")
@@ -232,7 +232,7 @@ impl Controller for NodeLifecycle {
         };
         let is_silent = view.silent >= view.grace;
         if is_silent {
-            if let Some(status) = marks::unknown(node, now) {
+            if let Some(status) = conditions::unknown(node, now) {
                 if condition_status(node, "Ready") == "True" {
                     let name = node.metadata.name.as_deref().unwrap_or_default();
                     let message = format!("Node {name} status is now: NodeNotReady");
@@ -250,7 +250,7 @@ impl Controller for NodeLifecycle {
             // The margin ensures that the grace period has expired by then.
             plan.requeue(view.grace - view.silent + Duration::from_millis(50));
         }
-        let taints = marks::taints(node, view.all_silent, now);
+        let taints = conditions::taints(node, view.all_silent, now);
         if taints.as_slice()
             != node
                 .spec
@@ -265,7 +265,7 @@ impl Controller for NodeLifecycle {
         }
         if is_silent && condition_status(node, "Ready") == "Unknown" {
             for pod in view.pods.iter().filter(|pod| rules::pod::is_ready(pod)) {
-                plan.push(Action::update_status(&marks::not_ready(pod, now)));
+                plan.push(Action::update_status(&conditions::not_ready(pod, now)));
                 plan.push(Action::event(
                     &**pod,
                     EventKind::Warning,

@@ -2,10 +2,10 @@
 //! state, never on the event. Pure.
 
 mod containers;
+mod events;
 mod replace;
 mod resize;
 mod results;
-mod take;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
