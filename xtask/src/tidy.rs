@@ -1,6 +1,8 @@
 //! Checks that clippy and rustfmt do not make: file sizes, headers, crate edges, shared versions and lints, links in docs.
 //! Runs as `cargo run -p xtask -- tidy` and as an ordinary test. It reads the tree, and writes nothing.
 
+mod words;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -37,6 +39,7 @@ fn check(root: &Path) -> Result<Vec<String>> {
         let Ok(text) = fs::read_to_string(&path) else {
             continue;
         }; // removed, or not text
+        words::check(&file, &text, &mut faults);
         if file.ends_with(".rs") && !file.contains("/generated/") {
             rust_file(&file, &text, &mut faults);
         }
