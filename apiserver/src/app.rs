@@ -21,6 +21,7 @@ use tonic::transport::Channel;
 use crate::access::audit;
 use crate::access::authn::Authenticator;
 use crate::access::authn::bearer::StaticTokens;
+use crate::access::authn::bootstrap::BootstrapTokens;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::tokens::Tokens;
 use crate::access::user::User;
@@ -120,6 +121,7 @@ impl Server {
         let authenticator = Arc::new(Authenticator {
             tokens,
             static_tokens: StaticTokens::default(),
+            bootstrap_tokens: BootstrapTokens::new(Arc::clone(&objects)),
         });
         virtual_resources::register(&registry, &authorizer, &authenticator);
         let admin = AdminServer::new("apiserver");

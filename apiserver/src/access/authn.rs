@@ -4,6 +4,7 @@
 //! invalid credentials are rejected and never fall back to the anonymous user.
 
 pub mod bearer;
+pub mod bootstrap;
 pub mod impersonation;
 #[cfg(test)]
 mod tests;
@@ -52,12 +53,14 @@ pub struct Unauthenticated(pub String);
 /// Paths open to anonymous requests. All others return 401 without credentials.
 const ANONYMOUS_PATHS: [&str; 4] = ["/livez", "/readyz", "/healthz", "/version"];
 
-/// Tries the client certificate, then static tokens, then service account tokens.
+/// Tries the client certificate, then static, bootstrap and service account tokens.
 pub struct Authenticator {
     /// Service-account tokens; `None` when there is no signing key.
     pub tokens: Option<Arc<Tokens>>,
     /// Tokens from configuration.
     pub static_tokens: bearer::StaticTokens,
+    /// Tokens of joining hosts.
+    pub bootstrap_tokens: bootstrap::BootstrapTokens,
 }
 
 impl Authenticator {
@@ -90,6 +93,9 @@ impl Authenticator {
     async fn by_token(&self, token: &str) -> Result<Arc<User>, Unauthenticated> {
         if let Some(user) = self.static_tokens.user(token) {
             return Ok(user);
+        }
+        if let Some(user) = self.bootstrap_tokens.user(token).await {
+            return Ok(Arc::new(user));
         }
         let Some(tokens) = self
             .tokens

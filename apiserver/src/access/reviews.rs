@@ -97,6 +97,12 @@ impl Reviewer<'_> {
         if let Some(user) = self.authenticator.static_tokens.user(token) {
             return Ok(json!({"authenticated": true, "user": user_info(&user)}));
         }
+        // A bootstrap token is for this API alone, never for another audience.
+        if texts(&spec["audiences"]).is_empty()
+            && let Some(user) = self.authenticator.bootstrap_tokens.user(token).await
+        {
+            return Ok(json!({"authenticated": true, "user": user_info(&user)}));
+        }
         let Some(tokens) = self
             .authenticator
             .tokens

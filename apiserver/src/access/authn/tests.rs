@@ -59,6 +59,7 @@ async fn credentials_determine_the_user() {
     );
     let authenticator = Authenticator {
         tokens: None,
+        bootstrap_tokens: Default::default(),
         static_tokens,
     };
     let nobody = Peer::default();

@@ -29,6 +29,7 @@ impl Fixture {
         Self {
             authenticator: Authenticator {
                 tokens: None,
+                bootstrap_tokens: Default::default(),
                 static_tokens,
             },
             authorizer,

@@ -17,6 +17,7 @@ pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Par
     Parts {
         authenticator: Arc::new(Authenticator {
             tokens: None,
+            bootstrap_tokens: Default::default(),
             static_tokens: StaticTokens::default(),
         }),
         authorizer: Arc::clone(&authorizer),

@@ -1,0 +1,164 @@
+//! Bootstrap tokens, `<id>.<secret>`: short-lived credentials of joining hosts, kept in Secrets of `kube-system`.
+//!
+//! Invariant: only the watch cache is read, so an unauthenticated client causes no work in the store.
+
+use std::sync::Arc;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::access::user::User;
+use crate::objects::{Objects, Resource};
+
+const SECRETS: Resource = Resource::core("secrets");
+const GROUP: &str = "system:bootstrappers";
+
+/// Verifies bootstrap tokens. The default accepts none.
+#[derive(Default)]
+pub struct BootstrapTokens(Option<Arc<dyn Objects>>);
+
+impl BootstrapTokens {
+    /// Accepts the tokens whose Secrets are among `objects`.
+    pub fn new(objects: Arc<dyn Objects>) -> Self {
+        Self(Some(objects))
+    }
+
+    /// The user `system:bootstrap:<id>`; `None` for anything but a valid bootstrap token.
+    pub async fn user(&self, token: &str) -> Option<User> {
+        let (id, secret) = token.split_once('.')?;
+        if (id.len(), secret.len()) != (6, 16)
+            || !id.chars().chain(secret.chars()).all(is_alphanumeric)
+        {
+            return None;
+        }
+        let name = format!("bootstrap-token-{id}");
+        let object = self
+            .0
+            .as_ref()?
+            .get(SECRETS, "kube-system", &name)
+            .await
+            .ok()??;
+        verify(&object, id, secret, Timestamp::now())
+    }
+}
+
+fn verify(object: &Value, id: &str, secret: &str, now: Timestamp) -> Option<User> {
+    // Empty when absent; `None`, which rejects the token, when it is not text.
+    let field = |key: &str| {
+        String::from_utf8(
+            BASE64
+                .decode(object["data"][key].as_str().unwrap_or_default())
+                .ok()?,
+        )
+        .ok()
+    };
+    let (expiration, groups) = (field("expiration")?, field("auth-extra-groups")?);
+    let mut groups: Vec<&str> = groups.split_terminator(',').collect();
+    let is_valid = object["type"] == "bootstrap.kubernetes.io/token"
+        && object["metadata"]["deletionTimestamp"].is_null()
+        && verify_slices_are_equal(field("token-secret")?.as_bytes(), secret.as_bytes()).is_ok()
+        && field("token-id")? == id
+        && field("usage-bootstrap-authentication")? == "true"
+        && (expiration.is_empty() || now < expiration.parse::<Timestamp>().ok()?)
+        && groups.iter().copied().all(is_extra_group);
+    groups.push(GROUP);
+    groups.sort_unstable();
+    groups.dedup();
+    is_valid.then(|| User::authenticated(format!("system:bootstrap:{id}"), groups))
+}
+
+/// Without this prefix, permission to create a Secret would be permission to join any group.
+fn is_extra_group(group: &str) -> bool {
+    group
+        .strip_prefix("system:bootstrappers:")
+        .is_some_and(|rest| {
+            rest.len() <= 256
+                && rest.ends_with(is_alphanumeric)
+                && rest
+                    .chars()
+                    .all(|c| is_alphanumeric(c) || matches!(c, ':' | '-'))
+        })
+}
+
+fn is_alphanumeric(character: char) -> bool {
+    matches!(character, 'a'..='z' | '0'..='9')
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::fake::Fake;
+
+    const TOKEN: &str = "abc123.0123456789abcdef";
+
+    async fn user(token: &str, change: impl FnOnce(&mut Value)) -> Option<User> {
+        let mut secret = json!({
+            "metadata": {"namespace": "kube-system", "name": "bootstrap-token-abc123"},
+            "type": "bootstrap.kubernetes.io/token",
+            "data": {
+                "token-id": BASE64.encode("abc123"),
+                "token-secret": BASE64.encode("0123456789abcdef"),
+                "usage-bootstrap-authentication": BASE64.encode("true"),
+                "auth-extra-groups": BASE64.encode("system:bootstrappers:a-b"),
+            },
+        });
+        change(&mut secret);
+        BootstrapTokens::new(Fake::with(&[(SECRETS, secret)]))
+            .user(token)
+            .await
+    }
+
+    #[tokio::test]
+    async fn a_bootstrap_token_authenticates_only_while_its_secret_allows_it() {
+        let expected = User::authenticated(
+            "system:bootstrap:abc123",
+            [GROUP, "system:bootstrappers:a-b"],
+        );
+        assert_eq!(user(TOKEN, |_| {}).await, Some(expected));
+        for token in [
+            "abc123.0123456789abcdee",
+            "abc124.0123456789abcdef",
+            "abc123.",
+        ] {
+            assert_eq!(user(token, |_| {}).await, None, "{token}");
+        }
+        for (key, value, accepted) in [
+            ("expiration", "2999-01-01T00:00:00Z", true),
+            ("expiration", "2001-01-01T00:00:00Z", false),
+            ("expiration", "tomorrow", false),
+            ("token-id", "abc124", false),
+            ("usage-bootstrap-authentication", "", false),
+            ("auth-extra-groups", "", true),
+            (
+                "auth-extra-groups",
+                "system:bootstrappers:a,system:masters",
+                false,
+            ),
+        ] {
+            let found = user(TOKEN, |secret| {
+                secret["data"][key] = BASE64.encode(value).into()
+            })
+            .await;
+            assert_eq!(found.is_some(), accepted, "{key}: {value}");
+        }
+        assert_eq!(
+            user(TOKEN, |secret| secret["type"] = "Opaque".into()).await,
+            None
+        );
+        for (key, value) in [
+            ("namespace", "default"),
+            ("deletionTimestamp", "2001-01-01T00:00:00Z"),
+        ] {
+            assert_eq!(
+                user(TOKEN, |secret| secret["metadata"][key] = value.into()).await,
+                None,
+                "{key}"
+            );
+        }
+    }
+}
