@@ -16,7 +16,7 @@ use rcgen::{
 pub use requests::{SigningRequest, Subject};
 
 /// Clocks of hosts differ: a certificate is valid from a little before it was made.
-const BACKDATE: Duration = Duration::from_secs(5 * 60);
+pub const BACKDATE: Duration = Duration::from_secs(5 * 60);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The CA outlives the hosts; leaves are renewed by whoever holds the CA.
 const CA_VALIDITY: Duration = Duration::from_secs(10 * YEAR.as_secs());
@@ -132,7 +132,8 @@ impl Authority {
         Self::read(&at("crt"), &at("key"))
     }
 
-    fn from_pem(name: String, cert_pem: String, key_pem: String) -> Result<Self, PkiError> {
+    /// A CA from its certificate and key in PEM; `name` identifies it in errors.
+    pub fn from_pem(name: String, cert_pem: String, key_pem: String) -> Result<Self, PkiError> {
         let make = || {
             let key = KeyPair::from_pem(&key_pem)?;
             Issuer::from_ca_cert_pem(&cert_pem, key)
@@ -154,6 +155,11 @@ impl Authority {
     /// The authority's own certificate.
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem
+    }
+
+    /// The CA's private key, PEM.
+    pub fn key_pem(&self) -> &str {
+        &self.key_pem
     }
 
     /// Issues a certificate with a fresh key.

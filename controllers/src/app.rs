@@ -28,6 +28,8 @@ pub(crate) use starter::Starter;
 const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::accounttoken::cleaner::start,
     crate::accounttoken::start,
+    crate::bootstraptoken::start,
+    crate::certificates::approver::serving::start,
     crate::certificates::approver::start,
     crate::certificates::cleaner::start,
     crate::cronjob::start,
@@ -127,13 +129,19 @@ impl Controllers {
             })
         };
         let root_ca = config.root_ca_file.as_ref().map(read).transpose()?;
-        let signing_ca = match (
+        let read_ca =
+            |certificate: &Option<PathBuf>, key: &Option<PathBuf>| match (certificate, key) {
+                (Some(certificate), Some(key)) => Authority::read(certificate, key).map(Some),
+                _ => Ok(None),
+            };
+        let signing_ca = read_ca(
             &config.cluster_signing_cert_file,
             &config.cluster_signing_key_file,
-        ) {
-            (Some(certificate), Some(key)) => Some(Authority::read(certificate, key)?),
-            _ => None,
-        };
+        )?;
+        let serving_ca = read_ca(
+            &config.cluster_signing_kubelet_serving_cert_file,
+            &config.cluster_signing_kubelet_serving_key_file,
+        )?;
         let token_key = config.service_account_private_key_file.as_deref();
         let token_keys = token_key.map(read_keys).transpose()?;
         let client = match client {
@@ -147,6 +155,7 @@ impl Controllers {
             credentials: Credentials {
                 root_ca,
                 signing_ca: signing_ca.map(Arc::new),
+                serving_ca: serving_ca.map(Arc::new),
                 token_keys: token_keys.map(Arc::new),
             },
             admin: AdminServer::new("corten-controllers"),

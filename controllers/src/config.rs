@@ -10,6 +10,8 @@ use corten_client::ClientConfig;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use crate::signing::VALID_FOR;
+
 /// The controllers' configuration. Every field is a flag and a key of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, Args)]
 #[serde(default, deny_unknown_fields)]
@@ -32,6 +34,15 @@ pub struct Config {
     /// PEM file of the signing CA's key.
     #[arg(long)]
     pub cluster_signing_key_file: Option<PathBuf>,
+    /// PEM file of the CA that signs kubelet serving certificates. Default: the signing CA.
+    #[arg(long)]
+    pub cluster_signing_kubelet_serving_cert_file: Option<PathBuf>,
+    /// PEM file of that CA's key.
+    #[arg(long)]
+    pub cluster_signing_kubelet_serving_key_file: Option<PathBuf>,
+    /// Default and maximum lifetime of signed certificates, in seconds. Default: one year.
+    #[arg(long, value_name = "SECONDS")]
+    pub cluster_signing_duration: Option<u64>,
     /// PEM file of the key that signs service account tokens; without it token Secrets are not populated.
     #[arg(long)]
     pub service_account_private_key_file: Option<PathBuf>,
@@ -55,6 +66,8 @@ pub struct ValidatedConfig {
     pub node_prefix: u8,
     /// Time without a heartbeat before a node is unreachable.
     pub grace: Duration,
+    /// Default and maximum lifetime of signed certificates.
+    pub signing_duration: Duration,
     /// Whether leader election is enabled.
     pub leader_elect: bool,
 }
@@ -73,6 +86,9 @@ impl Config {
             root_ca_file,
             cluster_signing_cert_file,
             cluster_signing_key_file,
+            cluster_signing_kubelet_serving_cert_file,
+            cluster_signing_kubelet_serving_key_file,
+            cluster_signing_duration,
             service_account_private_key_file,
             node_monitor_grace_period,
             leader_elect,
@@ -108,6 +124,17 @@ impl Config {
                 "cluster_signing_cert_file and cluster_signing_key_file go together".to_owned(),
             );
         }
+        if self.cluster_signing_kubelet_serving_cert_file.is_some()
+            != self.cluster_signing_kubelet_serving_key_file.is_some()
+        {
+            faults.push("the kubelet serving CA needs both its certificate and its key".to_owned());
+        }
+        let signing_duration = self
+            .cluster_signing_duration
+            .map_or(VALID_FOR, Duration::from_secs);
+        if signing_duration.is_zero() || signing_duration > 10 * VALID_FOR {
+            faults.push("cluster_signing_duration must be from one second to ten years".to_owned());
+        }
         if !faults.is_empty() {
             return Err(ConfigError::Invalid(faults));
         }
@@ -115,6 +142,7 @@ impl Config {
             cluster_cidr,
             node_prefix,
             grace: Duration::from_secs(seconds),
+            signing_duration,
             leader_elect: self.leader_elect.unwrap_or(true),
         })
     }

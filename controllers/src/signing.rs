@@ -24,7 +24,7 @@ pub const VALID_FOR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The minimum lifetime. Certificates are backdated by half of it.
 const VALID_FOR_MIN: Duration = Duration::from_secs(10 * 60);
 const NODES: &str = "system:nodes";
-const NODE_PREFIX: &str = "system:node:";
+pub(crate) const NODE_PREFIX: &str = "system:node:";
 
 /// The controller and the caches that it reads.
 pub struct Signing {
@@ -32,6 +32,8 @@ pub struct Signing {
     pub requests: Cache<CertificateSigningRequest>,
     /// The signing CA.
     pub ca: Arc<Authority>,
+    /// The CA of kubelet serving certificates, where they have their own.
+    pub serving_ca: Option<Arc<Authority>>,
     /// The maximum certificate lifetime.
     pub valid_for: Duration,
 }
@@ -44,7 +46,8 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Signing {
         requests: caches.of(),
         ca,
-        valid_for: VALID_FOR,
+        serving_ca: starter.credentials.serving_ca.clone(),
+        valid_for: starter.config.signing_duration,
     };
     let runner = starter.runner(controller).watch(
         &caches.of::<CertificateSigningRequest>(),
@@ -86,7 +89,13 @@ impl Controller for Signing {
             .and_then(|parsed| {
                 signer.check(&parsed.subject(), &usages)?;
                 let valid_for = self.valid_for(request.spec.expiration_seconds);
-                let signed = self.ca.sign(parsed, &usages, valid_for);
+                let serving_ca = self
+                    .serving_ca
+                    .as_ref()
+                    .filter(|_| signer == Signer::KubeletServing);
+                let signed = serving_ca
+                    .unwrap_or(&self.ca)
+                    .sign(parsed, &usages, valid_for);
                 signed.map_err(|error| error.to_string())
             });
         let status = match signed {
@@ -111,6 +120,11 @@ impl Signing {
 pub(crate) fn is_kubelet_client(subject: &Subject, usages: &[String]) -> bool {
     let signer = Signer::ApiserverClientKubelet;
     signer.check(subject, usages).is_ok()
+}
+
+/// Whether this is a valid request for a kubelet serving certificate.
+pub(crate) fn is_kubelet_serving(subject: &Subject, usages: &[String]) -> bool {
+    Signer::KubeletServing.check(subject, usages).is_ok()
 }
 
 /// Approved, and neither failed nor signed.

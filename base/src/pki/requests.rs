@@ -63,6 +63,21 @@ impl SigningRequest {
         }
         subject
     }
+
+    /// The alternative names as text; `None` when one is neither a DNS name nor an IP address.
+    pub fn host_names(&self) -> Option<Vec<String>> {
+        let text = |name: &SanType| match name {
+            SanType::DnsName(name) => Some(name.as_str().to_owned()),
+            SanType::IpAddress(ip) => Some(ip.to_string()),
+            _ => None,
+        };
+        self.params
+            .params
+            .subject_alt_names
+            .iter()
+            .map(text)
+            .collect()
+    }
 }
 
 fn text(value: &DnValue) -> String {

@@ -35,6 +35,7 @@ pub(crate) struct Starter {
 pub(crate) struct Credentials {
     pub(crate) root_ca: Option<RootCertificates>,
     pub(crate) signing_ca: Option<Arc<Authority>>,
+    pub(crate) serving_ca: Option<Arc<Authority>>,
     pub(crate) token_keys: Option<Arc<Keys>>,
 }
 

@@ -2,7 +2,9 @@
 //! writes `certificatesigningrequests/approval`.
 //!
 //! It needs a SubjectAccessReview (create `selfnodeclient` or `nodeclient`), so it is an async step and not a plan.
-//! Invariant: nothing is approved without that review, and nothing is ever denied.
+//! Invariant: nothing is approved without that review, and only a request for the name of another, live node is denied.
+
+pub(crate) mod serving;
 
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use k8s_openapi::api::authorization::v1::{
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestSpec,
 };
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{certificate, conditions};
@@ -111,7 +114,10 @@ impl Reconciler for Approver {
         let permissions = permissions(&request.spec);
         for (permission, message) in &permissions {
             if self.is_authorized(&request.spec, permission).await? {
-                return self.approve(&request, message).await;
+                return match self.name_conflict(&request.spec).await? {
+                    Some(conflict) => self.decide(&request, "Denied", &conflict).await,
+                    None => self.decide(&request, "Approved", message).await,
+                };
             }
         }
         match permissions.is_empty() {
@@ -150,24 +156,52 @@ impl Approver {
         Ok(response.status.is_some_and(|status| status.allowed))
     }
 
-    async fn approve(&self, request: &CertificateSigningRequest, message: &str) -> Result<Step> {
-        let mut approved = request.clone();
+    /// The reason to deny a request for the identity of a node that is alive: it would open that node's Secrets.
+    async fn name_conflict(&self, spec: &CertificateSigningRequestSpec) -> Result<Option<String>> {
+        let request = SigningRequest::parse(&String::from_utf8_lossy(&spec.request.0));
+        let user = request
+            .map(|it| it.subject().common_name)
+            .unwrap_or_default();
+        let node = user.strip_prefix(signing::NODE_PREFIX).unwrap_or_default();
+        if node.is_empty() || spec.username.as_ref() == Some(&user) {
+            return Ok(None);
+        }
+        let lease = self
+            .client
+            .get_opt::<Lease>("kube-node-lease", node)
+            .await?;
+        let lease = lease.and_then(|lease| lease.spec).unwrap_or_default();
+        let duration = i64::from(lease.lease_duration_seconds.unwrap_or_default());
+        let is_alive = lease
+            .renew_time
+            .is_some_and(|at| Timestamp::now().duration_since(at.0).as_secs() < duration);
+        Ok(is_alive.then(|| format!("node name {node} is in use; choose another, or stop that node and wait {duration} s")))
+    }
+
+    /// Adds the condition `Approved` or `Denied`.
+    async fn decide(
+        &self,
+        request: &CertificateSigningRequest,
+        verdict: &str,
+        message: &str,
+    ) -> Result<Step> {
+        let mut decided = request.clone();
         let now = Time(Timestamp::now());
-        let approval = CertificateSigningRequestCondition {
-            type_: "Approved".to_owned(),
+        let condition = CertificateSigningRequestCondition {
+            type_: verdict.to_owned(),
             status: "True".to_owned(),
-            reason: Some("AutoApproved".to_owned()),
+            reason: Some(format!("Auto{verdict}")),
             message: Some(message.to_owned()),
             last_update_time: Some(now.clone()),
             last_transition_time: Some(now),
         };
-        let status = approved.status.get_or_insert_default();
-        status.conditions.get_or_insert_default().push(approval);
+        let status = decided.status.get_or_insert_default();
+        status.conditions.get_or_insert_default().push(condition);
         let name = request.metadata.name.as_deref().unwrap_or_default();
         let target = Target::of::<CertificateSigningRequest>()
             .named(name)
             .sub("approval");
-        let body = serde_json::to_vec(&approved).expect("a request has string keys only");
+        let body = serde_json::to_vec(&decided).expect("a request has string keys only");
         match self.client.update_raw(&target, body).await {
             Ok(_) | Err(Error::NotFound(_)) => Ok(Step::Done),
             Err(error) => Err(error),
@@ -184,7 +218,7 @@ mod tests {
 
     use super::*;
 
-    fn spec(
+    pub(super) fn spec(
         user: &str,
         organization: &str,
         names: &[&str],

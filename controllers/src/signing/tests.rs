@@ -44,6 +44,7 @@ fn written(request: CertificateSigningRequest) -> Option<Value> {
     let controller = Signing {
         requests: Cache::fixed([request], CacheOptions::all()),
         ca: Arc::new(Authority::create("ca").expect("an authority")),
+        serving_ca: None,
         valid_for: VALID_FOR,
     };
     let view = controller.view(&ObjectName::new("", "jane"));

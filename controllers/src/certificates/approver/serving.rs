@@ -1,0 +1,135 @@
+//! Approves a node's request for its own serving certificate. Watches CertificateSigningRequests; reads Nodes.
+//!
+//! Upstream leaves these to an operator, and so does a cluster that grants nobody `certificatesigningrequests/selfnodeserver`.
+//! A node reports its own addresses, so grant it only where serving certificates have a CA of their own.
+
+use corten_base::pki::SigningRequest;
+use corten_client::cache::Caches;
+use corten_client::runner::{Reconciler, Run, Step};
+use corten_client::{ObjectName, Result};
+use k8s_openapi::api::certificates::v1::{
+    CertificateSigningRequest, CertificateSigningRequestSpec,
+};
+use k8s_openapi::api::core::v1::Node;
+
+use super::{Approver, RETRY, conditions};
+use crate::app::Starter;
+use crate::signing::{self, NODE_PREFIX};
+
+const SIGNER: &str = "kubernetes.io/kubelet-serving";
+
+struct ServingApprover(Approver);
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let approver = Approver {
+        client: starter.client.clone(),
+        requests: caches.of(),
+    };
+    let runner = starter
+        .runner(ServingApprover(approver))
+        .retry(RETRY)
+        .watch(&caches.of::<CertificateSigningRequest>(), |_, change| {
+            vec![ObjectName::of(&**change.object())]
+        });
+    starter.spawn(runner);
+}
+
+impl Reconciler for ServingApprover {
+    type Key = ObjectName;
+
+    fn name(&self) -> &'static str {
+        "kubelet-serving-approving-controller"
+    }
+
+    async fn step(&self, key: ObjectName, _run: &Run<'_, ObjectName>) -> Result<Step> {
+        let Self(approver) = self;
+        let request = approver.requests.get_named(&key);
+        let Some(request) =
+            request.filter(|it| it.spec.signer_name == SIGNER && conditions(it).is_empty())
+        else {
+            return Ok(Step::Done);
+        };
+        let Some(name) = request
+            .spec
+            .username
+            .as_deref()
+            .and_then(|user| user.strip_prefix(NODE_PREFIX))
+        else {
+            return Ok(Step::Done);
+        };
+        // Not from the cache: a joining host creates its Node a moment before the request.
+        let node = approver.client.get_opt::<Node>("", name).await?;
+        if !node.is_some_and(|node| is_for_itself(&request.spec, &node))
+            || !approver
+                .is_authorized(&request.spec, "selfnodeserver")
+                .await?
+        {
+            return Ok(Step::Retry);
+        }
+        approver
+            .decide(
+                &request,
+                "Approved",
+                "The node requests a serving certificate for its own addresses.",
+            )
+            .await
+    }
+}
+
+/// Whether the subject is the requester, and each alternative name is an address of the requester's Node.
+fn is_for_itself(spec: &CertificateSigningRequestSpec, node: &Node) -> bool {
+    let Ok(request) = SigningRequest::parse(&String::from_utf8_lossy(&spec.request.0)) else {
+        return false;
+    };
+    let subject = request.subject();
+    let addresses = node
+        .status
+        .as_ref()
+        .and_then(|status| status.addresses.as_deref())
+        .unwrap_or_default();
+    let is_own = |name: &String| addresses.iter().any(|own| own.address == *name);
+    spec.username.as_ref() == Some(&subject.common_name)
+        && signing::is_kubelet_serving(&subject, spec.usages.as_deref().unwrap_or_default())
+        && request
+            .host_names()
+            .is_some_and(|names| names.iter().all(is_own))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::tests::spec;
+    use super::*;
+
+    #[test]
+    fn a_node_gets_a_serving_certificate_only_for_its_own_names() {
+        let addresses = json!([{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "192.0.2.1"}]);
+        let node: Node =
+            serde_json::from_value(json!({"status": {"addresses": addresses}})).unwrap();
+        for (subject, names, usage, approved) in [
+            ("system:node:n1", ["n1", "192.0.2.1"], "server auth", true),
+            ("system:node:n1", ["n1", "192.0.2.2"], "server auth", false),
+            (
+                "system:node:n1",
+                ["kubernetes", "192.0.2.1"],
+                "server auth",
+                false,
+            ),
+            ("system:node:n2", ["n1", "192.0.2.1"], "server auth", false),
+            ("system:node:n1", ["n1", "192.0.2.1"], "client auth", false),
+        ] {
+            let spec = spec(
+                subject,
+                "system:nodes",
+                &names,
+                &["digital signature", usage],
+            );
+            assert_eq!(
+                is_for_itself(&spec, &node),
+                approved,
+                "{subject} {names:?} {usage}"
+            );
+        }
+    }
+}
