@@ -201,7 +201,7 @@ impl LeaderElector {
     }
 
     /// Reads the lease, and acquires or renews it if possible. Returns whether this process now holds it.
-    async fn attempt(&mut self) -> Result<bool> {
+    pub async fn attempt(&mut self) -> Result<bool> {
         let config = &self.config;
         let Some(lease) = self
             .client
@@ -252,7 +252,7 @@ impl LeaderElector {
     }
 
     /// Empties the lease, so that another replica need not wait for it to run out.
-    async fn release(&mut self) {
+    pub async fn release(&mut self) {
         let Some(Observed { mut lease, .. }) = self.observed.take() else {
             return;
         };

@@ -157,8 +157,20 @@ pub async fn every(
     admin: &AdminServer,
     shutdown: Shutdown,
 ) {
+    scheduled(job, period, || period, figures, admin, shutdown).await;
+}
+
+/// As [`every`], with `next` returning the time until the next backup, which is at most `period`.
+pub async fn scheduled(
+    job: &Job,
+    period: Duration,
+    next: impl Fn() -> Duration,
+    figures: &Figures,
+    admin: &AdminServer,
+    shutdown: Shutdown,
+) {
     let mut backoff = Backoff::new(RETRY_MIN.min(period), RETRY_MAX.min(period));
-    let mut wait = until_due(job, period).await;
+    let mut wait = until_due(job, period, figures).await;
     loop {
         tokio::select! {
             biased;
@@ -178,7 +190,7 @@ pub async fn every(
                     removed = made.retained.removed.len(), "backup made and verified");
                 admin.readiness().set(CHECK, Ok(()));
                 backoff.reset();
-                period
+                next()
             }
             Err(failure) => {
                 let delay = backoff.next_delay();
@@ -192,12 +204,14 @@ pub async fn every(
 }
 
 /// How long the newest good backup is good enough. A place that cannot be asked is asked by taking one.
-async fn until_due(job: &Job, period: Duration) -> Duration {
+async fn until_due(job: &Job, period: Duration, figures: &Figures) -> Duration {
     let Ok(found) = corten_store_backup::list(&job.location).await else {
         return Duration::ZERO;
     };
     let newest = found.iter().find(|kept| kept.good);
     newest.map_or(Duration::ZERO, |kept| {
+        // Otherwise the gauge reads 0 after a restart, and an alert on the age of backups fires.
+        figures.last_success.set(kept.manifest.taken_at.as_second());
         rest_of(period, kept.manifest.taken_at, Timestamp::now())
     })
 }

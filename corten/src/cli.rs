@@ -1,5 +1,6 @@
 //! The command line: what can be asked, and where each answer comes from.
 
+mod hosts;
 mod lab;
 mod store;
 
@@ -80,6 +81,8 @@ enum Verb {
         #[command(flatten)]
         options: bench::Options,
     },
+    #[command(flatten)]
+    Hosts(hosts::Verb),
     /// A cluster of several hosts on this machine, each a network namespace.
     Lab(lab::Lab),
     /// Take a backup of the store: checksummed, compressed, encrypted when asked, verified; once or on a schedule.
@@ -159,6 +162,7 @@ async fn run_async(
     // What was given to the verb, as opposed to what it has by default.
     let given = given.subcommand().map_or(given, |(_, given)| given);
     match verb {
+        Verb::Hosts(verb) => Box::pin(verb.run(telemetry)).await,
         Verb::Backup(backup) => Box::pin(backup.run(telemetry)).await,
         Verb::Restore(restore) => Box::pin(restore.run(given)).await,
         Verb::RecoverQuorum(recover) => Box::pin(recover.run(given)).await,
@@ -220,20 +224,20 @@ async fn run_async(
 /// A first start makes keys and waits for the node; beyond this something is wrong.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The flags that make a process log and export as this one was told to.
-fn telemetry_flags(telemetry: &TelemetryConfig) -> Vec<String> {
+/// The environment that makes a process and its children log and export as this one does.
+fn telemetry_env(telemetry: &TelemetryConfig) -> Vec<(&'static str, String)> {
     let format = telemetry
         .log_format
         .and_then(|format| format.to_possible_value());
-    let format = format.map(|value| format!("--log-format={}", value.get_name()));
+    let format = format.map(|value| ("CORTEN_LOG_FORMAT", value.get_name().to_owned()));
     let level = telemetry
         .log_level
         .as_ref()
-        .map(|level| format!("--log-level={level}"));
+        .map(|level| ("CORTEN_LOG", level.clone()));
     let endpoint = telemetry
         .otlp_endpoint
         .as_ref()
-        .map(|endpoint| format!("--otlp-endpoint={endpoint}"));
+        .map(|endpoint| ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.clone()));
     [format, level, endpoint].into_iter().flatten().collect()
 }
 
@@ -259,7 +263,7 @@ fn up_detached(
     if let Some(ip) = node_ip {
         command.arg("--node-ip").arg(ip.to_string());
     }
-    command.args(telemetry_flags(telemetry));
+    command.envs(telemetry_env(telemetry));
     let pid = detach::spawn(command, &paths.log_file())?;
     let took = detach::wait_ready(paths, pid, READY_TIMEOUT)?;
     println!("the cluster is ready after {took} ms (pid {pid})");
@@ -270,6 +274,7 @@ fn up_detached(
 
 fn down(paths: &Paths, containers: bool) -> Result<()> {
     host::require_root()?;
+    paths.refuse_installed()?;
     let was_running = detach::down(paths, containers)?;
     println!(
         "{}",

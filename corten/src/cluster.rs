@@ -29,16 +29,24 @@ pub mod ports {
     pub const PROXY: u16 = 10256;
     /// Store, health and metrics.
     pub const STORE_METRICS: u16 = 2381;
+    /// Host daemon, health and metrics.
+    pub const HOST: u16 = 10261;
+}
+
+/// `https://host:port`.
+pub fn url(host: impl std::fmt::Display, port: u16) -> String {
+    format!("https://{host}:{port}")
 }
 
 /// Unused images go when this much of the disk is used, and pods are kept off the node when only that much is left. The
 /// disk of a developer's machine, which all hosts of a lab share, is not the node's own: upstream's 85 and 10 percent are
 /// tens of gigabytes of other people's files, and would close a cluster that has all the room it needs.
-const DISK_USED_PERCENT: u8 = 97;
-const DISK_LEFT_PERCENT: i64 = 1;
+pub(crate) const DISK_USED_PERCENT: u8 = 97;
+pub(crate) const DISK_LEFT_PERCENT: i64 = 1;
 
 /// Addresses that the whole cluster shares.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Networks {
     /// Pods.
     pub pods: Ipv4Net,
@@ -63,6 +71,11 @@ impl Default for Networks {
 }
 
 impl Networks {
+    /// Whether the address is in the pod or the Service network.
+    pub fn contains(&self, ip: Ipv4Addr) -> bool {
+        self.pods.contains(&ip) || self.services.contains(&ip)
+    }
+
     /// The address of the `kubernetes` Service.
     pub fn kubernetes(&self) -> IpAddr {
         IpAddr::V4(Ipv4Addr::from(u32::from(self.services.network()) + 1))
@@ -108,7 +121,7 @@ pub struct HostSettings {
 }
 
 impl HostSettings {
-    fn client(&self, identity: &str) -> ClientConfig {
+    pub(crate) fn client(&self, identity: &str) -> ClientConfig {
         let files = self.pki.tls(identity);
         ClientConfig {
             servers: self.servers.clone(),
@@ -121,7 +134,6 @@ impl HostSettings {
     /// A member of several, on its own host.
     pub fn store(&self) -> corten_store::Config {
         let files = self.pki.store_tls(&format!("store-{}", self.name));
-        let url = |ip: Ipv4Addr, port: u16| format!("https://{ip}:{port}");
         let cluster: Vec<String> = self
             .members
             .iter()

@@ -2,6 +2,7 @@
 //! and taking away what containers and rules it left.
 
 use std::fs::{File, OpenOptions};
+use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,6 +14,7 @@ use nix::mount::MntFlags;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::cluster::Networks;
 use crate::host::Paths;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -128,37 +130,44 @@ pub fn down(paths: &Paths, containers: bool) -> Result<bool> {
         wait_gone(pid, STOP_TIMEOUT)?;
     }
     if containers {
-        stop_containers(&paths.cgroup_prefix())?;
-        let quiet = |program: &str, args: &[&str]| {
-            // Absent is the wanted state.
-            let _ = Command::new(program)
-                .args(args)
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .status();
-        };
-        for table in ["corten", "corten-hostports"] {
-            quiet("nft", &["delete", "table", "ip", table]);
-        }
-        quiet("ip", &["address", "delete", "10.96.0.10/32", "dev", "lo"]);
-        // Namespaces live as mounts: with the mounts go the pods' ends of the wires.
-        unmount_below(&[&paths.run_dir, &paths.data_dir])?;
-        for link in links(paths) {
-            quiet("ip", &["link", "delete", &link]);
-        }
-        remove_node_state(&paths.run_dir.join("node"))?;
-        for root in cgroup_roots() {
-            remove_cgroups(&root.join(paths.cgroup_prefix().trim_start_matches('/')));
-        }
+        remove_pods(paths, &crate::host::name()?, Networks::default().dns)?;
     }
     Ok(pid.is_some())
 }
 
+/// Kills a stopped node's containers and removes its rules, mounts, links, cgroups and cluster DNS address.
+pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: Ipv4Addr) -> Result<()> {
+    stop_containers(&paths.cgroup_prefix())?;
+    let quiet = |program: &str, args: &[&str]| {
+        // Absent is the wanted state.
+        let _ = Command::new(program)
+            .args(args)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status();
+    };
+    for table in ["corten", "corten-hostports"] {
+        quiet("nft", &["delete", "table", "ip", table]);
+    }
+    quiet(
+        "ip",
+        &["address", "delete", &format!("{dns}/32"), "dev", "lo"],
+    );
+    // Namespaces live as mounts: with the mounts go the pods' ends of the wires.
+    unmount_below(&[&paths.run_dir.join("node"), &paths.data_dir.join("node")])?;
+    for link in links(paths, node) {
+        quiet("ip", &["link", "delete", &link]);
+    }
+    remove_node_state(&paths.run_dir.join("node"))?;
+    for root in cgroup_roots() {
+        remove_cgroups(&root.join(paths.cgroup_prefix().trim_start_matches('/')));
+    }
+    Ok(())
+}
+
 /// The node agent's own links, by the names that it gives them.
-fn links(paths: &Paths) -> Vec<String> {
-    let node = nix::unistd::gethostname().unwrap_or_default();
-    let node = node.to_string_lossy().to_lowercase();
-    let link = |kind: &str| corten_node_agent::link_name(kind, &node, &paths.cgroup_prefix());
+fn links(paths: &Paths, node: &str) -> Vec<String> {
+    let link = |kind: &str| corten_node_agent::link_name(kind, node, &paths.cgroup_prefix());
     vec![link("br"), "corten-vxlan".to_owned()]
 }
 

@@ -1,10 +1,25 @@
-//! The machine that `corten up` runs on: its address, its name, and where a cluster's files are on it.
+//! The machine that Corten runs on: its address, its name, and where a cluster's files are on it. The submodules are about a
+//! host installed by `corten init` or `corten join`: its settings, its units and its daemon.
+
+pub mod backups;
+pub mod certificates;
+pub mod config;
+pub mod daemon;
+pub mod layout;
+pub(crate) mod members;
+pub mod probe;
+pub mod releases;
+pub mod render;
+pub mod units;
+mod vip;
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use clap::Args;
+use corten_base::shutdown::Shutdown;
 use nix::unistd::{Uid, gethostname};
 
 use crate::cluster::{HostSettings, Networks, ports};
@@ -27,6 +42,14 @@ pub struct Paths {
 }
 
 impl Paths {
+    /// Fails on a host set up by `init` or `join`, whose files and containers `up` and `down` must not touch.
+    pub fn refuse_installed(&self) -> Result<()> {
+        if self.config_dir.join("host.toml").exists() {
+            bail!("this host was set up by `corten init` or `join`; see `corten host --help`");
+        }
+        Ok(())
+    }
+
     /// The administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.config_dir.join("admin.kubeconfig")
@@ -84,7 +107,8 @@ pub fn require_root() -> Result<()> {
 
 /// Settings for this machine alone, with its PKI made where it is missing.
 pub fn settings(paths: &Paths, node_ip: Option<Ipv4Addr>) -> Result<HostSettings> {
-    let name = gethostname()?.to_string_lossy().to_lowercase();
+    paths.refuse_installed()?;
+    let name = name()?;
     let ip = match node_ip {
         Some(ip) => ip,
         None => address()?,
@@ -115,12 +139,40 @@ pub fn settings(paths: &Paths, node_ip: Option<Ipv4Addr>) -> Result<HostSettings
 }
 
 /// The address that this machine talks to others from. Nothing is sent: connecting a UDP socket only picks a route.
-fn address() -> Result<Ipv4Addr> {
+pub(crate) fn address() -> Result<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     // An address for documentation, RFC 5737.
-    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
+    socket
+        .connect((Ipv4Addr::new(192, 0, 2, 1), 9))
+        .context("this machine has no default route; give its address with --node-ip")?;
     match socket.local_addr()?.ip() {
         IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_unspecified() => Ok(ip),
         _ => bail!("cannot find this machine's address; give it with --node-ip"),
     }
+}
+
+/// The host name in lower case, as a node is named by default.
+pub(crate) fn name() -> Result<String> {
+    Ok(gethostname()?.to_string_lossy().to_lowercase())
+}
+
+/// Removes a file, link or directory tree, unless it is gone already. A mount point is only emptied.
+pub(crate) fn remove_path(path: &Path) -> std::io::Result<()> {
+    use std::io::ErrorKind::{NotFound, ResourceBusy};
+    let removed = match path.symlink_metadata() {
+        Ok(metadata) if metadata.is_dir() => std::fs::remove_dir_all(path),
+        _ => std::fs::remove_file(path),
+    };
+    match removed {
+        Err(error) if error.kind() == NotFound => Ok(()),
+        Err(error) if error.kind() == ResourceBusy && path.read_dir()?.next().is_none() => Ok(()),
+        other => other,
+    }
+}
+
+/// Sleeps for `interval`; returns false as soon as `shutdown` fires.
+async fn tick(interval: Duration, shutdown: &Shutdown) -> bool {
+    tokio::time::timeout(interval, shutdown.wait())
+        .await
+        .is_err()
 }

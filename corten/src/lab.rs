@@ -13,6 +13,7 @@
 //!
 //! Everything that a lab made is found again through its folder; `delete` removes all of it.
 
+mod installed;
 mod net;
 mod plan;
 mod process;
@@ -25,10 +26,11 @@ use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 
 use crate::cluster::ports;
+use crate::host::units::Children;
 use crate::pki::kubeconfig;
 use crate::roles::Role;
 
-pub use plan::{Host, Plan, Shape};
+pub use plan::{Host, Plan, Setup, Shape};
 
 /// How long a role may take to end after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,12 +40,18 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Lab {
     plan: Plan,
     binary: PathBuf,
-    role_flags: Vec<String>,
+    role_env: Vec<(&'static str, String)>,
 }
 
 impl Lab {
     /// Makes the folders, certificates and network of a new lab; starts nothing. `binary` is the `corten` executable.
-    pub fn create(dir: &Path, name: &str, shape: Shape, binary: &Path) -> Result<Self> {
+    pub fn create(
+        dir: &Path,
+        name: &str,
+        shape: Shape,
+        setup: Setup,
+        binary: &Path,
+    ) -> Result<Self> {
         crate::host::require_root()?;
         if dir.join("plan.json").exists() {
             bail!(
@@ -51,16 +59,22 @@ impl Lab {
                 dir.display()
             );
         }
-        let plan = Plan::new(dir, name, shape)?;
+        let plan = Plan {
+            setup,
+            ..Plan::new(dir, name, shape)?
+        };
         std::fs::create_dir_all(dir)?;
         std::fs::write(dir.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
         let lab = Self {
             plan,
             binary: binary.to_owned(),
-            role_flags: Vec::new(),
+            role_env: Vec::new(),
         };
         net::create(&lab.plan)?;
-        lab.write_files()?;
+        match setup {
+            Setup::Static => lab.write_files()?,
+            Setup::Installed => lab.write_overrides()?,
+        }
         Ok(lab)
     }
 
@@ -71,14 +85,14 @@ impl Lab {
         Ok(Self {
             plan: serde_json::from_slice(&text)?,
             binary: binary.to_owned(),
-            role_flags: Vec::new(),
+            role_env: Vec::new(),
         })
     }
 
-    /// Gives these flags to each role that is started from now on, beside its configuration file.
+    /// Gives these environment variables to each role that is started from now on.
     #[must_use]
-    pub fn with_role_flags(mut self, flags: Vec<String>) -> Self {
-        self.role_flags = flags;
+    pub fn with_role_env(mut self, env: Vec<(&'static str, String)>) -> Self {
+        self.role_env = env;
         self
     }
 
@@ -89,7 +103,14 @@ impl Lab {
 
     /// The administrator's kubeconfig, for use inside the lab's network.
     pub fn kubeconfig(&self) -> PathBuf {
-        self.plan.dir.join("admin.kubeconfig")
+        let mut installed = self
+            .plan
+            .hosts
+            .iter()
+            .map(|host| self.plan.layout(host).kubeconfig());
+        installed
+            .find(|path| path.exists())
+            .unwrap_or_else(|| self.plan.dir.join("admin.kubeconfig"))
     }
 
     /// Configuration files of every role of every host, and the kubeconfig.
@@ -145,6 +166,9 @@ impl Lab {
 
     /// Starts every role that does not run, stores first.
     pub fn start(&self) -> Result<()> {
+        if self.plan.setup == Setup::Installed {
+            return self.install();
+        }
         for role in Role::ALL {
             for host in self
                 .plan
@@ -160,6 +184,10 @@ impl Lab {
 
     /// Starts one role (or all) of a host, where it does not run.
     pub fn start_host(&self, host: &str, role: Option<Role>) -> Result<()> {
+        if self.plan.setup == Setup::Installed {
+            let args = [&["host", "start"], role.map(Role::name).as_slice()].concat();
+            return self.corten(host, &args, "").map(drop);
+        }
         let host = self.host(host)?;
         for found in host
             .roles
@@ -177,7 +205,7 @@ impl Lab {
         }
         let dir = self.plan.host_dir(host);
         let mut command = process::command(&self.plan, host, &self.binary, role);
-        command.args(&self.role_flags).current_dir("/");
+        command.envs(self.role_env.clone()).current_dir("/");
         let log = dir.join("log").join(format!("{}.log", role.name()));
         let pid = crate::detach::spawn(command, &log)?;
         std::fs::write(self.pid_file(host, role), pid.to_string())?;
@@ -196,6 +224,9 @@ impl Lab {
 
     fn end(&self, host: &str, role: Option<Role>, signal: Signal) -> Result<()> {
         let host = self.host(host)?;
+        if self.plan.setup == Setup::Installed {
+            return self.signal_units(host, role, signal);
+        }
         let mut pids = Vec::new();
         for found in host
             .roles
@@ -221,6 +252,9 @@ impl Lab {
     }
 
     fn pid(&self, host: &Host, role: Role) -> Option<i32> {
+        if self.plan.setup == Setup::Installed {
+            return Children::new(&self.plan.layout(host)).running(role.into());
+        }
         let pid = std::fs::read_to_string(self.pid_file(host, role))
             .ok()?
             .trim()
@@ -239,6 +273,9 @@ impl Lab {
     /// Where a role logs.
     pub fn log_file(&self, host: &str, role: Role) -> Result<PathBuf> {
         let host = self.host(host)?;
+        if self.plan.setup == Setup::Installed {
+            return Ok(self.plan.layout(host).log_file(role.into()));
+        }
         Ok(self
             .plan
             .host_dir(host)
@@ -313,7 +350,7 @@ impl Lab {
                 .split_whitespace()
                 .filter(|status| *status == "True")
                 .count()
-                == nodes
+                >= nodes
             {
                 return Ok(begin.elapsed());
             }

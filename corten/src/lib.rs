@@ -7,11 +7,17 @@
 pub mod apply;
 pub mod backup;
 pub mod bench;
+pub mod certificates;
 pub mod cluster;
 pub mod detach;
 pub mod host;
+mod https;
+pub mod install;
 pub mod lab;
+pub mod membership;
 pub mod pki;
 pub mod roles;
+pub mod seed;
 pub mod status;
+pub mod token;
 pub mod up;

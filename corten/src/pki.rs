@@ -3,20 +3,39 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use base64::Engine;
 use corten_base::pki::{
     Authority, CertRequest, Usage, signing_key_pair, write_private, write_public,
 };
-use corten_base::tls::TlsFiles;
+use corten_base::tls::{TlsFiles, check_pair};
+use jiff::Timestamp;
 use rand::RngCore;
 
+use crate::certificates::renewal_reason;
+
 /// File name of the authority, without ending.
-const CA: &str = "ca";
+pub(crate) const CA: &str = "ca";
 /// File name of the authority of the store alone: whoever has a certificate of the other one, as each node has, must not get
 /// at the store behind the API's back.
 const STORE_CA: &str = "store-ca";
+/// File name of the CA that signs only what node agents serve with. Only API servers trust it, so a node that claims the
+/// API's address cannot pose as the API.
+pub(crate) const NODE_CA: &str = "node-ca";
+/// The files that all servers of a cluster share; everything else is issued from them.
+pub(crate) const SHARED_FILES: [&str; 9] = [
+    "ca.crt",
+    "ca.key",
+    "store-ca.crt",
+    "store-ca.key",
+    "node-ca.crt",
+    "node-ca.key",
+    "service-account.pub",
+    "service-account.key",
+    "encryption.key",
+];
 /// A name in the certificates of the store's members alone: its authority signs for the API server too, which must not speak
 /// as a member.
 pub(crate) const STORE_MEMBER: &str = "member.store.corten.internal";
@@ -25,6 +44,10 @@ pub(crate) const STORE_MEMBER: &str = "member.store.corten.internal";
 #[derive(Clone, Debug)]
 pub struct Pki {
     dir: PathBuf,
+    /// Validity of the leaf certificates that are issued.
+    lifetime: Duration,
+    /// Whether a leaf certificate and its key share one `.pem` file, which a renewal replaces atomically.
+    combined: bool,
 }
 
 /// Where an apiserver can be reached, for its certificate.
@@ -42,8 +65,10 @@ impl Pki {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let pki = Self {
             dir: dir.to_owned(),
+            lifetime: CertRequest::default().valid_for,
+            combined: false,
         };
-        for authority in [CA, STORE_CA] {
+        for authority in [CA, STORE_CA, NODE_CA] {
             if !pki.path(&format!("{authority}.crt")).exists() {
                 Authority::create(&format!("corten-{authority}"))?.write(dir, authority)?;
             }
@@ -62,6 +87,15 @@ impl Pki {
         Ok(pki)
     }
 
+    /// The PKI of an installed host, whose certificates are renewed while they are in use. Creates nothing.
+    pub fn of_host(dir: &Path, lifetime: Duration) -> Self {
+        Self {
+            dir: dir.to_owned(),
+            lifetime,
+            combined: true,
+        }
+    }
+
     /// A file of this folder.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
@@ -78,10 +112,15 @@ impl Pki {
     }
 
     fn files(&self, authority: &str, name: &str) -> TlsFiles {
+        let (cert, key) = if self.combined {
+            ("pem", "pem")
+        } else {
+            ("crt", "key")
+        };
         TlsFiles {
             ca: self.path(&format!("{authority}.crt")),
-            cert: self.path(&format!("{name}.crt")),
-            key: self.path(&format!("{name}.key")),
+            cert: self.path(&format!("{name}.{cert}")),
+            key: self.path(&format!("{name}.{key}")),
         }
     }
 
@@ -97,6 +136,8 @@ impl Pki {
         .to_vec();
         dns.push("kubernetes.default.svc.cluster.local".to_owned());
         dns.extend(names.dns.iter().cloned());
+        dns.sort();
+        dns.dedup();
         let mut ips = vec![IpAddr::V4(Ipv4Addr::LOCALHOST), service_ip];
         ips.extend(names.ips.iter().copied());
         self.issue(
@@ -151,25 +192,41 @@ impl Pki {
         )
     }
 
-    fn client(&self, file: &str, user: &str, groups: &[&str]) -> Result<()> {
+    pub(crate) fn client(&self, file: &str, user: &str, groups: &[&str]) -> Result<()> {
         self.issue(
             file,
             request(user, groups, Usage::Client, Vec::new(), Vec::new()),
         )
     }
 
-    /// Issues when the certificate is missing. Changed names need the file removed: the launcher says so in its runbook.
     fn issue(&self, file: &str, request: CertRequest) -> Result<()> {
         self.issue_by(CA, file, request)
     }
 
-    fn issue_by(&self, authority: &str, file: &str, request: CertRequest) -> Result<()> {
+    /// Issues the certificate when it is missing, due for renewal, or has other names or another CA than wanted.
+    pub(crate) fn issue_by(
+        &self,
+        authority: &str,
+        file: &str,
+        mut request: CertRequest,
+    ) -> Result<()> {
         let files = self.files(authority, file);
-        if files.cert.exists() && files.key.exists() {
+        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+        let current = read(&files.cert);
+        let unpaired = check_pair(current.as_bytes(), read(&files.key).as_bytes()).is_err();
+        let reason = renewal_reason(&current, &read(&files.ca), &request, Timestamp::now());
+        let Some(reason) = reason.or(unpaired.then_some("its key is missing")) else {
             return Ok(());
-        }
+        };
+        request.valid_for = self.lifetime;
         let authority = Authority::load(&self.dir, authority)?;
-        authority.issue_to_files(&request, &files.cert, &files.key)?;
+        if self.combined {
+            let issued = authority.issue(&request)?;
+            write_private(&files.cert, &(issued.cert_pem + &issued.key_pem))?;
+        } else {
+            authority.issue_to_files(&request, &files.cert, &files.key)?;
+        }
+        tracing::info!(certificate = file, reason, "certificate issued");
         Ok(())
     }
 }
@@ -193,22 +250,26 @@ fn request(
 
 /// A kubeconfig that carries its credentials inside, so that one file is all a person needs.
 pub fn kubeconfig(pki: &Pki, server: &str, cluster: &str, user: &str) -> Result<String> {
-    let encode = |path: &Path| -> Result<String> {
-        let bytes =
-            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(base64::engine::general_purpose::STANDARD.encode(bytes))
+    let read = |path: &Path| {
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
     };
+    let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let files = pki.tls(user);
+    let mut cert = read(&files.cert)?;
+    let key = match cert.rfind("-----BEGIN") {
+        Some(last_block) if pki.combined => cert.split_off(last_block),
+        _ => read(&files.key)?,
+    };
     let config = serde_json::json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": cluster, "cluster": {
             "server": server,
-            "certificate-authority-data": encode(&files.ca)?,
+            "certificate-authority-data": encode(&read(&files.ca)?),
         }}],
         "users": [{"name": user, "user": {
-            "client-certificate-data": encode(&files.cert)?,
-            "client-key-data": encode(&files.key)?,
+            "client-certificate-data": encode(&cert),
+            "client-key-data": encode(&key),
         }}],
         "contexts": [{"name": cluster, "context": {"cluster": cluster, "user": user}}],
         "current-context": cluster,

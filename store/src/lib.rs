@@ -27,7 +27,7 @@ pub mod services;
 mod sim;
 mod snapshot;
 
-pub use config::{Config, Repair};
+pub use config::{ClusterState, Config, Repair};
 pub use corten_store_core::Refounding;
 pub use recovery::repair::Refusal as RepairRefusal;
 pub use recovery::restore::{RestoreError, Restored, check_empty, restore};

@@ -1,12 +1,12 @@
 //! `corten lab`: a cluster of several hosts on one machine, and the ways to break and mend it.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use corten::detach;
-use corten::lab::{Lab as Cluster, Shape};
+use corten::lab::{Lab as Cluster, Setup, Shape};
 use corten::roles::Role;
 use corten_base::telemetry::TelemetryConfig;
 
@@ -148,16 +148,16 @@ impl Lab {
 pub(crate) fn run(args: Lab, telemetry: &TelemetryConfig) -> Result<()> {
     let dir = args.dir.join(&args.name);
     let binary = super::binary()?;
-    let flags = super::telemetry_flags(telemetry);
-    let open =
-        || Ok::<_, anyhow::Error>(Cluster::open(&dir, &binary)?.with_role_flags(flags.clone()));
+    let env = super::telemetry_env(telemetry);
+    let open = || Ok::<_, anyhow::Error>(Cluster::open(&dir, &binary)?.with_role_env(env.clone()));
     if let Some(size) = args.size()? {
         let lab = if dir.join("plan.json").exists() {
             let lab = open()?;
             check_size(lab.plan().shape(), size)?;
             lab
         } else {
-            Cluster::create(&dir, &args.name, size.or(USUAL), &binary)?.with_role_flags(flags)
+            Cluster::create(&dir, &args.name, size.or(USUAL), Setup::Installed, &binary)?
+                .with_role_env(env)
         };
         return start(&lab);
     }
@@ -201,12 +201,13 @@ fn check_size(has: Shape, size: Size) -> Result<()> {
 }
 
 fn start(lab: &Cluster) -> Result<()> {
+    let begin = Instant::now();
     lab.start()?;
-    let took = lab.wait_ready(READY_TIMEOUT)?;
+    lab.wait_ready(READY_TIMEOUT)?;
     println!(
         "{} nodes are ready after {:.1} s",
         lab.plan().shape().nodes,
-        took.as_secs_f64()
+        begin.elapsed().as_secs_f64()
     );
     print!("{}", lab.status());
     println!("try: corten lab kubectl get nodes -o wide");

@@ -36,7 +36,7 @@ pub(super) fn on_host(plan: &Plan, host: &Host, program: &str) -> Command {
     if uts.exists() {
         command.arg(format!("--uts={}", uts.display()));
     }
-    command.arg(program);
+    command.arg(program).env("CORTEN_ROOT", plan.host_dir(host));
     command
 }
 

@@ -7,6 +7,7 @@ use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{HostSettings, Member, Networks, ports};
+use crate::host::layout::Layout;
 use crate::pki::{Pki, ServerNames};
 use crate::roles::Role;
 
@@ -27,6 +28,16 @@ pub struct Shape {
     pub nodes: u8,
     /// Network segments (1 to 4) that the hosts are dealt out to in turn; a router joins them, and pods cross it by VXLAN.
     pub segments: u8,
+}
+
+/// How a lab's hosts get their keys, settings and processes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Setup {
+    /// The lab writes all files beforehand and starts each role itself, so a test can edit anything before the first start.
+    #[default]
+    Static,
+    /// By `corten init` and `corten join`, as real hosts do.
+    Installed,
 }
 
 /// One host.
@@ -57,6 +68,9 @@ pub struct Plan {
     /// How many segments the hosts are on.
     #[serde(default = "one")]
     pub segments: u8,
+    /// How the hosts are set up.
+    #[serde(default)]
+    pub setup: Setup,
     /// The hosts.
     pub hosts: Vec<Host>,
 }
@@ -117,6 +131,7 @@ impl Plan {
             dir,
             subnet,
             segments: shape.segments,
+            setup: Setup::Static,
             hosts: (1..=count).map(host).collect(),
         })
     }
@@ -159,7 +174,17 @@ impl Plan {
 
     /// Parent of the cgroups of a host's pods.
     pub fn cgroup_prefix(&self, host: &Host) -> String {
-        format!("/corten-lab/{}/{}", self.name, host.name)
+        match self.setup {
+            Setup::Static => format!("/corten-lab/{}/{}", self.name, host.name),
+            Setup::Installed => self.layout(host).paths().cgroup_prefix(),
+        }
+    }
+
+    /// The directories of an installed host.
+    pub(super) fn layout(&self, host: &Host) -> Layout {
+        Layout {
+            root: self.host_dir(host),
+        }
     }
 
     pub(super) fn pki(&self) -> Result<Pki> {

@@ -1,0 +1,115 @@
+//! Decides when a leaf certificate is to be issued again. Pure: the caller brings the PEM texts and the time.
+
+use std::collections::BTreeSet;
+
+use corten_base::pki::{BACKDATE, CertRequest};
+use corten_base::tls::peer_identity;
+use jiff::Timestamp;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_parser::parse_x509_certificate;
+
+const UNREADABLE: &str = "it is missing or unreadable";
+
+/// Why the certificate must be replaced; `None` while it has the wanted names, this CA's signature and enough time left.
+pub fn renewal_reason(
+    cert_pem: &str,
+    ca_pem: &str,
+    wanted: &CertRequest,
+    now: Timestamp,
+) -> Option<&'static str> {
+    let signed = || {
+        let (leaf, ca) = (der(cert_pem)?, der(ca_pem)?);
+        let (_, leaf) = parse_x509_certificate(&leaf).ok()?;
+        let (_, ca) = parse_x509_certificate(&ca).ok()?;
+        leaf.verify_signature(Some(ca.public_key())).ok()
+    };
+    renewal_reason_without_ca(cert_pem, wanted, now)
+        .or_else(|| signed().is_none().then_some("another CA signed it"))
+}
+
+/// As [`renewal_reason`], for a holder that does not have the signer's certificate.
+pub fn renewal_reason_without_ca(
+    cert_pem: &str,
+    wanted: &CertRequest,
+    now: Timestamp,
+) -> Option<&'static str> {
+    let Some(der) = der(cert_pem) else {
+        return Some(UNREADABLE);
+    };
+    let (Ok(identity), Ok((_, certificate))) = (peer_identity(&der), parse_x509_certificate(&der))
+    else {
+        return Some(UNREADABLE);
+    };
+    let ips = wanted.ips.iter().map(ToString::to_string);
+    let names: BTreeSet<String> = wanted.dns_names.iter().cloned().chain(ips).collect();
+    if identity.common_name != wanted.common_name
+        || identity.organizations != wanted.organizations
+        || BTreeSet::from_iter(identity.sans) != names
+    {
+        return Some("its names have changed");
+    }
+    let validity = certificate.validity();
+    if now.as_second() < validity.not_before.timestamp() {
+        return Some("it is not valid yet");
+    }
+    let issued = validity
+        .not_before
+        .timestamp()
+        .saturating_add_unsigned(BACKDATE.as_secs());
+    // Two thirds, give or take a tenth of that, so that hosts installed together do not renew together.
+    let permille = 600 + i64::from(identity.fingerprint[0]) * 133 / 255;
+    let due = issued + (validity.not_after.timestamp() - issued) * permille / 1000;
+    (now.as_second() >= due).then_some("two thirds of its lifetime have passed")
+}
+
+/// When the first certificate in the PEM text expires.
+pub fn expiry(cert_pem: &str) -> Option<Timestamp> {
+    let der = der(cert_pem)?;
+    let (_, certificate) = parse_x509_certificate(&der).ok()?;
+    Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
+}
+
+fn der(pem: &str) -> Option<CertificateDer<'static>> {
+    CertificateDer::from_pem_slice(pem.as_bytes()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use corten_base::pki::Authority;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_renewed_when_due_or_different() {
+        let ca = Authority::create("ca").unwrap();
+        let mut wanted = CertRequest {
+            common_name: "api".to_owned(),
+            ips: vec![[192, 0, 2, 1].into()],
+            valid_for: Duration::from_secs(60),
+            ..CertRequest::default()
+        };
+        let pem = ca.issue(&wanted).unwrap().cert_pem;
+        let left = |seconds| expiry(&pem).unwrap() - Duration::from_secs(seconds);
+        let at = |seconds| renewal_reason(&pem, ca.cert_pem(), &wanted, left(seconds));
+        assert_eq!((at(60), at(25)), (None, None));
+        assert_eq!(at(16), Some("two thirds of its lifetime have passed"));
+        assert_eq!(at(1000), Some("it is not valid yet"));
+        let namesake = Authority::create("ca").unwrap();
+        assert_eq!(
+            renewal_reason(&pem, namesake.cert_pem(), &wanted, left(60)),
+            Some("another CA signed it")
+        );
+        assert_eq!(
+            renewal_reason("", ca.cert_pem(), &wanted, left(60)),
+            Some(UNREADABLE)
+        );
+        wanted.dns_names.push("api.example.org".to_owned());
+        assert_eq!(
+            renewal_reason(&pem, ca.cert_pem(), &wanted, left(60)),
+            Some("its names have changed")
+        );
+    }
+}

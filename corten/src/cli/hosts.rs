@@ -1,0 +1,242 @@
+//! The verbs for installed hosts: init, join, reset, token, member and host. Flags and printing only.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::Subcommand;
+use corten::backup::parse_period;
+use corten::host::config::{Installation, Kind};
+use corten::host::layout::Layout;
+use corten::host::units::Unit;
+use corten::host::{self, certificates, daemon, probe, releases, render};
+use corten::install::{init, join, member, reset};
+use corten::roles::Role;
+use corten::token;
+use corten_base::shutdown::Shutdown;
+use corten_base::telemetry::{self, TelemetryConfig};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Verb {
+    /// Found a cluster with this host as its first server.
+    Init(init::Options),
+    /// Make this host a server or a worker of an existing cluster.
+    Join(join::Options),
+    /// Take this host out of its cluster; removes its containers, keys and data.
+    Reset(reset::Options),
+    /// Create, list and revoke join tokens, on a server.
+    Token {
+        #[command(flatten)]
+        layout: Layout,
+        #[command(subcommand)]
+        verb: TokenVerb,
+    },
+    /// List and remove store members, on a server.
+    Member {
+        #[command(flatten)]
+        layout: Layout,
+        #[command(subcommand)]
+        verb: MemberVerb,
+    },
+    /// Inspect, start and stop this host's processes; without a verb, run the host daemon.
+    Host {
+        #[command(flatten)]
+        layout: Layout,
+        #[command(subcommand)]
+        verb: Option<HostVerb>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum TokenVerb {
+    /// Print a new token: for one server, or for any number of workers.
+    Create {
+        /// What joins with it.
+        kind: Kind,
+        /// How long it is valid [default: 1h for a server, 24h for nodes]
+        #[arg(long, value_name = "TIME", value_parser = parse_period)]
+        ttl: Option<Duration>,
+    },
+    /// List the tokens, without their secrets.
+    List,
+    /// Revoke a token. Hosts that have joined with it are not affected.
+    Delete {
+        /// Its ID, from `corten token list`.
+        id: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum MemberVerb {
+    /// List the members and their state.
+    List,
+    /// Remove a member whose host is lost, and its Node.
+    Remove {
+        /// Its name or ID.
+        member: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum HostVerb {
+    /// Show each unit's release and readiness; exits with 1 unless all are ready.
+    Status,
+    /// Show when each certificate expires.
+    Certificates,
+    /// Print the settings that a role gets at its next start.
+    Config {
+        /// The role.
+        role: Role,
+    },
+    /// Start units.
+    Start {
+        /// `host` or a role [default: all]
+        unit: Option<Unit>,
+    },
+    /// Stop units; containers keep running and the membership is unchanged.
+    Stop {
+        /// `host` or a role [default: all]
+        unit: Option<Unit>,
+    },
+    /// Restart one unit with the current settings.
+    Restart {
+        /// `host` or a role.
+        unit: Unit,
+    },
+    /// Render a role's settings and become that role; this is what units run.
+    #[command(hide = true)]
+    Exec { role: Role },
+}
+
+impl Verb {
+    pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
+        let progress = |step: &str, outcome: &str| println!("{step:<8}{outcome}");
+        match self {
+            Self::Init(options) => Box::pin(init::run(&options, &progress)).await,
+            Self::Join(options) => Box::pin(join::run(&options, &progress)).await,
+            Self::Reset(options) => Box::pin(reset::run(&options, &progress)).await,
+            Self::Token { layout, verb } => Box::pin(verb.run(&server(&layout)?)).await,
+            Self::Member { layout, verb } => Box::pin(verb.run(&server(&layout)?)).await,
+            Self::Host { layout, verb } => {
+                let installation = Installation::load(&layout)?;
+                host::require_root()?;
+                if let Some(verb) = verb {
+                    return verb.run(&installation).await;
+                }
+                let _guard = telemetry::init(telemetry, "host")?;
+                let shutdown = Shutdown::new();
+                shutdown.on_signals()?;
+                Box::pin(daemon::run(installation, shutdown)).await
+            }
+        }
+    }
+}
+
+fn server(layout: &Layout) -> Result<Installation> {
+    let installation = Installation::load(layout)?;
+    ensure!(
+        installation.is_server(),
+        "this host is a worker; run this on a server"
+    );
+    Ok(installation)
+}
+
+impl TokenVerb {
+    async fn run(self, installation: &Installation) -> Result<()> {
+        match self {
+            Self::Create { kind, ttl } => {
+                let hours = if kind == Kind::Server { 1 } else { 24 };
+                let ttl = ttl.unwrap_or(Duration::from_secs(hours * 3600));
+                println!("{}", token::create(installation, kind, ttl).await?);
+            }
+            Self::List => {
+                let tokens = token::list(&installation.client()?).await?;
+                println!("ID      KIND    EXPIRES");
+                for [id, kind, expires] in tokens {
+                    println!("{id:<7} {kind:<7} {expires}");
+                }
+            }
+            Self::Delete { id } => {
+                let existed = token::delete(&installation.client()?, &id).await?;
+                ensure!(existed, "there is no such token; see `corten token list`");
+            }
+        }
+        Ok(())
+    }
+}
+
+impl MemberVerb {
+    async fn run(self, installation: &Installation) -> Result<()> {
+        match self {
+            Self::List => println!("{}", member::list(installation).await?),
+            Self::Remove { member } => println!(
+                "{member} removed. {}",
+                member::remove(installation, &member).await?
+            ),
+        }
+        Ok(())
+    }
+}
+
+impl HostVerb {
+    async fn run(self, installation: &Installation) -> Result<()> {
+        let units = installation.units();
+        let selected = |unit: Option<Unit>| {
+            let mut all = installation.all_units();
+            all.retain(|other| unit.is_none_or(|unit| unit == *other));
+            ensure!(
+                !all.is_empty(),
+                "this host is a worker and does not run that role"
+            );
+            Ok(all)
+        };
+        match self {
+            Self::Status => status(installation).await?,
+            Self::Certificates => {
+                for (name, expires) in certificates::expiries(installation) {
+                    println!("{name:<28} {expires}");
+                }
+            }
+            Self::Config { role } => print!("{}", render::render(installation, role)?),
+            Self::Start { unit } => {
+                for unit in selected(unit)? {
+                    units.start(unit).await?;
+                }
+            }
+            Self::Stop { unit } => {
+                for unit in selected(unit)?.into_iter().rev() {
+                    units.stop(unit).await?;
+                }
+            }
+            Self::Restart { unit } => {
+                selected(Some(unit))?;
+                // A role with invalid overrides would stop and not come back.
+                if let Unit::Role(role) = unit {
+                    render::render(installation, role)?;
+                }
+                units.restart(unit).await?;
+            }
+            Self::Exec { role } => match render::exec(installation, role)? {},
+        }
+        Ok(())
+    }
+}
+
+async fn status(installation: &Installation) -> Result<()> {
+    println!("UNIT         RELEASE    PID      STATE");
+    let mut all_ready = true;
+    for unit in installation.all_units() {
+        let release =
+            releases::active(&installation.layout, unit).unwrap_or_else(|_| "-".to_owned());
+        let pid = installation.units().pid(unit).await?;
+        let state = match (pid, probe::get(installation, unit, "/readyz?verbose").await) {
+            (None, _) => "stopped".to_owned(),
+            (_, Ok(_)) => "ready".to_owned(),
+            (_, Err(error)) => format!("not ready: {error:#}"),
+        };
+        all_ready &= state == "ready";
+        let pid = pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
+        println!("{:<12} {release:<10} {pid:<8} {state}", unit.name());
+    }
+    ensure!(all_ready, "not all units are ready");
+    Ok(())
+}

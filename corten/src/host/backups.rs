@@ -1,0 +1,139 @@
+//! The daemon's task that backs up the store. Each server has its own slot in the period: three servers that each take a
+//! backup every six hours take them two hours apart.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use corten_store_backup::{Credentials, Location, S3, S3Options, Secret, Source, TakeOptions};
+use jiff::Timestamp;
+
+use super::config::{HostConfig, Installation, Stage};
+use super::daemon::Context;
+use super::{probe, tick};
+use crate::backup::{self, Figures, Job, parse_period};
+use crate::cluster::{ports, url};
+use crate::roles::Role;
+
+const STORE_POLL: Duration = Duration::from_millis(500);
+
+/// This server's backup job, as `[backup]` of `cluster.toml` describes it. Fails when a key or credential is unreadable.
+pub fn job(installation: &Installation) -> Result<Job> {
+    let config = &installation.cluster.backup;
+    let tls = installation.pki().store_tls("apiserver-store-client");
+    let secret = config
+        .encryption_key_file
+        .as_deref()
+        .map(Secret::key_file)
+        .transpose()?;
+    Ok(Job {
+        source: Source {
+            endpoints: vec![url(installation.host.ip, ports::STORE_CLIENT)],
+            ca_file: Some(tls.ca),
+            cert_file: Some(tls.cert),
+            key_file: Some(tls.key),
+            login: None,
+        },
+        location: destination(installation)?,
+        options: TakeOptions {
+            secret: secret.unwrap_or(Secret::None),
+            scratch: installation.layout.data_dir(),
+            corten_version: corten_base::version::LONG.to_owned(),
+        },
+        keep: Some(config.keep),
+    })
+}
+
+fn destination(installation: &Installation) -> Result<Location> {
+    let config = &installation.cluster.backup;
+    let Some(to) = &config.to else {
+        return Ok(Location::Directory(installation.layout.backup_dir()));
+    };
+    let to = format!("{}/{}", to.trim_end_matches('/'), installation.host.name);
+    if !to.starts_with("s3://") {
+        return Ok(Location::Directory(to.into()));
+    }
+    let options = S3Options {
+        endpoint: config.s3_endpoint.clone(),
+        region: config
+            .s3_region
+            .as_deref()
+            .unwrap_or("us-east-1")
+            .to_owned(),
+        ca_file: config.s3_ca_file.clone(),
+    };
+    let credentials = match &config.s3_credentials_file {
+        Some(path) => Credentials::from_file(path)?,
+        None => Credentials::from_env()?,
+    };
+    Ok(Location::S3(S3::new(&to, &options, credentials)?))
+}
+
+pub(super) async fn run(context: Context) {
+    if context.installation.cluster.backup.enabled
+        && let Err(error) = Box::pin(schedule(&context)).await
+    {
+        tracing::error!("no backups are taken; correct [backup] and restart the daemon: {error:#}");
+        context
+            .admin
+            .readiness()
+            .set("last-backup", Err(format!("{error:#}")));
+    }
+}
+
+async fn schedule(context: &Context) -> Result<()> {
+    let Context {
+        installation,
+        admin,
+        shutdown,
+        ..
+    } = context;
+    let figures = Figures::default();
+    figures.register(admin);
+    let (job, period) = (
+        job(installation)?,
+        parse_period(&installation.cluster.backup.every)?,
+    );
+    // A backup from before the end of `init` would lack the permissions that hosts need.
+    let is_installed = || matches!(HostConfig::load(&installation.layout), Ok(Some(host)) if host.stage == Stage::Installed);
+    while !is_installed()
+        || probe::get(installation, Role::Store.into(), "/readyz")
+            .await
+            .is_err()
+    {
+        if !tick(STORE_POLL, shutdown).await {
+            return Ok(());
+        }
+    }
+    let next = || {
+        let members = installation.members();
+        let rank = members
+            .iter()
+            .filter(|member| member.ip < installation.host.ip)
+            .count();
+        until_slot(period, rank as u64, members.len() as u64, Timestamp::now())
+    };
+    backup::scheduled(&job, period, next, &figures, admin, shutdown.clone()).await;
+    Ok(())
+}
+
+/// The time until the next slot of server `rank` (from 0) out of `count`; more than zero and at most `period`.
+fn until_slot(period: Duration, rank: u64, count: u64, now: Timestamp) -> Duration {
+    let period = period.as_secs();
+    let shifted = now
+        .as_second()
+        .unsigned_abs()
+        .saturating_sub(period / count * rank);
+    Duration::from_secs(period - shifted % period)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn three_servers_back_up_a_third_of_the_period_apart() {
+        let now: Timestamp = "2026-01-01T06:00:00Z".parse().unwrap();
+        let hours = |rank| until_slot(Duration::from_secs(6 * 3600), rank, 3, now).as_secs() / 3600;
+        assert_eq!([0, 1, 2].map(hours), [6, 2, 4]);
+    }
+}

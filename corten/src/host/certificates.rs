@@ -1,0 +1,232 @@
+//! The certificates of an installed host, and the daemon's task that renews them. A server signs its own with the CA keys;
+//! a worker sends CertificateSigningRequests.
+//!
+//! Invariant: a renewal replaces one file and restarts nothing; roles reload their files.
+
+pub(crate) mod request;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use corten_base::pki::{CertRequest, Usage, write_private};
+use corten_client::Client;
+use jiff::Timestamp;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
+use self::request::Api;
+use super::config::{HostConfig, Installation};
+use super::daemon::Context;
+use super::tick;
+use crate::certificates::{expiry, renewal_reason_without_ca};
+use crate::cluster::{ports, url};
+use crate::pki::{self, CA, NODE_CA, ServerNames};
+use crate::seed::{ADMINS, SERVERS};
+
+/// File name of a server daemon's client certificate.
+pub(crate) const HOST: &str = "host";
+/// File name of the node's client certificate.
+pub(crate) const NODE_CLIENT: &str = "node-client";
+/// File name of the node agent's serving certificate.
+pub(crate) const NODE_SERVING: &str = "node-serving";
+/// File name of the certificate in `system:masters`.
+pub(crate) const SUPER_ADMIN: &str = "super-admin";
+
+/// Time between checks, and between attempts after a failure; less when certificates are short-lived.
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+pub(super) async fn run(context: Context) {
+    let gauges = Family::<[(&str, String); 1], Gauge>::default();
+    context.admin.with_registry(|registry| {
+        let help = "When each certificate of this host expires, in Unix time";
+        registry.register(
+            "corten_host_certificate_expiration_timestamp_seconds",
+            help,
+            gauges.clone(),
+        );
+    });
+    let mut installation = Installation::clone(&context.installation);
+    loop {
+        // A new address in cluster.toml takes effect here; a typo there must not stop renewals.
+        match Installation::load(&installation.layout) {
+            Ok(current) => installation = current,
+            Err(error) => tracing::error!("keeping the previous settings: {error:#}"),
+        }
+        let outcome = if installation.is_server() {
+            issue(&installation)
+        } else {
+            renew_node(&installation, &context.client).await
+        };
+        let outcome = outcome.map_err(|error| format!("{error:#}"));
+        if let Err(error) = &outcome {
+            tracing::error!("cannot renew certificates: {error}");
+        }
+        context.admin.readiness().set("certificates", outcome);
+        for (name, expires) in expiries(&installation) {
+            gauges
+                .get_or_create(&[("name", name)])
+                .set(expires.as_second());
+        }
+        let interval = INTERVAL_MAX.min(installation.cluster.certificate_lifetime() / 60);
+        if !tick(interval, &context.shutdown).await {
+            return;
+        }
+    }
+}
+
+/// Every certificate in the host's PKI directory, CAs included, with its expiry; sorted by name.
+pub fn expiries(installation: &Installation) -> Vec<(String, Timestamp)> {
+    let entries = std::fs::read_dir(installation.layout.pki_dir())
+        .into_iter()
+        .flatten()
+        .flatten();
+    let read = |entry: std::fs::DirEntry| {
+        let file = entry.file_name().into_string().ok()?;
+        let name = file.strip_suffix(".pem").or(file.strip_suffix(".crt"))?;
+        Some((
+            name.to_owned(),
+            expiry(&std::fs::read_to_string(entry.path()).ok()?)?,
+        ))
+    };
+    let mut found: Vec<_> = entries.filter_map(read).collect();
+    found.sort();
+    found
+}
+
+/// On a server: issues each certificate that is missing, due or different, and keeps the kubeconfigs in step.
+pub(crate) fn issue(installation: &Installation) -> Result<()> {
+    let Installation {
+        layout,
+        cluster,
+        host,
+    } = installation;
+    let pki = installation.pki();
+    let mut names = ServerNames {
+        dns: vec![
+            host.name.clone(),
+            format!("kubernetes.default.svc.{}", cluster.networks.domain),
+        ],
+        ips: vec![host.ip.into()],
+    };
+    for name in cluster.shared_names() {
+        match name.parse::<IpAddr>() {
+            Ok(ip) => names.ips.push(ip),
+            Err(_) => names.dns.push(name),
+        }
+    }
+    pki.apiserver(&names, cluster.networks.kubernetes())?;
+    pki.store(&host.name, &[host.ip.into()])?;
+    pki.client("scheduler", "system:kube-scheduler", &[])?;
+    pki.client("controllers", "system:kube-controller-manager", &[])?;
+    pki.client(HOST, &format!("corten:host:{}", host.name), &[SERVERS])?;
+    pki.client("admin", "kubernetes-admin", &[ADMINS])?;
+    pki.client(SUPER_ADMIN, "kubernetes-super-admin", &["system:masters"])?;
+    pki.issue_by(CA, NODE_CLIENT, node_client(host))?;
+    pki.issue_by(NODE_CA, NODE_SERVING, node_serving(host))?;
+    for (path, server, user) in [
+        (layout.kubeconfig(), installation.public_url(), "admin"),
+        (
+            layout.break_glass_kubeconfig(),
+            url(host.ip, ports::API),
+            SUPER_ADMIN,
+        ),
+    ] {
+        let text = pki::kubeconfig(&pki, &server, "corten", user)?;
+        if !std::fs::read_to_string(&path).is_ok_and(|saved| saved == text) {
+            write_private(&path, &text)?;
+        }
+    }
+    Ok(())
+}
+
+/// On a worker: requests each of the node's two certificates that is missing, due or different.
+pub(crate) async fn renew_node(installation: &Installation, client: &Client) -> Result<()> {
+    let host = &installation.host;
+    for (name, wanted) in [
+        (NODE_CLIENT, node_client(host)),
+        (NODE_SERVING, node_serving(host)),
+    ] {
+        let path = installation.pki().tls(name).cert;
+        let current = std::fs::read_to_string(&path).unwrap_or_default();
+        if let Some(reason) = renewal_reason_without_ca(&current, &wanted, Timestamp::now()) {
+            let pem = Box::pin(request::obtain(Api::Node(client), &wanted))
+                .await
+                .context(name)?;
+            write_private(&path, &pem)?;
+            tracing::info!(certificate = name, reason, "certificate issued");
+        }
+    }
+    Ok(())
+}
+
+/// What the signer `kubernetes.io/kube-apiserver-client-kubelet` accepts for this node.
+pub(crate) fn node_client(host: &HostConfig) -> CertRequest {
+    CertRequest {
+        common_name: format!("system:node:{}", host.name),
+        organizations: vec!["system:nodes".to_owned()],
+        usage: Usage::Client,
+        ..CertRequest::default()
+    }
+}
+
+fn node_serving(host: &HostConfig) -> CertRequest {
+    CertRequest {
+        dns_names: vec![host.name.clone()],
+        ips: vec![host.ip.into()],
+        usage: Usage::Server,
+        ..node_client(host)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::certificates::renewal_reason;
+
+    fn server(dir: &tempfile::TempDir) -> Installation {
+        let installation = Installation::example(dir.path());
+        pki::Pki::ensure(&installation.layout.pki_dir()).unwrap();
+        issue(&installation).unwrap();
+        installation
+    }
+
+    fn read(installation: &Installation, file: &str) -> String {
+        std::fs::read_to_string(installation.layout.config_dir().join(file)).unwrap()
+    }
+
+    #[test]
+    fn a_new_address_changes_only_the_api_certificate_and_the_kubeconfig() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut installation = server(&dir);
+        let files = [
+            "pki/apiserver.pem",
+            "admin.kubeconfig",
+            "pki/admin.pem",
+            "pki/store-h1.pem",
+        ];
+        let before = files.map(|file| (file, read(&installation, file)));
+        installation.cluster.address = Some("api.example.org".to_owned());
+        issue(&installation).unwrap();
+        let changed = before.map(|(file, text)| read(&installation, file) != text);
+        assert_eq!(changed, [true, true, false, false]);
+        assert!(read(&installation, "admin.kubeconfig").contains("https://api.example.org:6443"));
+    }
+
+    #[test]
+    fn api_clients_do_not_trust_what_a_node_serves_with() {
+        let dir = tempfile::tempdir().unwrap();
+        let installation = server(&dir);
+        let (pem, wanted) = (
+            read(&installation, "pki/node-serving.pem"),
+            node_serving(&installation.host),
+        );
+        let signed_by = |ca| {
+            renewal_reason(&pem, &read(&installation, ca), &wanted, Timestamp::now()).is_none()
+        };
+        assert_eq!(
+            ["pki/node-ca.crt", "pki/ca.crt"].map(signed_by),
+            [true, false]
+        );
+    }
+}

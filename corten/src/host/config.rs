@@ -1,0 +1,455 @@
+//! The two settings files of an installed host, `cluster.toml` and `host.toml`, and the clients that follow from them.
+//!
+//! Invariant: a [`ClusterConfig`] that was parsed has been validated.
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use corten_base::pki::write_public;
+use corten_client::{Client, ClientConfig};
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use super::layout::Layout;
+use super::units::{Children, Systemd, Unit, Units};
+use crate::backup::parse_period;
+use crate::cluster::{Member, Networks, ports, url};
+use crate::membership::StoreAdmin;
+use crate::pki::Pki;
+use crate::roles::Role;
+
+/// Below this the last third of a certificate's life is too short for a renewal and the roles' reload.
+const LIFETIME_MIN: Duration = Duration::from_secs(60);
+/// The CAs are valid for this long.
+const LIFETIME_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
+
+/// `cluster.toml`: the settings that all hosts share.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterConfig {
+    /// DNS name or IPv4 address under which people reach the API on port 6443, such as a load balancer's.
+    pub address: Option<String>,
+    /// A virtual IP that one ready server holds, with the prefix length of the servers' network.
+    pub vip: Option<Ipv4Net>,
+    /// Pod and Service addresses.
+    pub networks: Networks,
+    /// Leaf certificates.
+    pub certificates: Certificates,
+    /// Scheduled backups of the store.
+    pub backup: Backup,
+}
+
+/// The `[certificates]` table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Certificates {
+    /// Validity of each leaf certificate, as in `90d`.
+    pub lifetime: String,
+}
+
+impl Default for Certificates {
+    fn default() -> Self {
+        Self {
+            lifetime: "90d".to_owned(),
+        }
+    }
+}
+
+/// The `[backup]` table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Backup {
+    /// Whether each server takes backups.
+    pub enabled: bool,
+    /// A directory or `s3://bucket/prefix`, to which the host's name is appended. Default: the host's own disk.
+    pub to: Option<String>,
+    /// Time between two backups of one server, as in `6h`.
+    pub every: String,
+    /// Backups that each server keeps.
+    pub keep: usize,
+    /// File with the key that encrypts backups.
+    pub encryption_key_file: Option<PathBuf>,
+    /// URL of the S3 server. Default: Amazon's.
+    pub s3_endpoint: Option<String>,
+    /// Region of the bucket. Default: `us-east-1`.
+    pub s3_region: Option<String>,
+    /// CA bundle of the S3 server. Default: the system's.
+    pub s3_ca_file: Option<PathBuf>,
+    /// File with `aws_access_key_id` and `aws_secret_access_key`. Default: the daemon's environment.
+    pub s3_credentials_file: Option<PathBuf>,
+}
+
+impl Default for Backup {
+    fn default() -> Self {
+        Self {
+            enabled: true,
+            to: None,
+            every: "6h".to_owned(),
+            keep: 28,
+            encryption_key_file: None,
+            s3_endpoint: None,
+            s3_region: None,
+            s3_ca_file: None,
+            s3_credentials_file: None,
+        }
+    }
+}
+
+impl ClusterConfig {
+    /// Parses and validates the text of a `cluster.toml`.
+    pub fn parse(text: &str) -> Result<Self> {
+        let config: Self = toml::from_str(text)?;
+        config.validate()?;
+        Ok(config)
+    }
+
+    /// Reads a host's `cluster.toml`.
+    pub fn load(layout: &Layout) -> Result<Self> {
+        let path = layout.cluster_file();
+        let read = || Self::parse(&std::fs::read_to_string(&path)?);
+        read().with_context(|| format!("cannot use {}", path.display()))
+    }
+
+    pub(crate) fn save(&self, layout: &Layout) -> Result<()> {
+        Ok(write_public(
+            &layout.cluster_file(),
+            &toml::to_string(self)?,
+        )?)
+    }
+
+    /// Reports all invalid values in one error.
+    pub fn validate(&self) -> Result<()> {
+        let Networks {
+            pods,
+            services,
+            dns,
+            domain,
+        } = &self.networks;
+        let lifetime = parse_period(&self.certificates.lifetime);
+        let rules = [
+            (
+                self.address.as_deref().is_none_or(is_dns_name),
+                "address must be a lower-case DNS name or an IPv4 address, without scheme or port",
+            ),
+            (
+                self.vip
+                    .is_none_or(|vip| !self.networks.contains(vip.addr())),
+                "vip must be outside the pod and Service networks",
+            ),
+            (
+                !pods.contains(services) && !services.contains(pods),
+                "networks.pods and networks.services must not overlap",
+            ),
+            (
+                (8..=24).contains(&pods.prefix_len()),
+                "networks.pods must be a /8 to /24, as each node gets a /24",
+            ),
+            (
+                services.prefix_len() <= 28 && services.contains(dns),
+                "networks.services must be a /28 or larger and contain networks.dns",
+            ),
+            (
+                is_dns_name(domain),
+                "networks.domain must be a lower-case DNS name",
+            ),
+            (
+                lifetime.is_ok_and(|time| (LIFETIME_MIN..=LIFETIME_MAX).contains(&time)),
+                "certificates.lifetime must be a time from 60s to 3650d",
+            ),
+            (
+                parse_period(&self.backup.every).is_ok(),
+                "backup.every must be a time as in 6h",
+            ),
+            (self.backup.keep > 0, "backup.keep must be at least 1"),
+        ];
+        let broken: Vec<&str> = rules
+            .iter()
+            .filter(|(holds, _)| !holds)
+            .map(|(_, rule)| *rule)
+            .collect();
+        ensure!(broken.is_empty(), "{}", broken.join("; "));
+        Ok(())
+    }
+
+    /// The validity of leaf certificates.
+    pub fn certificate_lifetime(&self) -> Duration {
+        parse_period(&self.certificates.lifetime).unwrap_or(LIFETIME_MIN)
+    }
+
+    /// The names of the API that belong to no single host: the address, then the virtual IP.
+    pub fn shared_names(&self) -> impl Iterator<Item = String> {
+        let vip = self.vip.map(|vip| vip.addr().to_string());
+        self.address.clone().into_iter().chain(vip)
+    }
+}
+
+/// Whether the text is a lower-case RFC 1123 subdomain.
+pub(crate) fn is_dns_name(text: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label
+                .bytes()
+                .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+    };
+    text.len() <= 253 && text.split('.').all(is_label)
+}
+
+/// `host.toml`. Unknown keys are ignored: a release must be able to read what a newer one wrote.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HostConfig {
+    /// The name of the Node and of the store member.
+    pub name: String,
+    /// The address under which other hosts reach this one.
+    pub ip: Ipv4Addr,
+    /// Which roles run here.
+    pub kind: Kind,
+    /// What starts them.
+    pub manager: Manager,
+    /// How far the installation has come.
+    pub stage: Stage,
+    /// Whether the Node registers with the control-plane taint.
+    pub tainted: bool,
+    /// URLs of the API servers in the join token; empty on the founder.
+    pub servers: Vec<String>,
+    /// The random `initial-cluster-token` of the store; only the founder has one.
+    pub cluster_token: Option<String>,
+    /// Hexadecimal ID of the store member that an unfinished `join --replace` has yet to remove.
+    pub replaces: Option<String>,
+}
+
+/// Which roles a host runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    /// A control-plane host: store member, API server, scheduler and controllers, and a node as well.
+    Server,
+    /// A worker: node agent and proxy.
+    Node,
+}
+
+/// What starts and restarts a host's roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Manager {
+    /// One systemd service per role.
+    Systemd,
+    /// The host daemon.
+    Children,
+}
+
+/// The progress of `init`, `join` and `reset`, from which an interrupted run continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    /// `init` has begun. Only in this stage may the store found a cluster.
+    Founding,
+    /// `join` is writing credentials. Nothing runs, and the membership is unchanged.
+    Enrolling,
+    /// The host has its credentials, and its roles are starting.
+    Starting,
+    /// `init` or `join` has finished.
+    Installed,
+    /// `reset` has begun to remove things. Nothing may start.
+    Leaving,
+}
+
+impl HostConfig {
+    /// Reads `host.toml`; `None` on a host that belongs to no cluster.
+    pub fn load(layout: &Layout) -> Result<Option<Self>> {
+        let path = layout.host_file();
+        let read = || match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => anyhow::Ok(None),
+            text => Ok(Some(toml::from_str(&text?)?)),
+        };
+        read().with_context(|| format!("cannot use {}", path.display()))
+    }
+}
+
+/// An installed host: its directories and both settings files.
+#[derive(Clone, Debug)]
+pub struct Installation {
+    /// Its directories.
+    pub layout: Layout,
+    /// `cluster.toml`.
+    pub cluster: ClusterConfig,
+    /// `host.toml`.
+    pub host: HostConfig,
+}
+
+impl Installation {
+    /// Reads both files. Fails on a host that belongs to no cluster.
+    pub fn load(layout: &Layout) -> Result<Self> {
+        let host = HostConfig::load(layout)?
+            .context("this host belongs to no cluster; run `corten init` or `corten join`")?;
+        Ok(Self {
+            layout: layout.clone(),
+            cluster: ClusterConfig::load(layout)?,
+            host,
+        })
+    }
+
+    /// Writes `host.toml` with a new stage, durably.
+    pub(crate) fn advance(&mut self, stage: Stage) -> Result<()> {
+        self.host.stage = stage;
+        let text = toml::to_string(&self.host)?;
+        let text = format!(
+            "# Written by corten init, join and reset. Settings are in cluster.toml.\n{text}"
+        );
+        write_public(&self.layout.host_file(), &text)?;
+        Ok(std::fs::File::open(self.layout.config_dir())?.sync_all()?)
+    }
+
+    /// Whether this is a control-plane host.
+    pub fn is_server(&self) -> bool {
+        self.host.kind == Kind::Server
+    }
+
+    /// The host's roles in start order.
+    pub fn roles(&self) -> &'static [Role] {
+        match self.host.kind {
+            Kind::Server => &Role::ALL,
+            Kind::Node => &[Role::NodeAgent, Role::Proxy],
+        }
+    }
+
+    /// The daemon and the roles, in start order.
+    pub fn all_units(&self) -> Vec<Unit> {
+        let roles = self.roles().iter().copied().map(Unit::Role);
+        std::iter::once(Unit::Host).chain(roles).collect()
+    }
+
+    /// Starts and stops the host's units.
+    pub fn units(&self) -> Arc<dyn Units> {
+        match self.host.manager {
+            Manager::Systemd => Arc::new(Systemd),
+            Manager::Children => Arc::new(Children::new(&self.layout)),
+        }
+    }
+
+    /// The host's keys and certificates.
+    pub fn pki(&self) -> Pki {
+        Pki::of_host(&self.layout.pki_dir(), self.cluster.certificate_lifetime())
+    }
+
+    /// The store members as last saved, this host first; none on a worker.
+    pub fn members(&self) -> Vec<Member> {
+        if !self.is_server() {
+            return Vec::new();
+        }
+        // The file is a cache that the daemon writes again.
+        let saved = std::fs::read(self.layout.members_file()).unwrap_or_default();
+        let saved: Vec<Member> = serde_json::from_slice(&saved).unwrap_or_default();
+        let own = Member {
+            name: self.host.name.clone(),
+            ip: self.host.ip,
+        };
+        let others = saved.into_iter().filter(|member| member.ip != self.host.ip);
+        std::iter::once(own).chain(others).collect()
+    }
+
+    pub(crate) fn save_members(&self, members: &[Member]) -> Result<()> {
+        let (path, text) = (self.layout.members_file(), serde_json::to_string(members)?);
+        if !std::fs::read_to_string(&path).is_ok_and(|saved| saved == text) {
+            write_public(&path, &text)?;
+        }
+        Ok(())
+    }
+
+    /// URLs of the API servers that this host's clients are configured with.
+    pub fn servers(&self) -> Vec<String> {
+        match self.host.kind {
+            Kind::Server => self
+                .members()
+                .iter()
+                .map(|member| url(member.ip, ports::API))
+                .collect(),
+            Kind::Node => self.host.servers.clone(),
+        }
+    }
+
+    /// The URL of the API for people: the address, else the virtual IP, else this host.
+    pub fn public_url(&self) -> String {
+        let name = self.cluster.shared_names().next();
+        url(name.unwrap_or_else(|| self.host.ip.to_string()), ports::API)
+    }
+
+    /// Client settings with the certificate of the given file name.
+    pub fn client_config_as(&self, certificate: &str) -> ClientConfig {
+        super::render::settings(self).client(certificate)
+    }
+
+    /// The file name of the daemon's certificate: cluster-admin on a server, the node's identity on a worker.
+    pub fn identity(&self) -> &'static str {
+        match self.host.kind {
+            Kind::Server => super::certificates::HOST,
+            Kind::Node => super::certificates::NODE_CLIENT,
+        }
+    }
+
+    /// Client settings with the daemon's identity.
+    pub fn client_config(&self) -> ClientConfig {
+        self.client_config_as(self.identity())
+    }
+
+    /// An API client with the daemon's identity.
+    pub fn client(&self) -> Result<Client> {
+        Ok(Client::connect(&self.client_config())?.with_field_manager("corten-host"))
+    }
+
+    /// A client of the store's membership API. Only servers have a certificate for it.
+    pub fn store(&self) -> StoreAdmin {
+        let endpoints = self
+            .members()
+            .into_iter()
+            .map(|member| url(member.ip, ports::STORE_CLIENT));
+        StoreAdmin::new(
+            endpoints.collect(),
+            self.pki().store_tls("apiserver-store-client"),
+        )
+    }
+
+    /// A founding server below `root`, with nothing on disk yet.
+    #[cfg(test)]
+    pub(crate) fn example(root: &std::path::Path) -> Self {
+        let host = "name = 'h1'\nip = '192.0.2.1'\nkind = 'server'\nmanager = 'children'\nstage = 'founding'\n\
+                    tainted = true\nservers = []\ncluster_token = 'random'\nkey_of_a_newer_release = 1";
+        Self {
+            layout: Layout {
+                root: root.to_owned(),
+            },
+            cluster: ClusterConfig::default(),
+            host: toml::from_str(host).expect("valid"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_settings_are_refused_by_name() {
+        let defaults = toml::to_string(&ClusterConfig::default()).unwrap();
+        assert_eq!(
+            ClusterConfig::parse(&defaults).unwrap(),
+            ClusterConfig::parse("").unwrap()
+        );
+        for (text, named) in [
+            ("adress = 'a'", "adress"),
+            ("address = 'https://api:6443'", "without scheme"),
+            ("vip = '10.96.0.7/24'", "vip must"),
+            ("networks.pods = '10.0.0.0/8'", "overlap"),
+            ("networks.pods = '10.1.0.0/25'", "/24"),
+            ("networks.services = '10.97.0.0/16'", "networks.dns"),
+            ("certificates.lifetime = '59s'", "certificates.lifetime"),
+            ("backup = { keep = 0, every = '6' }", "6h; backup.keep"),
+        ] {
+            let error = ClusterConfig::parse(text).unwrap_err().to_string();
+            assert!(error.contains(named), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! `corten host`: the daemon for what no role owns. It renews certificates, follows the store's membership, holds the
+//! virtual IP, takes backups and, without systemd, keeps the roles running.
+//!
+//! Invariant: it starts without the API, and killing it stops no role.
+
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use corten_base::admin::AdminServer;
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_client::Client;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::config::{Installation, Manager};
+use super::layout::Layout;
+use super::units::{self, Children, Unit, Units};
+use super::{backups, certificates, members, vip};
+use crate::cluster::ports;
+
+/// What each task of the daemon is given.
+#[derive(Clone)]
+pub struct Context {
+    /// The host's settings as they were at the daemon's start.
+    pub installation: Arc<Installation>,
+    /// Starts and stops the host's units.
+    pub units: Arc<dyn Units>,
+    /// The API, with the daemon's identity.
+    pub client: Client,
+    /// The daemon's health checks and metrics.
+    pub admin: AdminServer,
+    /// Fires at SIGTERM.
+    pub shutdown: Shutdown,
+}
+
+/// Runs until `shutdown`. SIGHUP re-executes the daemon from its link, which also reads the settings again.
+pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
+    let hangups = signal(SignalKind::hangup())?;
+    units::register(&installation, Unit::Host)?;
+    spawn(
+        "re-execute",
+        TaskKind::Critical,
+        re_execute(installation.layout.clone(), hangups),
+    );
+    // The client below needs a certificate. A failure, as on a full disk, must not keep the roles from starting.
+    if installation.is_server()
+        && let Err(error) = certificates::issue(&installation)
+    {
+        tracing::error!("cannot issue certificates: {error:#}");
+    }
+    let context = Context {
+        units: installation.units(),
+        client: installation.client()?,
+        installation: Arc::new(installation),
+        admin: AdminServer::new("host"),
+        shutdown,
+    };
+    let address = SocketAddr::from(([127, 0, 0, 1], ports::HOST));
+    let serving = context
+        .admin
+        .serve(address, None, context.shutdown.clone())
+        .await;
+    serving.with_context(|| format!("cannot listen on {address}"))?;
+    start_tasks(&context);
+    let vip = spawn(
+        "vip",
+        TaskKind::Critical,
+        Box::pin(vip::run(context.clone())),
+    );
+    let installation = &context.installation;
+    match installation.host.manager {
+        Manager::Systemd => context.shutdown.wait().await,
+        Manager::Children => {
+            Children::new(&installation.layout)
+                .supervise(installation.roles(), &context.shutdown)
+                .await;
+        }
+    }
+    Ok(vip.await?)
+}
+
+/// Starts the tasks that have nothing to hand over at shutdown.
+fn start_tasks(context: &Context) {
+    spawn(
+        "certificates",
+        TaskKind::Critical,
+        Box::pin(certificates::run(context.clone())),
+    );
+    if context.installation.is_server() {
+        spawn(
+            "members",
+            TaskKind::Critical,
+            Box::pin(members::run(context.clone())),
+        );
+        spawn(
+            "backups",
+            TaskKind::Critical,
+            Box::pin(backups::run(context.clone())),
+        );
+    }
+}
+
+/// `execve` keeps the process ID, so the roles remain this process's children.
+async fn re_execute(layout: Layout, mut hangups: Signal) {
+    while hangups.recv().await.is_some() {
+        if let Err(error) = Installation::load(&layout) {
+            tracing::error!("not restarting: {error:#}");
+            continue;
+        }
+        tracing::info!("SIGHUP received, restarting");
+        let mut command = std::process::Command::new(layout.launcher(Unit::Host));
+        let error = command.args(std::env::args_os().skip(1)).exec();
+        tracing::error!(%error, "cannot execute the linked release; this one keeps running");
+    }
+}

@@ -1,0 +1,132 @@
+//! Where the files of an installed host are. Every path is below one root, so that one machine can play several hosts.
+
+use std::path::{Path, PathBuf};
+
+use super::Paths;
+use super::units::Unit;
+use crate::roles::Role;
+
+/// The directories of a host made by `corten init` or `corten join`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Layout {
+    /// Directory that holds the host's etc, opt, run and var.
+    #[arg(long, default_value = "/", env = "CORTEN_ROOT", value_name = "DIR", value_parser = absolute)]
+    pub root: PathBuf,
+}
+
+fn absolute(text: &str) -> std::io::Result<PathBuf> {
+    std::path::absolute(text)
+}
+
+impl Layout {
+    /// Whether these are the machine's own directories.
+    pub fn is_system(&self) -> bool {
+        self.root == Path::new("/")
+    }
+
+    /// Settings, keys and kubeconfigs.
+    pub fn config_dir(&self) -> PathBuf {
+        self.root.join("etc/corten")
+    }
+
+    /// Keys and certificates.
+    pub fn pki_dir(&self) -> PathBuf {
+        self.config_dir().join("pki")
+    }
+
+    /// State that survives a reboot.
+    pub fn data_dir(&self) -> PathBuf {
+        self.root.join("var/lib/corten")
+    }
+
+    /// State that does not survive a reboot.
+    pub fn run_dir(&self) -> PathBuf {
+        self.root.join("run/corten")
+    }
+
+    /// Container logs.
+    pub fn pod_log_dir(&self) -> PathBuf {
+        self.root.join("var/log/pods")
+    }
+
+    /// The default destination of backups.
+    pub fn backup_dir(&self) -> PathBuf {
+        self.data_dir().join("backups")
+    }
+
+    /// The settings that all hosts share; edited by operators.
+    pub fn cluster_file(&self) -> PathBuf {
+        self.config_dir().join("cluster.toml")
+    }
+
+    /// This host's identity and installation progress; written by `init`, `join` and `reset`.
+    pub fn host_file(&self) -> PathBuf {
+        self.config_dir().join("host.toml")
+    }
+
+    /// The store members as this host last saw them.
+    pub fn members_file(&self) -> PathBuf {
+        self.data_dir().join("members.json")
+    }
+
+    /// The administrator's kubeconfig, whose permissions come from a ClusterRoleBinding.
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.config_dir().join("admin.kubeconfig")
+    }
+
+    /// The kubeconfig in `system:masters`, for when RBAC locks everybody out.
+    pub fn break_glass_kubeconfig(&self) -> PathBuf {
+        self.config_dir().join("super-admin.kubeconfig")
+    }
+
+    /// An optional TOML file that is merged over a role's rendered settings.
+    pub fn role_overrides(&self, role: Role) -> PathBuf {
+        self.config_dir()
+            .join(format!("roles/{}.toml", role.name()))
+    }
+
+    /// A role's settings, rendered at each of its starts.
+    pub fn role_config(&self, role: Role) -> PathBuf {
+        self.run_dir().join(format!("config/{}.toml", role.name()))
+    }
+
+    /// A unit's log when systemd does not run it.
+    pub fn log_file(&self, unit: Unit) -> PathBuf {
+        self.root
+            .join(format!("var/log/corten/{}.log", unit.name()))
+    }
+
+    /// All releases. Not below `/var`, from where SELinux lets no service start.
+    pub fn releases_dir(&self) -> PathBuf {
+        self.root.join("opt/corten")
+    }
+
+    /// One release, with its executables in `bin`.
+    pub fn release_dir(&self, version: &str) -> PathBuf {
+        self.releases_dir().join(version)
+    }
+
+    /// The directory of the units' links.
+    pub fn links_dir(&self) -> PathBuf {
+        self.releases_dir().join("run")
+    }
+
+    /// The symbolic link to the release that a unit starts from.
+    pub fn link(&self, unit: Unit) -> PathBuf {
+        self.links_dir().join(unit.name())
+    }
+
+    /// The `corten` executable behind a unit's link.
+    pub fn launcher(&self, unit: Unit) -> PathBuf {
+        self.link(unit).join("bin/corten")
+    }
+
+    /// The same directories as `corten up` names them.
+    pub fn paths(&self) -> Paths {
+        Paths {
+            data_dir: self.data_dir(),
+            run_dir: self.run_dir(),
+            config_dir: self.config_dir(),
+        }
+    }
+}

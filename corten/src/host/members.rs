@@ -1,0 +1,101 @@
+//! The daemon's task that saves the store's member list for the roles' next start, and removes a learner that never started:
+//! the store admits one learner at a time, so an abandoned join would block all later ones.
+//!
+//! Invariant: it never removes a voter, nor a member that has published its name.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use corten_proto::etcd::etcdserverpb::Member;
+
+use super::config::Installation;
+use super::daemon::Context;
+use super::tick;
+use crate::membership;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// `corten join` starts the member within a second of adding it.
+pub(crate) const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(context: Context) {
+    let mut absent = AbsentLearner::default();
+    while tick(INTERVAL, &context.shutdown).await {
+        if let Err(error) = refresh(&context.installation, &mut absent).await {
+            tracing::warn!("cannot refresh the store's members: {error:#}");
+        }
+    }
+}
+
+async fn refresh(installation: &Installation, absent: &mut AbsentLearner) -> Result<()> {
+    let store = installation.store();
+    let members = store.members().await?;
+    installation.save_members(&membership::addresses(&members))?;
+    let mut unstarted = members
+        .iter()
+        .find(|member| member.is_learner && member.name.is_empty());
+    if let Some(learner) = unstarted
+        && is_listening(learner).await
+    {
+        unstarted = None;
+    }
+    if let Some(id) = absent.observe(unstarted.map(|member| member.id), Instant::now()) {
+        tracing::warn!(
+            member = format!("{id:x}"),
+            "removing a learner that never started"
+        );
+        store.remove(id).await?;
+    }
+    Ok(())
+}
+
+/// A learner that receives a large snapshot listens on its peer port long before it is ready.
+async fn is_listening(member: &Member) -> bool {
+    let Some((_, address)) = member
+        .peer_ur_ls
+        .first()
+        .and_then(|url| url.split_once("://"))
+    else {
+        return false;
+    };
+    let connected = tokio::time::timeout(INTERVAL, tokio::net::TcpStream::connect(address)).await;
+    matches!(connected, Ok(Ok(_)))
+}
+
+/// The ID of the learner that has not started, and since when that has been seen without a break.
+#[derive(Default)]
+struct AbsentLearner(Option<(u64, Instant)>);
+
+impl AbsentLearner {
+    /// Returns the ID once the learner is to be removed.
+    fn observe(&mut self, learner: Option<u64>, now: Instant) -> Option<u64> {
+        if self.0.map(|(id, _)| id) != learner {
+            self.0 = learner.map(|id| (id, now));
+        }
+        let (id, since) = self.0?;
+        (now - since >= LEARNER_TIMEOUT).then_some(id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_is_removed_only_after_an_unbroken_absence() {
+        let (mut absent, begin) = (AbsentLearner::default(), Instant::now());
+        for (second, learner, removed) in [
+            (0, Some(1), None),
+            (50, None, None),
+            (70, Some(1), None),
+            (140, Some(2), None),
+            (199, Some(2), None),
+            (200, Some(2), Some(2)),
+        ] {
+            assert_eq!(
+                absent.observe(learner, begin + Duration::from_secs(second)),
+                removed,
+                "{second}"
+            );
+        }
+    }
+}

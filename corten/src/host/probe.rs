@@ -1,0 +1,49 @@
+//! Reads `/readyz`, `/version` or `/metrics` of a unit on this host.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+
+use super::config::Installation;
+use super::units::Unit;
+use crate::cluster::ports;
+use crate::roles::Role;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The body of a GET on the unit's admin port. Fails unless a 2xx response arrives within two seconds.
+pub async fn get(installation: &Installation, unit: Unit, path: &str) -> Result<String> {
+    let local = Ipv4Addr::LOCALHOST;
+    let (scheme, ip, port) = match unit {
+        Unit::Host => ("http", local, ports::HOST),
+        Unit::Role(Role::Store) => ("http", installation.host.ip, ports::STORE_METRICS),
+        Unit::Role(Role::Apiserver) => ("https", local, ports::API),
+        Unit::Role(Role::Scheduler) => ("http", local, ports::SCHEDULER),
+        Unit::Role(Role::Controllers) => ("http", local, ports::CONTROLLERS),
+        Unit::Role(Role::NodeAgent) => ("http", local, ports::NODE_AGENT_HEALTH),
+        Unit::Role(Role::Proxy) => ("http", local, ports::PROXY),
+    };
+    let files = installation.pki().tls(installation.identity());
+    let tls = (scheme == "https")
+        .then(|| corten_base::tls::client_config(&files))
+        .transpose()?;
+    let request = http::Request::get(format!("{scheme}://{ip}:{port}{path}")).body(Bytes::new())?;
+    let response = tokio::time::timeout(TIMEOUT, Box::pin(crate::https::send(request, tls))).await;
+    let response = response.context("no response")??;
+    let body = String::from_utf8_lossy(response.body()).into_owned();
+    let failed = || {
+        body.lines()
+            .filter(|line| !line.starts_with("[+]"))
+            .collect::<Vec<_>>()
+            .join("; ")
+    };
+    ensure!(
+        response.status().is_success(),
+        "{}: {}",
+        response.status(),
+        failed()
+    );
+    Ok(body)
+}

@@ -1,0 +1,92 @@
+//! Releases side by side, and the link per unit that selects one. Nothing here starts or stops a process.
+//!
+//! Invariant: a link always points to a complete release; releases and links both appear by `rename`.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+
+use super::layout::Layout;
+use super::units::Unit;
+
+/// Installs the running executable as a release unless its version is installed already; returns the version.
+pub fn install_running(layout: &Layout) -> Result<String> {
+    let version = corten_base::version::VERSION.to_owned();
+    let bin = layout.release_dir(&version).join("bin");
+    if !bin.join("corten").exists() {
+        install(&std::env::current_exe()?, &bin)
+            .with_context(|| format!("cannot install the release into {}", bin.display()))?;
+    }
+    Ok(version)
+}
+
+fn install(executable: &Path, bin: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(bin)?;
+    let partial = bin.join("corten.partial");
+    super::remove_path(&partial)?;
+    // A hard link shares owner and mode: whoever may write the original could replace what root runs.
+    let metadata = fs::metadata(executable)?;
+    let only_root_writes = metadata.uid() == 0 && metadata.mode() & 0o022 == 0;
+    if !only_root_writes || fs::hard_link(executable, &partial).is_err() {
+        fs::copy(executable, &partial)?;
+        fs::set_permissions(&partial, fs::Permissions::from_mode(0o755))?;
+        File::open(&partial)?.sync_all()?;
+    }
+    fs::rename(partial, bin.join("corten"))
+}
+
+/// Points a unit's link to an installed release. The unit runs it from its next start.
+pub fn activate(layout: &Layout, unit: Unit, version: &str) -> Result<()> {
+    ensure!(
+        !version.contains('/') && layout.release_dir(version).join("bin/corten").is_file(),
+        "release {version} is not installed in {}",
+        layout.releases_dir().display()
+    );
+    let link = layout.link(unit);
+    let replace = || {
+        fs::create_dir_all(layout.links_dir())?;
+        let partial = link.with_extension("partial");
+        super::remove_path(&partial)?;
+        symlink(Path::new("..").join(version), &partial)?;
+        fs::rename(partial, &link)?;
+        File::open(layout.links_dir())?.sync_all()
+    };
+    replace().with_context(|| format!("cannot write the link {}", link.display()))
+}
+
+/// The version that a unit's link points to.
+pub fn active(layout: &Layout, unit: Unit) -> Result<String> {
+    let link = layout.link(unit);
+    let target = fs::read_link(&link).with_context(|| format!("cannot read {}", link.display()))?;
+    let version = target.file_name().context("the link names no release")?;
+    Ok(version.to_string_lossy().into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_moves_only_to_an_installed_release() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        for version in ["1.0.0", "1.1.0"] {
+            let file = dir.path().join(version);
+            fs::write(&file, version).unwrap();
+            install(&file, &layout.release_dir(version).join("bin")).unwrap();
+            activate(&layout, Unit::Host, version).unwrap();
+            assert_eq!(
+                fs::read_to_string(layout.launcher(Unit::Host)).unwrap(),
+                version
+            );
+        }
+        for version in ["2.0.0", "run/host"] {
+            assert!(activate(&layout, Unit::Host, version).is_err());
+        }
+        assert_eq!(active(&layout, Unit::Host).unwrap(), "1.1.0");
+    }
+}

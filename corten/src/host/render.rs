@@ -1,0 +1,193 @@
+//! Renders a role's settings from `cluster.toml`, `host.toml` and the operator's overrides, and starts the role with them.
+//!
+//! Invariant: the release that runs a role also renders its settings. Roles refuse unknown keys, so an older executable must
+//! never read what a newer one wrote.
+
+use std::convert::Infallible;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use corten_base::pki::write_private;
+use corten_store::ClusterState;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use toml::{Table, Value};
+
+use super::certificates::{NODE_CLIENT, NODE_SERVING};
+use super::config::{Installation, Stage};
+use crate::cluster::HostSettings;
+use crate::roles::Role;
+
+const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
+
+/// Writes the role's settings and replaces this process with the role. Returns only on failure.
+pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
+    ensure!(
+        installation.roles().contains(&role),
+        "this host has no {}",
+        role.name()
+    );
+    super::units::register(installation, role.into())?;
+    let file = installation.layout.role_config(role);
+    write_private(&file, &render(installation, role)?)?;
+    let launcher = std::env::current_exe()?;
+    let dedicated = launcher.with_file_name(format!("corten-{}", role.name()));
+    let mut command = Command::new(&dedicated);
+    if !dedicated.exists() {
+        command = Command::new(launcher);
+        command.args(["role", role.name()]);
+    }
+    Err(command.arg("--config").arg(file).exec()).context("cannot execute the role")
+}
+
+/// A role's settings as TOML. Fails when the overrides have a key or type that the role does not know.
+pub fn render(installation: &Installation, role: Role) -> Result<String> {
+    let path = installation.layout.role_overrides(role);
+    let render = || {
+        let overrides = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Table::new(),
+            text => text?.parse()?,
+        };
+        let settings = settings(installation);
+        match role {
+            Role::Store => overridden(store(installation, &settings), overrides),
+            Role::Apiserver => overridden(apiserver(&settings), overrides),
+            Role::Scheduler => overridden(settings.scheduler(false), overrides),
+            Role::Controllers => overridden(controllers(installation, &settings), overrides),
+            Role::NodeAgent => overridden(node_agent(installation, &settings), overrides),
+            Role::Proxy => overridden(proxy(&settings), overrides),
+        }
+    };
+    render().with_context(|| format!("cannot use {}", path.display()))
+}
+
+pub(super) fn settings(installation: &Installation) -> HostSettings {
+    let Installation {
+        layout,
+        cluster,
+        host,
+    } = installation;
+    HostSettings {
+        name: host.name.clone(),
+        ip: host.ip,
+        data_dir: layout.data_dir(),
+        run_dir: layout.run_dir(),
+        pod_log_dir: layout.pod_log_dir(),
+        pki: installation.pki(),
+        cgroup_prefix: layout.paths().cgroup_prefix(),
+        additional_image_store: None,
+        registries: Some(layout.config_dir().join("registries")),
+        networks: cluster.networks.clone(),
+        servers: installation.servers(),
+        members: installation.members(),
+    }
+}
+
+fn store(installation: &Installation, settings: &HostSettings) -> corten_store::Config {
+    let mut config = settings.store();
+    // A member that lost its data, the founder included, must not come back as a second, empty cluster.
+    config.initial_cluster_state = match installation.host.stage {
+        Stage::Founding => ClusterState::New,
+        _ => ClusterState::Existing,
+    };
+    config.initial_cluster_token = installation.host.cluster_token.clone().unwrap_or_default();
+    config
+}
+
+fn apiserver(settings: &HostSettings) -> corten_apiserver::Config {
+    corten_apiserver::Config {
+        kubelet_certificate_authority: Some(settings.pki.path("node-ca.crt")),
+        ..settings.apiserver()
+    }
+}
+
+fn controllers(installation: &Installation, settings: &HostSettings) -> corten_controllers::Config {
+    corten_controllers::Config {
+        cluster_signing_kubelet_serving_cert_file: Some(settings.pki.path("node-ca.crt")),
+        cluster_signing_kubelet_serving_key_file: Some(settings.pki.path("node-ca.key")),
+        cluster_signing_duration: Some(installation.cluster.certificate_lifetime().as_secs()),
+        ..settings.controllers(false)
+    }
+}
+
+fn node_agent(installation: &Installation, settings: &HostSettings) -> corten_node_agent::Config {
+    let serving = settings.pki.tls(NODE_SERVING);
+    let taint = installation
+        .host
+        .tainted
+        .then(|| CONTROL_PLANE_TAINT.to_owned());
+    // An installed host has its disk to itself, so upstream's thresholds apply.
+    let defaults = corten_node_agent::Config::default();
+    corten_node_agent::Config {
+        client: settings.client(NODE_CLIENT),
+        tls_cert: Some(serving.cert),
+        tls_key: Some(serving.key),
+        register_taints: taint.into_iter().collect(),
+        image_gc_high_threshold: defaults.image_gc_high_threshold,
+        image_gc_low_threshold: defaults.image_gc_low_threshold,
+        pressure_disk_percent: defaults.pressure_disk_percent,
+        ..settings.node_agent()
+    }
+}
+
+fn proxy(settings: &HostSettings) -> corten_proxy::Config {
+    corten_proxy::Config {
+        client: settings.client(NODE_CLIENT),
+        ..settings.proxy()
+    }
+}
+
+fn overridden<C: Serialize + DeserializeOwned>(config: C, overrides: Table) -> Result<String> {
+    let mut table = Table::try_from(config)?;
+    merge(&mut table, overrides);
+    Ok(toml::to_string(&table.try_into::<C>()?)?)
+}
+
+fn merge(base: &mut Table, overrides: Table) {
+    for (key, value) in overrides {
+        match (base.get_mut(&key), value) {
+            (Some(Value::Table(base)), Value::Table(value)) => merge(base, value),
+            (_, value) => drop(base.insert(key, value)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_store_may_found_a_cluster_only_during_init() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut installation = Installation::example(dir.path());
+        for (stage, state) in [
+            (Stage::Founding, "new"),
+            (Stage::Starting, "existing"),
+            (Stage::Installed, "existing"),
+        ] {
+            installation.host.stage = stage;
+            let table: Table = render(&installation, Role::Store).unwrap().parse().unwrap();
+            assert_eq!(table["initial-cluster-state"].as_str(), Some(state));
+        }
+    }
+
+    #[test]
+    fn overrides_are_merged_and_typos_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let installation = Installation::example(dir.path());
+        let file = installation.layout.role_overrides(Role::NodeAgent);
+        write_private(&file, "max_pods = 7\nclient.servers = ['https://other']").unwrap();
+        let config: corten_node_agent::Config =
+            toml::from_str(&render(&installation, Role::NodeAgent).unwrap()).unwrap();
+        assert_eq!((config.max_pods, config.pressure_disk_percent), (7, 10));
+        assert_eq!(config.client.servers, ["https://other"]);
+        assert!(config.client.cert.is_some());
+        write_private(&file, "max_pod = 7").unwrap();
+        let error = format!("{:#}", render(&installation, Role::NodeAgent).unwrap_err());
+        assert!(
+            error.contains("`max_pod`") && error.contains("roles/node-agent.toml"),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,93 @@
+//! The processes of a host and the interface that starts and stops them, with or without systemd.
+//!
+//! Invariant: stopping a unit changes no membership and stops no container.
+
+mod children;
+mod systemd;
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use async_trait::async_trait;
+
+use super::config::{Installation, Manager, Stage};
+use crate::roles::Role;
+
+pub use children::Children;
+pub(crate) use systemd::Systemd;
+
+/// Time between two starts of a unit that keeps exiting.
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+/// Time between SIGTERM and SIGKILL: more than the API server's shutdown delay and drain.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A long-running process of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Unit {
+    /// The host daemon.
+    Host,
+    /// A role.
+    Role(Role),
+}
+
+impl Unit {
+    /// `host`, or the role's name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Host => "host",
+            Self::Role(role) => role.name(),
+        }
+    }
+
+    /// The launcher's arguments after `host` that run this unit.
+    fn arguments(self) -> Vec<&'static str> {
+        match self {
+            Self::Host => Vec::new(),
+            Self::Role(role) => vec!["exec", role.name()],
+        }
+    }
+}
+
+impl From<Role> for Unit {
+    fn from(role: Role) -> Self {
+        Self::Role(role)
+    }
+}
+
+impl FromStr for Unit {
+    type Err = anyhow::Error;
+
+    fn from_str(name: &str) -> Result<Self> {
+        let mut all = Role::ALL.map(Self::Role).into_iter().chain([Self::Host]);
+        all.find(|unit| unit.name() == name).with_context(|| {
+            format!(
+                "expected one of host, {}",
+                Role::ALL.map(Role::name).join(", ")
+            )
+        })
+    }
+}
+
+/// Starts and stops units, from any process of the host. No method waits for readiness.
+#[async_trait]
+pub trait Units: Send + Sync {
+    /// Starts the unit from its link unless it runs. A role that exits is started again.
+    async fn start(&self, unit: Unit) -> Result<()>;
+    /// Stops the unit and waits for its exit. It stays stopped until `start` or a reboot.
+    async fn stop(&self, unit: Unit) -> Result<()>;
+    /// Stops a role and starts it from its link. For the daemon it returns at once, and the roles keep running.
+    async fn restart(&self, unit: Unit) -> Result<()>;
+    /// The process ID of the unit while it runs.
+    async fn pid(&self, unit: Unit) -> Result<Option<i32>>;
+}
+
+/// Called by a unit's own process as it starts. Fails when the unit must not run, or runs already.
+pub(super) fn register(installation: &Installation, unit: Unit) -> Result<()> {
+    match (installation.host.stage, installation.host.manager) {
+        (Stage::Enrolling, _) => bail!("`corten join` was interrupted; run it again"),
+        (Stage::Leaving, _) => bail!("`corten reset` was interrupted; run it again"),
+        (_, Manager::Children) => Children::new(&installation.layout).register(unit),
+        (_, Manager::Systemd) => Ok(()),
+    }
+}

@@ -1,0 +1,212 @@
+//! The verbs that make a host part of a cluster and take it out again, and the steps that they share.
+//!
+//! Invariant: every step can be repeated and `host.toml` records the stage, so a verb that was killed continues when it is
+//! run again.
+
+pub mod init;
+pub mod join;
+pub mod member;
+mod preflight;
+pub mod reset;
+
+use std::fs::File;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use corten_client::Client;
+use corten_client::client::DeleteOptions;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::host::config::{HostConfig, Installation, Kind, Manager, Stage, is_dns_name};
+use crate::host::layout::Layout;
+use crate::host::units::{Systemd, Unit};
+use crate::host::{self, probe, releases};
+
+/// A step that waits for a process or for the API fails after this long.
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL: Duration = Duration::from_millis(100);
+
+/// Receives a finished step's name and outcome, for the operator to read.
+pub type Progress<'a> = &'a dyn Fn(&str, &str);
+
+/// The flags that `init` and `join` share.
+#[derive(Clone, Debug, clap::Args)]
+pub struct HostOptions {
+    #[command(flatten)]
+    layout: Layout,
+    /// Name of the node [default: the host name]
+    #[arg(long)]
+    name: Option<String>,
+    /// Address under which other hosts reach this one [default: the source address of the default route]
+    #[arg(long, value_name = "IP")]
+    node_ip: Option<Ipv4Addr>,
+    /// Let ordinary pods run on this server.
+    #[arg(long)]
+    no_taint: bool,
+    /// Let the host daemon run the roles although systemd is there.
+    #[arg(long)]
+    run_roles: bool,
+}
+
+impl HostOptions {
+    /// The `host.toml` of a new host.
+    fn host(&self, kind: Kind, stage: Stage) -> Result<HostConfig> {
+        let name = self.name.clone().map_or_else(host::name, Ok)?;
+        ensure!(
+            is_dns_name(&name) && name.len() <= 63 && name.parse::<Ipv4Addr>().is_err(),
+            "{name:?} is not a lower-case DNS name of at most 63 characters; give one with --name"
+        );
+        let systemd = !self.run_roles && self.layout.is_system() && Systemd::is_running();
+        Ok(HostConfig {
+            name,
+            ip: self.node_ip.map_or_else(host::address, Ok)?,
+            kind,
+            manager: if systemd {
+                Manager::Systemd
+            } else {
+                Manager::Children
+            },
+            stage,
+            tainted: kind == Kind::Server && !self.no_taint,
+            servers: Vec::new(),
+            cluster_token: None,
+            replaces: None,
+        })
+    }
+
+    /// Refuses to continue an earlier run under another name or address.
+    fn check_unchanged(&self, host: &HostConfig) -> Result<()> {
+        ensure!(
+            self.name.as_ref().is_none_or(|name| *name == host.name)
+                && self.node_ip.is_none_or(|ip| ip == host.ip),
+            "this host was set up as {} ({}); run `corten reset` to change that",
+            host.name,
+            host.ip
+        );
+        Ok(())
+    }
+}
+
+/// Excludes other runs of `init`, `join` and `reset` on this host until the file is dropped.
+fn lock(layout: &Layout) -> Result<File> {
+    host::require_root()?;
+    let dir = layout.config_dir();
+    std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let file = File::open(dir)?;
+    // A child of a run that was just killed holds the lock until its `execve`.
+    for _ in 0..20 {
+        if file.try_lock().is_ok() {
+            return Ok(file);
+        }
+        std::thread::sleep(POLL);
+    }
+    anyhow::bail!("another `corten init`, `join` or `reset` is running on this host")
+}
+
+/// Installs this release, and links and registers the units; starts none.
+async fn install_units(installation: &Installation) -> Result<()> {
+    let (layout, units) = (&installation.layout, installation.all_units());
+    let version = releases::install_running(layout)?;
+    for &unit in units
+        .iter()
+        .filter(|unit| !layout.launcher(**unit).exists())
+    {
+        releases::activate(layout, unit, &version)?;
+    }
+    match installation.host.manager {
+        Manager::Systemd => Systemd::install(layout, &units).await,
+        Manager::Children => Ok(()),
+    }
+}
+
+/// Starts a unit and waits until it is ready.
+async fn start(installation: &Installation, unit: Unit, limit: Duration) -> Result<()> {
+    let units = installation.units();
+    units.start(unit).await?;
+    // The daemon's readiness reports failed backups, which are no reason to stop an installation.
+    let path = if unit == Unit::Host {
+        "/livez"
+    } else {
+        "/readyz"
+    };
+    let ready = retry(limit, async || probe::get(installation, unit, path).await).await;
+    ready.map(drop).with_context(|| {
+        let log = match installation.host.manager {
+            Manager::Systemd => format!("`journalctl -u corten-{}`", unit.name()),
+            Manager::Children => installation.layout.log_file(unit).display().to_string(),
+        };
+        format!("{} is not ready (see {log})", unit.name())
+    })
+}
+
+/// Starts the remaining units, waits until the Node is Ready, and records that the installation is complete.
+async fn finish(
+    installation: &mut Installation,
+    begin: Instant,
+    progress: Progress<'_>,
+) -> Result<()> {
+    let units = installation.all_units();
+    futures::future::try_join_all(
+        units
+            .iter()
+            .map(|unit| start(installation, *unit, STEP_TIMEOUT)),
+    )
+    .await?;
+    let (client, name) = (installation.client()?, installation.host.name.clone());
+    retry(STEP_TIMEOUT, async || {
+        let node: Node = client.get("", &name).await?;
+        ensure!(
+            crate::up::is_ready(&node),
+            "the node is not Ready (see `kubectl describe node {name}`)"
+        );
+        Ok(())
+    })
+    .await?;
+    installation.advance(Stage::Installed)?;
+    progress(
+        "node",
+        &format!("{name} Ready after {:.1} s", begin.elapsed().as_secs_f64()),
+    );
+    if installation.host.manager == Manager::Children {
+        let launcher = installation.layout.launcher(Unit::Host);
+        progress(
+            "boot",
+            &format!("have your init system run `{} host`", launcher.display()),
+        );
+    }
+    Ok(())
+}
+
+/// Repeats `attempt` until it succeeds; after `limit` it returns the last error.
+async fn retry<T>(limit: Duration, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let begin = Instant::now();
+    loop {
+        match Box::pin(attempt()).await {
+            Err(_) if begin.elapsed() < limit => {
+                tokio::time::sleep(POLL.max(begin.elapsed() / 50)).await
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Deletes an object unless it is gone already.
+async fn delete<K: corten_client::Object>(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<()> {
+    match client
+        .delete::<K>(namespace, name, &DeleteOptions::default())
+        .await
+    {
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// The context of an error after which the verb can be repeated.
+fn interrupted(verb: &str) -> String {
+    format!("{verb} is incomplete (run it again to continue, or `corten reset` to undo it)")
+}

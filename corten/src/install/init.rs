@@ -1,0 +1,134 @@
+//! `corten init`: founds a cluster with this host as its first server.
+//!
+//! Invariant: a host founds at most one cluster between two resets.
+
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail};
+use corten_client::Client;
+use ipnet::Ipv4Net;
+
+use super::{HostOptions, Progress, STEP_TIMEOUT, preflight, retry};
+use crate::host::certificates::{self, SUPER_ADMIN};
+use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
+use crate::pki::Pki;
+use crate::roles::Role;
+use crate::seed;
+
+/// The flags of `corten init`. They win over a `cluster.toml` that is there already.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// DNS name or IP address under which people reach the API, such as a load balancer's.
+    #[arg(long, value_name = "NAME")]
+    address: Option<String>,
+    /// An unused address in the servers' network, as in 10.0.0.100/24, that one ready server holds at a time.
+    #[arg(long, value_name = "CIDR")]
+    vip: Option<Ipv4Net>,
+    /// Validity of certificates, which are renewed after two thirds of it [default: 90d]
+    #[arg(long, value_name = "TIME")]
+    certificate_lifetime: Option<String>,
+    #[command(flatten)]
+    host: HostOptions,
+}
+
+/// Founds the cluster, or continues an interrupted run. Returns when the node is Ready.
+pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
+    let _lock = super::lock(&options.host.layout)?;
+    let mut installation = prepare(options)?;
+    Box::pin(found(&mut installation, progress))
+        .await
+        .with_context(|| super::interrupted("init"))?;
+    progress(
+        "kubectl",
+        &format!(
+            "export KUBECONFIG={}",
+            installation.layout.kubeconfig().display()
+        ),
+    );
+    progress(
+        "next",
+        "`corten token create server` for each further server, `corten token create node` for workers",
+    );
+    Ok(())
+}
+
+/// Validates flags and host, then writes both settings files.
+fn prepare(options: &Options) -> Result<Installation> {
+    let layout = &options.host.layout;
+    let earlier = HostConfig::load(layout)?;
+    if let Some(host) = &earlier {
+        match (host.stage, &host.cluster_token) {
+            (Stage::Founding | Stage::Starting, Some(_)) => options.host.check_unchanged(host)?,
+            (Stage::Leaving, _) => bail!("`corten reset` was interrupted; run it again first"),
+            (Stage::Installed, _) => bail!(
+                "this host already belongs to a cluster; see `corten host status`, or leave it with `corten reset`"
+            ),
+            _ => {
+                bail!("this host is joining a cluster; run `corten join` again, or `corten reset`")
+            }
+        }
+    }
+    let saved = layout
+        .cluster_file()
+        .exists()
+        .then(|| ClusterConfig::load(layout))
+        .transpose()?;
+    let mut cluster = saved.clone().unwrap_or_default();
+    cluster.address = options.address.clone().or(cluster.address);
+    cluster.vip = options.vip.or(cluster.vip);
+    if let Some(lifetime) = &options.certificate_lifetime {
+        cluster.certificates.lifetime.clone_from(lifetime);
+    }
+    cluster.validate()?;
+    let is_new = earlier.is_none();
+    let host = earlier.map_or_else(|| options.host.host(Kind::Server, Stage::Founding), Ok)?;
+    let mut installation = Installation {
+        layout: layout.clone(),
+        cluster,
+        host,
+    };
+    if is_new {
+        preflight::check(&installation)?;
+        installation.host.cluster_token = Some(format!("{:032x}", rand::random::<u128>()));
+        installation.advance(Stage::Founding)?;
+    }
+    // An unchanged file keeps the operator's comments.
+    if saved.as_ref() != Some(&installation.cluster) {
+        installation.cluster.save(layout)?;
+    }
+    Ok(installation)
+}
+
+async fn found(installation: &mut Installation, progress: Progress<'_>) -> Result<()> {
+    let begin = Instant::now();
+    let pki_dir = installation.layout.pki_dir();
+    Pki::ensure(&pki_dir)?;
+    certificates::issue(installation)?;
+    progress(
+        "keys",
+        &format!(
+            "{}: keep a copy elsewhere; without encryption.key no backup restores Secrets",
+            pki_dir.display()
+        ),
+    );
+    super::install_units(installation).await?;
+    super::start(installation, Role::Store.into(), STEP_TIMEOUT).await?;
+    installation.advance(Stage::Starting)?;
+    progress("store", "1 member");
+    super::start(installation, Role::Apiserver.into(), STEP_TIMEOUT).await?;
+    let client = Client::connect(&installation.client_config_as(SUPER_ADMIN))?
+        .with_field_manager("corten-host");
+    retry(STEP_TIMEOUT, async || {
+        seed::apply(&client, &installation.cluster).await
+    })
+    .await?;
+    progress(
+        "api",
+        &format!(
+            "{} after {:.1} s",
+            installation.public_url(),
+            begin.elapsed().as_secs_f64()
+        ),
+    );
+    super::finish(installation, begin, progress).await
+}

@@ -1,0 +1,189 @@
+//! `corten join`: makes this host a server or a worker of an existing cluster, as the token says.
+//!
+//! Enrolling trades the token for credentials; all later steps use only those. Invariant: a refused token changes nothing
+//! on the host.
+
+mod server;
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail, ensure};
+use corten_base::pki::{write_private, write_public};
+use corten_client::client::Patch;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use serde_json::json;
+
+use super::{HostOptions, Progress, STEP_TIMEOUT, preflight, retry};
+use crate::certificates::expiry;
+use crate::host::certificates::request::{self, Api};
+use crate::host::certificates::{self, NODE_CLIENT};
+use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
+use crate::seed::{CONFIG_KEY, CONFIG_MAP, NAMESPACE};
+use crate::token::{BootstrapClient, JoinToken};
+
+/// The flags of `corten join`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// File with the output of `corten token create`; `-` for standard input.
+    #[arg(long, value_name = "FILE")]
+    token_file: PathBuf,
+    /// With a server token: the name or ID of a lost store member, which is removed once this host votes.
+    #[arg(long, value_name = "MEMBER")]
+    replace: Option<String>,
+    #[command(flatten)]
+    host: HostOptions,
+}
+
+/// Joins, or continues an interrupted run. Returns when the node is Ready. On a worker whose certificate has expired it
+/// obtains a new one.
+pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
+    let token = read_token(options)?;
+    let layout = &options.host.layout;
+    let _lock = super::lock(layout)?;
+    let begin = Instant::now();
+    let mut installation = match HostConfig::load(layout)?.map(|host| host.stage) {
+        None | Some(Stage::Enrolling) => Box::pin(enroll(options, &token)).await?,
+        Some(Stage::Starting | Stage::Installed) => Box::pin(resume(options, &token)).await?,
+        Some(Stage::Founding) => {
+            bail!("this host is founding a cluster; run `corten init` again, or `corten reset`")
+        }
+        Some(Stage::Leaving) => bail!("`corten reset` was interrupted; run it again first"),
+    };
+    progress("keys", &layout.pki_dir().display().to_string());
+    let steps = async {
+        match installation.host.kind {
+            Kind::Server => server::become_member(&mut installation, &token, progress).await?,
+            Kind::Node => register_node(&installation).await?,
+        }
+        super::finish(&mut installation, begin, progress).await
+    };
+    Box::pin(steps)
+        .await
+        .with_context(|| super::interrupted("join"))
+}
+
+fn read_token(options: &Options) -> Result<JoinToken> {
+    let path = &options.token_file;
+    let text = match path.to_str() {
+        Some("-") => std::io::read_to_string(std::io::stdin()),
+        _ => std::fs::read_to_string(path),
+    };
+    let token: JoinToken = text
+        .with_context(|| format!("cannot read {}", path.display()))?
+        .parse()?;
+    ensure!(
+        options.replace.is_none() || token.kind() == Kind::Server,
+        "--replace needs a token from `corten token create server`"
+    );
+    Ok(token)
+}
+
+async fn enroll(options: &Options, token: &JoinToken) -> Result<Installation> {
+    let layout = &options.host.layout;
+    let mut host = options.host.host(token.kind(), Stage::Enrolling)?;
+    host.servers.clone_from(&token.servers);
+    let client = BootstrapClient::new(token)?;
+    let published: ConfigMap = client
+        .get(&format!(
+            "/api/v1/namespaces/{NAMESPACE}/configmaps/{CONFIG_MAP}"
+        ))
+        .await?;
+    let text = published
+        .data
+        .unwrap_or_default()
+        .remove(CONFIG_KEY)
+        .context("the cluster publishes no settings")?;
+    let cluster = ClusterConfig::parse(&text)
+        .context("cannot use the cluster's settings; join with the release that it runs")?;
+    let mut installation = Installation {
+        layout: layout.clone(),
+        cluster,
+        host,
+    };
+    preflight::check(&installation)?;
+    ensure!(
+        layout.host_file().exists() || !layout.pki_dir().exists(),
+        "{} holds keys of an earlier cluster; move it away",
+        layout.pki_dir().display()
+    );
+    match token.kind() {
+        Kind::Server => {
+            server::enroll(
+                &mut installation,
+                &client,
+                token,
+                options.replace.as_deref(),
+            )
+            .await?
+        }
+        Kind::Node => {
+            let pem = client_certificate(&installation, &client).await?;
+            begin_enrolling(&mut installation)?;
+            let files = installation.pki().tls(NODE_CLIENT);
+            write_public(&files.ca, &token.ca_pem)?;
+            write_private(&files.cert, &pem)?;
+        }
+    }
+    installation.advance(Stage::Starting)?;
+    Ok(installation)
+}
+
+/// The first writes to the host. Credentials of an earlier attempt go, since that may have used another kind of token.
+fn begin_enrolling(installation: &mut Installation) -> Result<()> {
+    installation.advance(Stage::Enrolling)?;
+    super::reset::remove_credentials(&installation.layout)?;
+    installation.cluster.save(&installation.layout)
+}
+
+async fn resume(options: &Options, token: &JoinToken) -> Result<Installation> {
+    let installation = Installation::load(&options.host.layout)?;
+    options.host.check_unchanged(&installation.host)?;
+    let files = installation.pki().tls(NODE_CLIENT);
+    ensure!(
+        std::fs::read_to_string(&files.ca)? == token.ca_pem
+            && installation.host.kind == token.kind(),
+        "this host already belongs to another cluster, or joined with the other kind of token; run `corten reset` first"
+    );
+    let expires = expiry(&std::fs::read_to_string(&files.cert).unwrap_or_default());
+    if installation.is_server() {
+        certificates::issue(&installation)?;
+    } else if expires.is_none_or(|at| at <= Timestamp::now()) {
+        let pem = client_certificate(&installation, &BootstrapClient::new(token)?).await?;
+        write_private(&files.cert, &pem)?;
+    }
+    Ok(installation)
+}
+
+async fn client_certificate(
+    installation: &Installation,
+    client: &BootstrapClient,
+) -> Result<String> {
+    let wanted = certificates::node_client(&installation.host);
+    Box::pin(request::obtain(Api::Bootstrap(client), &wanted)).await
+}
+
+/// The agent cannot start without a serving certificate, and that is approved only for the addresses of an existing Node.
+async fn register_node(installation: &Installation) -> Result<()> {
+    let (client, host) = (installation.client()?, &installation.host);
+    let addresses = json!([{"type": "InternalIP", "address": host.ip}, {"type": "Hostname", "address": host.name}]);
+    let object = json!({"metadata": {"name": host.name}, "status": {"addresses": addresses}});
+    let (node, patch): (Node, _) = (
+        serde_json::from_value(object.clone())?,
+        Patch::Merge(object),
+    );
+    let register = async || {
+        match client.create(&node).await {
+            Err(error) if error.is_already_exists() => {
+                client.patch_status("", &host.name, &patch).await?
+            }
+            created => created?,
+        };
+        certificates::renew_node(installation, &client).await
+    };
+    retry(STEP_TIMEOUT, register)
+        .await
+        .context("cannot register the node")?;
+    super::install_units(installation).await
+}

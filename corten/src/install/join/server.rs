@@ -1,0 +1,189 @@
+//! The steps of `corten join` that only a server takes: getting the cluster's keys and becoming a store member.
+//!
+//! Invariant: a replaced voter is removed only after its successor votes, unless the successor needs its address.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use corten_proto::etcd::etcdserverpb::Member;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::cluster::{ports, url};
+use crate::host::certificates;
+use crate::host::config::{HostConfig, Installation, Stage};
+use crate::host::members::LEARNER_TIMEOUT;
+use crate::install::{self, Progress, STEP_TIMEOUT, retry};
+use crate::membership::{self, peer_ip};
+use crate::roles::Role;
+use crate::token::{self, BootstrapClient, JoinToken, keys};
+
+/// More voters slow every write down and add little.
+const MEMBERS_MAX: usize = 5;
+/// Time for a new member to receive the store's data.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Fetches the keys and checks that this host can become a member. Changes no membership.
+pub(super) async fn enroll(
+    installation: &mut Installation,
+    client: &BootstrapClient,
+    token: &JoinToken,
+    replace: Option<&str>,
+) -> Result<()> {
+    let keys = keys::claim(client, token, installation.host.ip).await?;
+    super::begin_enrolling(installation)?;
+    keys.save(installation)?;
+    certificates::issue(installation)?;
+    let (store, host) = (installation.store(), &installation.host);
+    let members = retry(STEP_TIMEOUT, async || store.members().await).await?;
+    let replaced = validate(&members, host, replace)?;
+    if let Some(member) = replaced {
+        ensure!(
+            store.status_of(member).await.is_err(),
+            "member {} is running; join without --replace, then run `corten reset` on its host",
+            member.name
+        );
+    }
+    if replaced.is_none_or(|member| member.name != host.name) {
+        let client = installation.client()?;
+        let node = retry(STEP_TIMEOUT, async || {
+            Ok(client.get_opt::<Node>("", &host.name).await?)
+        })
+        .await?;
+        ensure!(
+            node.is_none(),
+            "a Node is named {0}; give another --name, or run `kubectl delete node {0}`",
+            host.name
+        );
+    }
+    installation.host.replaces = replaced.map(|member| format!("{:x}", member.id));
+    Ok(())
+}
+
+/// Checks name, address and size against the members that stay; returns the member to replace.
+fn validate<'a>(
+    members: &'a [Member],
+    host: &HostConfig,
+    replace: Option<&str>,
+) -> Result<Option<&'a Member>> {
+    let replaced = replace
+        .map(|name| membership::find(members, name))
+        .transpose()?;
+    let staying: Vec<&Member> = members
+        .iter()
+        .filter(|member| Some(*member) != replaced)
+        .collect();
+    for member in &staying {
+        ensure!(
+            member.name != host.name && peer_ip(member) != Some(host.ip),
+            "member {:x} ({}) has this host's name or address; if it is lost, join with --replace {0:x}",
+            member.id,
+            member.name
+        );
+    }
+    ensure!(
+        staying.len() < MEMBERS_MAX,
+        "the store has {MEMBERS_MAX} members already; join with a node token, or with --replace"
+    );
+    Ok(replaced)
+}
+
+/// Adds this host's member, waits until it votes, and removes the member that it replaces.
+pub(super) async fn become_member(
+    installation: &mut Installation,
+    token: &JoinToken,
+    progress: Progress<'_>,
+) -> Result<()> {
+    if installation.host.stage == Stage::Installed {
+        return Ok(());
+    }
+    let (store, ip) = (installation.store(), installation.host.ip);
+    let client = installation.client()?;
+    retry(STEP_TIMEOUT, async || {
+        token::delete(&client, &token.id).await
+    })
+    .await
+    .context("cannot revoke the token")?;
+    install::install_units(installation).await?;
+    let members = retry(STEP_TIMEOUT, async || store.members().await).await?;
+    let replaced = installation
+        .host
+        .replaces
+        .as_ref()
+        .and_then(|id| membership::find(&members, id).ok());
+    // Two members cannot share a peer URL, and there is room for one learner.
+    if let Some(member) = replaced.filter(|member| member.is_learner || peer_ip(member) == Some(ip))
+    {
+        install::member::remove_with_node(installation, member).await?;
+    }
+    // Waits while another host is the learner, at worst until an abandoned one has been removed.
+    let peer_url = url(ip, ports::STORE_PEER);
+    let added = retry(LEARNER_TIMEOUT + STEP_TIMEOUT, async || {
+        store.add(&peer_url).await
+    })
+    .await;
+    let id = added.context("cannot add the store member (see `corten member list`)")?;
+    installation.save_members(&membership::addresses(&members))?;
+    progress("store", &format!("member {id:x} added, catching up"));
+    install::start(installation, Role::Store.into(), CATCH_UP_TIMEOUT).await?;
+    let mut voters = retry(CATCH_UP_TIMEOUT, async || {
+        let members = store.members().await?;
+        ensure!(
+            members
+                .iter()
+                .any(|member| member.id == id && !member.is_learner),
+            "the store member does not vote"
+        );
+        Ok(members)
+    })
+    .await?;
+    if let Some(member) = replaced {
+        install::member::remove_with_node(installation, member).await?;
+        voters.retain(|voter| voter.id != member.id);
+        progress(
+            "store",
+            &format!("member {:x} ({}) removed", member.id, member.name),
+        );
+    }
+    installation.host.replaces = None;
+    installation.save_members(&membership::addresses(&voters))?;
+    progress(
+        "store",
+        &format!(
+            "{} votes. {}",
+            installation.host.name,
+            membership::fault_tolerance(&voters)
+        ),
+    );
+    install::start(installation, Role::Apiserver.into(), STEP_TIMEOUT).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_replacement_may_reuse_a_name_or_address_or_exceed_five() {
+        // The joining host is h1 at 192.0.2.1.
+        let host = Installation::example(std::path::Path::new("/")).host;
+        let check = |members: &[(&str, u64)], replace| {
+            let member = |&(name, id): &(&str, u64)| Member {
+                id,
+                name: name.to_owned(),
+                peer_ur_ls: vec![format!("https://192.0.2.{id}:2380")],
+                ..Member::default()
+            };
+            let members: Vec<Member> = members.iter().map(member).collect();
+            validate(&members, &host, replace)
+                .ok()
+                .map(|replaced| replaced.map(|member| member.id))
+        };
+        assert_eq!(check(&[("h2", 2)], None), Some(None));
+        assert_eq!(check(&[("h2", 2)], Some("h9")), None);
+        assert_eq!(check(&[("h1", 2)], None), None);
+        assert_eq!(check(&[("h2", 1), ("h3", 3)], Some("h3")), None);
+        assert_eq!(check(&[("h1", 1), ("h3", 3)], Some("h1")), Some(Some(1)));
+        let five = [("h2", 2), ("h3", 3), ("h4", 4), ("h5", 5), ("h6", 26)];
+        assert_eq!(check(&five, None), None);
+        assert_eq!(check(&five, Some("1a")), Some(Some(26)));
+    }
+}

@@ -1,0 +1,234 @@
+//! `corten reset`: takes this host out of its cluster and removes its processes, containers, network and state.
+//!
+//! Releases, backups, the units' logs, role overrides and registry settings stay. Invariant: without `--force`, store data is
+//! deleted only after the other members have committed the removal of this one.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use corten_base::command;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+
+use super::member::REMOVE_TIMEOUT;
+use super::{Progress, retry};
+use crate::detach;
+use crate::host::config::{ClusterConfig, HostConfig, Installation, Manager, Stage};
+use crate::host::layout::Layout;
+use crate::host::remove_path;
+use crate::host::units::Systemd;
+use crate::membership::{self, peer_ip};
+
+/// A host is reset even when the API cannot be reached for this long.
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The flags of `corten reset`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// Delete a server's data although it cannot leave the store: it is the last member, or there is no quorum.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    layout: Layout,
+}
+
+/// Resets the host, or continues an interrupted run. On a host that belongs to no cluster it changes nothing.
+pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
+    let layout = &options.layout;
+    let _lock = super::lock(layout)?;
+    let Some(host) = HostConfig::load(layout)? else {
+        progress("host", "belongs to no cluster");
+        return Ok(());
+    };
+    let cluster = layout
+        .cluster_file()
+        .exists()
+        .then(|| ClusterConfig::load(layout))
+        .transpose()?;
+    let mut installation = Installation {
+        layout: layout.clone(),
+        cluster: cluster.unwrap_or_default(),
+        host,
+    };
+    // Until it is enrolled, the host's name may be another node's.
+    let mut may_have_node = !matches!(installation.host.stage, Stage::Founding | Stage::Enrolling);
+    if installation.is_server()
+        && matches!(installation.host.stage, Stage::Starting | Stage::Installed)
+    {
+        match Box::pin(leave_store(&installation)).await {
+            Ok(remaining) => progress("store", &format!("left. {remaining}")),
+            Err(error) if options.force => {
+                progress("store", &format!("not left: {error:#}"));
+                keep_keys(&installation, progress)?;
+                may_have_node = false;
+            }
+            Err(error) => {
+                return Err(error
+                    .context("nothing was deleted (--force deletes this host's data regardless)"));
+            }
+        }
+    }
+    if !may_have_node {
+        // Without the certificate a repeated run, which finds the stage below, cannot delete a Node either.
+        remove_path(&installation.pki().tls(installation.identity()).cert)?;
+    }
+    installation.advance(Stage::Leaving)?;
+    let steps = async {
+        stop_units(&installation).await?;
+        progress("units", "stopped");
+        stop_pods(&installation).await?;
+        if may_have_node {
+            progress("node", &deregister(&installation).await);
+        }
+        remove_state(layout)
+    };
+    Box::pin(steps)
+        .await
+        .context("reset is incomplete (run it again)")?;
+    progress("host", "reset; releases, logs and backups were kept");
+    Ok(())
+}
+
+/// Removes this host's member, if it is one; returns what the remaining members tolerate.
+async fn leave_store(installation: &Installation) -> Result<String> {
+    // The host may have been off for longer than its certificates last.
+    crate::host::certificates::issue(installation)?;
+    let members = retry(REMOVE_TIMEOUT, async || {
+        installation.store().members().await
+    })
+    .await?;
+    // A repeated run must know whom to ask once this host's member is gone.
+    installation.save_members(&membership::addresses(&members))?;
+    let store = installation.store();
+    let (own, others): (Vec<_>, Vec<_>) = members
+        .into_iter()
+        .partition(|member| peer_ip(member) == Some(installation.host.ip));
+    let voters: Vec<_> = others.iter().filter(|member| !member.is_learner).collect();
+    ensure!(
+        !voters.is_empty(),
+        "this is the last member, and resetting it destroys the cluster"
+    );
+    if let Some(own) = own.first() {
+        // A leadership transfer saves the cluster an election timeout; the removal works without it.
+        for voter in voters {
+            if store
+                .status_of(voter)
+                .await
+                .is_ok_and(|status| status.leader == own.id)
+                && store.move_leader(voter.id).await.is_ok()
+            {
+                break;
+            }
+        }
+        retry(REMOVE_TIMEOUT, async || store.remove(own.id).await)
+            .await
+            .context("cannot remove the store member")?;
+    }
+    Ok(membership::fault_tolerance(&others))
+}
+
+/// This may be the last copy of the keys, and the backups are of little use without them.
+fn keep_keys(installation: &Installation, progress: Progress<'_>) -> Result<()> {
+    let name = format!("pki.before-reset-{}", jiff::Timestamp::now().as_second());
+    let kept = installation.layout.config_dir().join(name);
+    std::fs::create_dir_all(&kept)?;
+    for name in crate::pki::SHARED_FILES {
+        let path = installation.pki().path(name);
+        if path.exists() {
+            std::fs::copy(path, kept.join(name))?;
+        }
+    }
+    progress(
+        "keys",
+        &format!(
+            "copied to {}; delete them unless you may restore a backup",
+            kept.display()
+        ),
+    );
+    Ok(())
+}
+
+async fn stop_units(installation: &Installation) -> Result<()> {
+    let units = installation.all_units();
+    if installation.host.manager == Manager::Systemd {
+        return Systemd::uninstall(&units).await;
+    }
+    for unit in units.into_iter().rev() {
+        installation.units().stop(unit).await?;
+    }
+    Ok(())
+}
+
+async fn stop_pods(installation: &Installation) -> Result<()> {
+    let networks = &installation.cluster.networks;
+    detach::remove_pods(
+        &installation.layout.paths(),
+        &installation.host.name,
+        networks.dns,
+    )?;
+    let routes = format!(
+        "route flush root {}\nroute flush exact {}\n",
+        networks.pods, networks.services
+    );
+    command::run("ip", &["-batch", "-"], &routes).await?;
+    Ok(())
+}
+
+/// Frees the node's name; returns what is left for the operator to do.
+async fn deregister(installation: &Installation) -> String {
+    let name = &installation.host.name;
+    let deleted = async {
+        let client = installation.client()?.with_timeout(API_TIMEOUT);
+        retry(API_TIMEOUT, async || {
+            // A worker may not delete its Node: a compromised one could shed its taints that way.
+            if installation.is_server() {
+                super::delete::<Node>(&client, "", name).await?;
+            }
+            super::delete::<Lease>(&client, "kube-node-lease", name).await
+        })
+        .await
+    };
+    match deleted.await {
+        Ok(()) if installation.is_server() => format!("{name} deleted"),
+        Ok(()) => format!("run `kubectl delete node {name}` unless the host joins again"),
+        Err(error) => format!("not deregistered ({error:#}); check `kubectl get node {name}`"),
+    }
+}
+
+pub(super) fn remove_credentials(layout: &Layout) -> std::io::Result<()> {
+    [
+        layout.kubeconfig(),
+        layout.break_glass_kubeconfig(),
+        layout.pki_dir(),
+    ]
+    .iter()
+    .try_for_each(|path| remove_path(path))
+}
+
+fn remove_state(layout: &Layout) -> Result<()> {
+    remove_credentials(layout)?;
+    let entries = |dir| {
+        std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
+    // Contents only: each of these directories may be a mount point.
+    let state = [layout.data_dir(), layout.run_dir(), layout.pod_log_dir()]
+        .into_iter()
+        .flat_map(entries);
+    // host.toml goes last, as it marks the reset as unfinished.
+    let settings = [
+        layout.links_dir(),
+        layout.cluster_file(),
+        layout.host_file(),
+    ];
+    for path in state
+        .filter(|path| *path != layout.backup_dir())
+        .chain(settings)
+    {
+        remove_path(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+    }
+    Ok(())
+}

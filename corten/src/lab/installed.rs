@@ -1,0 +1,135 @@
+//! The hosts of a lab that `corten init` and `corten join` set up, each below its own root directory.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use anyhow::{Result, ensure};
+use corten_base::pki::write_public;
+use nix::sys::signal::Signal;
+
+use super::{Host, Lab, STOP_TIMEOUT};
+use crate::cluster::{DISK_LEFT_PERCENT, DISK_USED_PERCENT};
+use crate::detach;
+use crate::host::config::{HostConfig, Stage};
+use crate::host::layout::Layout;
+use crate::host::units::{Children, Unit};
+use crate::roles::Role;
+
+impl Lab {
+    /// The directories of a host.
+    pub fn layout(&self, host: &str) -> Result<Layout> {
+        Ok(self.plan.layout(self.host(host)?))
+    }
+
+    /// The process ID of a host's daemon while it runs.
+    pub fn daemon_pid(&self, host: &str) -> Result<Option<i32>> {
+        Ok(Children::new(&self.layout(host)?).running(Unit::Host))
+    }
+
+    /// `corten` with these arguments on a host.
+    pub fn corten_command(&self, host: &str, args: &[&str]) -> Result<Command> {
+        let mut command = self.on_host(host, &self.binary.to_string_lossy())?;
+        command.args(args).envs(self.role_env.clone());
+        Ok(command)
+    }
+
+    /// Runs `corten` on a host and returns its standard output; on failure the error has all that it printed.
+    pub fn corten(&self, host: &str, args: &[&str], input: &str) -> Result<String> {
+        let mut command = self.corten_command(host, args)?;
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        if let Some(mut stdin) = child.stdin.take() {
+            // It may exit without reading.
+            let _ = stdin.write_all(input.as_bytes());
+        }
+        let output = child.wait_with_output()?;
+        let [stdout, stderr] =
+            [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        ensure!(
+            output.status.success(),
+            "corten {} on {host}: {stdout}{stderr}",
+            args.join(" ")
+        );
+        Ok(stdout.into_owned())
+    }
+
+    /// Overrides for hosts that share this machine's disk and images.
+    pub(super) fn write_overrides(&self) -> Result<()> {
+        for host in &self.plan.hosts {
+            let text = format!(
+                "image_gc_high_threshold = {DISK_USED_PERCENT}\nimage_gc_low_threshold = {}\n\
+                 pressure_disk_percent = {DISK_LEFT_PERCENT}\nadditional_image_store = {:?}\nregistries = {:?}\n",
+                DISK_USED_PERCENT - 2,
+                crate::host::usual_image_store(),
+                self.plan.host_dir(host).join("registries"),
+            );
+            write_public(
+                &self.plan.layout(host).role_overrides(Role::NodeAgent),
+                &text,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Starts the hosts that are installed, then installs the others.
+    pub(super) fn install(&self) -> Result<()> {
+        let mut missing = Vec::new();
+        for host in &self.plan.hosts {
+            match HostConfig::load(&self.plan.layout(host))? {
+                Some(config) if config.stage == Stage::Installed => {
+                    self.start_host(&host.name, None)?
+                }
+                _ => missing.push(host),
+            }
+        }
+        for host in missing {
+            let taint = host
+                .roles
+                .contains(&Role::NodeAgent)
+                .then_some("--no-taint");
+            let kind = if host.roles.contains(&Role::Store) {
+                "server"
+            } else {
+                "node"
+            };
+            let mut servers = self
+                .plan
+                .hosts
+                .iter()
+                .filter(|other| other.name != host.name);
+            let (verb, token) = match servers.find(|other| self.pid(other, Role::Store).is_some()) {
+                None => (&["init"][..], String::new()),
+                Some(server) => (
+                    &["join", "--token-file", "-"][..],
+                    self.corten(&server.name, &["token", "create", kind], "")?,
+                ),
+            };
+            self.corten(&host.name, &[verb, taint.as_slice()].concat(), &token)?;
+        }
+        Ok(())
+    }
+
+    /// Signals one role, or the daemon and all roles, and waits for the exit. They stay stopped until `start_host`.
+    pub(super) fn signal_units(
+        &self,
+        host: &Host,
+        role: Option<Role>,
+        signal: Signal,
+    ) -> Result<()> {
+        let children = Children::new(&self.plan.layout(host));
+        let all = std::iter::once(Unit::Host).chain(Role::ALL.into_iter().rev().map(Unit::Role));
+        let mut pids = Vec::new();
+        for unit in all.filter(|unit| role.is_none_or(|role| *unit == role.into())) {
+            children.mark_stopped(unit)?;
+            if let Some(pid) = children.running(unit) {
+                detach::signal(pid, signal)?;
+                pids.push(pid);
+            }
+        }
+        pids.into_iter()
+            .try_for_each(|pid| detach::wait_gone(pid, STOP_TIMEOUT))
+    }
+}

@@ -1,0 +1,220 @@
+//! A client of the store's membership API. The store itself refuses changes that would cost the quorum.
+//!
+//! Invariant: `add` and `remove` read the member list first, so a change that was committed but not acknowledged is found
+//! and not repeated.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use corten_base::tls::TlsFiles;
+use corten_proto::etcd::etcdserverpb::cluster_client::ClusterClient;
+use corten_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use corten_proto::etcd::etcdserverpb::{
+    Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
+    StatusRequest, StatusResponse,
+};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+use crate::cluster;
+
+/// Time limit of a read, connecting included.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit of a change: longer than the store's own.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The next endpoint is tried in parallel when one has not responded by then.
+const HEDGE_DELAY: Duration = Duration::from_millis(200);
+
+/// The store's client URLs and a certificate for them. Each call connects anew, with the current files.
+#[derive(Clone, Debug)]
+pub struct StoreAdmin {
+    endpoints: Vec<String>,
+    tls: TlsFiles,
+}
+
+impl StoreAdmin {
+    /// `endpoints` are `https://` client URLs in order of preference.
+    pub fn new(endpoints: Vec<String>, tls: TlsFiles) -> Self {
+        Self { endpoints, tls }
+    }
+
+    /// A lazy channel to one member.
+    pub fn channel(&self, endpoint: &str) -> Result<Channel> {
+        corten_base::tls::install_provider();
+        let read = |path: &std::path::Path| {
+            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+        };
+        let tls = ClientTlsConfig::new()
+            .ca_certificate(Certificate::from_pem(read(&self.tls.ca)?))
+            .identity(Identity::from_pem(
+                read(&self.tls.cert)?,
+                read(&self.tls.key)?,
+            ));
+        let endpoint = Endpoint::from_shared(endpoint.to_owned())?.tls_config(tls)?;
+        Ok(endpoint.connect_timeout(READ_TIMEOUT).connect_lazy())
+    }
+
+    /// The members by a linearizable read. Fails without a quorum.
+    pub async fn members(&self) -> Result<Vec<Member>> {
+        Ok(self.list(true).await?.1)
+    }
+
+    /// The members as any one member knows them, also without a quorum.
+    pub async fn members_serializable(&self) -> Result<Vec<Member>> {
+        Ok(self.list(false).await?.1)
+    }
+
+    /// The status of the member at a client URL.
+    pub async fn status(&self, endpoint: &str) -> Result<StatusResponse> {
+        let mut client = MaintenanceClient::new(self.channel(endpoint)?);
+        call(READ_TIMEOUT, client.status(StatusRequest {})).await
+    }
+
+    /// The status of a listed member. Fails when it has never started or does not respond.
+    pub async fn status_of(&self, member: &Member) -> Result<StatusResponse> {
+        self.status(member.client_ur_ls.first().context("it has not started")?)
+            .await
+    }
+
+    /// Adds a learner unless a member has this peer URL, and returns its ID. The leader promotes it once it has caught up.
+    pub async fn add(&self, peer_url: &str) -> Result<u64> {
+        let (channel, members) = self.list(true).await?;
+        if let Some(member) = members
+            .iter()
+            .find(|member| member.peer_ur_ls.iter().any(|url| url == peer_url))
+        {
+            return Ok(member.id);
+        }
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![peer_url.to_owned()],
+            is_learner: false,
+        };
+        let added = call(
+            CHANGE_TIMEOUT,
+            ClusterClient::new(channel).member_add(request),
+        )
+        .await?;
+        Ok(added.member.context("the response names no member")?.id)
+    }
+
+    /// Removes a member; one that is not listed counts as removed.
+    pub async fn remove(&self, id: u64) -> Result<()> {
+        let (channel, members) = self.list(true).await?;
+        if members.iter().any(|member| member.id == id) {
+            call(
+                CHANGE_TIMEOUT,
+                ClusterClient::new(channel).member_remove(MemberRemoveRequest { id }),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Transfers the leadership to a voter, unless that voter leads already.
+    pub async fn move_leader(&self, to: u64) -> Result<()> {
+        let (channel, members) = self.list(true).await?;
+        let status = call(
+            READ_TIMEOUT,
+            MaintenanceClient::new(channel).status(StatusRequest {}),
+        )
+        .await?;
+        if status.leader == to {
+            return Ok(());
+        }
+        let leader = members.iter().find(|member| member.id == status.leader);
+        let endpoint = leader
+            .and_then(|member| member.client_ur_ls.first())
+            .context("the store has no leader")?;
+        let mut client = MaintenanceClient::new(self.channel(endpoint)?);
+        call(
+            CHANGE_TIMEOUT,
+            client.move_leader(MoveLeaderRequest { target_id: to }),
+        )
+        .await
+        .map(drop)
+    }
+
+    /// The member list, and the channel to the member that returned it.
+    async fn list(&self, linearizable: bool) -> Result<(Channel, Vec<Member>)> {
+        ensure!(
+            !self.endpoints.is_empty(),
+            "no store member is known; run this on a server"
+        );
+        let mut attempts = Vec::new();
+        for (position, endpoint) in (0..).zip(&self.endpoints) {
+            attempts.push(Box::pin(async move {
+                tokio::time::sleep(HEDGE_DELAY * position).await;
+                let channel = self.channel(endpoint)?;
+                let mut client = ClusterClient::new(channel.clone());
+                let listed = call(
+                    READ_TIMEOUT,
+                    client.member_list(MemberListRequest { linearizable }),
+                )
+                .await;
+                anyhow::Ok((channel, listed.with_context(|| endpoint.clone())?.members))
+            }));
+        }
+        let first = futures::future::select_ok(attempts).await;
+        Ok(first
+            .context("the store is unreachable or has no quorum")?
+            .0)
+    }
+}
+
+async fn call<T>(
+    limit: Duration,
+    request: impl Future<Output = tonic::Result<tonic::Response<T>>>,
+) -> Result<T> {
+    let response = tokio::time::timeout(limit, request)
+        .await
+        .context("no response")?;
+    Ok(response
+        .map_err(|status| anyhow!("{}", status.message()))?
+        .into_inner())
+}
+
+/// The address in a member's peer URL.
+pub fn peer_ip(member: &Member) -> Option<Ipv4Addr> {
+    let url: http::Uri = member.peer_ur_ls.first()?.parse().ok()?;
+    url.host()?.parse().ok()
+}
+
+/// The members' hosts, named by member ID: a name is empty before the first start, and a replacement may reuse one.
+pub(crate) fn addresses(members: &[Member]) -> Vec<cluster::Member> {
+    let address = |member: &Member| {
+        Some(cluster::Member {
+            name: format!("{:x}", member.id),
+            ip: peer_ip(member)?,
+        })
+    };
+    members.iter().filter_map(address).collect()
+}
+
+/// The one member with this name or hexadecimal ID.
+pub fn find<'a>(members: &'a [Member], name: &str) -> Result<&'a Member> {
+    let mut found = members
+        .iter()
+        .filter(|member| member.name == name || format!("{:x}", member.id) == name);
+    let member = found
+        .next()
+        .with_context(|| format!("the store has no member {name}; see `corten member list`"))?;
+    ensure!(
+        found.next().is_none(),
+        "several members are named {name}; give the ID from `corten member list`"
+    );
+    Ok(member)
+}
+
+/// How many failures the voters tolerate, with advice when their number is even.
+pub fn fault_tolerance(members: &[Member]) -> String {
+    match members.iter().filter(|member| !member.is_learner).count() {
+        0 | 1 => "1 member: no failure is tolerated".to_owned(),
+        2 => "2 members: the loss of either stops the cluster; add a third before you rely on it"
+            .to_owned(),
+        even if even % 2 == 0 => format!(
+            "{even} members tolerate no more failures than {}; add or remove one",
+            even - 1
+        ),
+        odd => format!("{odd} members: {} may fail", odd / 2),
+    }
+}

@@ -1,0 +1,126 @@
+//! The API objects that hosts need to join a cluster and renew their certificates: RBAC, and the published `cluster.toml`.
+//!
+//! They are not among the API server's defaults, so that an operator who deletes a binding takes the permission away for good.
+
+use anyhow::{Context, Result};
+use corten_api::kinds;
+use corten_client::client::Patch;
+use corten_client::{Client, Target};
+use serde_json::{Value, json};
+
+use crate::host::config::ClusterConfig;
+
+/// The namespace of tokens and published settings.
+pub const NAMESPACE: &str = "kube-system";
+/// The group of `admin.kubeconfig`.
+pub const ADMINS: &str = "corten:admins";
+/// The group of the servers' daemons.
+pub const SERVERS: &str = "corten:servers";
+/// The group of node tokens.
+pub const JOINING_NODES: &str = "system:bootstrappers:corten:nodes";
+/// The ConfigMap that joining hosts copy their settings from.
+pub const CONFIG_MAP: &str = "corten-cluster";
+/// Its key with the text of the file.
+pub const CONFIG_KEY: &str = "cluster.toml";
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+
+/// Creates or updates all objects. The client needs cluster-admin's permissions.
+pub async fn apply(client: &Client, cluster: &ClusterConfig) -> Result<()> {
+    for object in objects() {
+        apply_object(client, object).await?;
+    }
+    publish(client, cluster).await
+}
+
+/// Publishes the settings that hosts get when they join.
+pub async fn publish(client: &Client, cluster: &ClusterConfig) -> Result<()> {
+    let object = json!({
+        "apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"namespace": NAMESPACE, "name": CONFIG_MAP},
+        "data": {CONFIG_KEY: toml::to_string(cluster)?},
+    });
+    apply_object(client, object).await
+}
+
+fn objects() -> Vec<Value> {
+    let approval = "system:certificates.k8s.io:certificatesigningrequests";
+    let node_rules = json!([
+        {
+            "apiGroups": ["certificates.k8s.io"], "verbs": ["create"],
+            "resources": ["certificatesigningrequests/selfnodeclient", "certificatesigningrequests/selfnodeserver"],
+        },
+        // The proxy has the node's identity, and cluster DNS needs to know which namespaces exist.
+        {"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get", "list", "watch"]},
+    ]);
+    let mut objects = vec![
+        json!({"apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": "corten:nodes"}, "rules": node_rules}),
+        cluster_binding("corten:nodes", "corten:nodes", "system:nodes"),
+        cluster_binding(ADMINS, "cluster-admin", ADMINS),
+        // Servers hold the CA keys, so fewer permissions would protect nothing.
+        cluster_binding(SERVERS, "cluster-admin", SERVERS),
+        cluster_binding(
+            "corten:node-bootstrap",
+            "system:node-bootstrapper",
+            JOINING_NODES,
+        ),
+        cluster_binding(
+            "corten:node-approval",
+            &format!("{approval}:nodeclient"),
+            JOINING_NODES,
+        ),
+    ];
+    let read = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [CONFIG_MAP], "verbs": ["get"]});
+    let metadata = json!({"namespace": NAMESPACE, "name": "corten:cluster-config"});
+    objects.extend(grant(&metadata, &read, "Group", "system:bootstrappers"));
+    objects
+}
+
+fn cluster_binding(name: &str, role: &str, group: &str) -> Value {
+    json!({
+        "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
+        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role},
+        "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": group}],
+    })
+}
+
+/// A Role with one rule and its RoleBinding to a `User` or `Group`, both with the given metadata.
+pub(crate) fn grant(metadata: &Value, rule: &Value, kind: &str, subject: &str) -> [Value; 2] {
+    let version = format!("{RBAC}/v1");
+    let role =
+        json!({"apiVersion": version, "kind": "Role", "metadata": metadata, "rules": [rule]});
+    let binding = json!({
+        "apiVersion": version, "kind": "RoleBinding", "metadata": metadata,
+        "roleRef": {"apiGroup": RBAC, "kind": "Role", "name": metadata["name"]},
+        "subjects": [{"apiGroup": RBAC, "kind": kind, "name": subject}],
+    });
+    [role, binding]
+}
+
+/// Server-side apply of one object of a built-in kind.
+pub(crate) async fn apply_object(client: &Client, object: Value) -> Result<()> {
+    let text = |pointer| {
+        object
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
+    let kind = kinds::registry()
+        .type_meta(text("/apiVersion"), text("/kind"))
+        .context("unknown kind")?;
+    let target = Target::resource(kind.group, kind.version, kind.resource)
+        .in_namespace(text("/metadata/namespace"))
+        .named(text("/metadata/name"));
+    let applied = client
+        .patch_raw(
+            &target,
+            &Patch::Apply {
+                object,
+                force: true,
+            },
+        )
+        .await;
+    applied
+        .map(drop)
+        .with_context(|| format!("cannot write {target}"))
+}

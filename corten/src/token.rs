@@ -1,0 +1,207 @@
+//! Join tokens: one string with the API's URLs, its CA certificate and a Kubernetes bootstrap token.
+//!
+//! A node token allows signing requests for node client certificates. A server token instead opens one Secret with the
+//! cluster's keys. Invariant: the key that decrypts that Secret exists only in the token.
+
+mod client;
+pub(crate) mod keys;
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corten_client::Client;
+use corten_client::client::{DeleteOptions, ListOptions};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::cluster::{ports, url};
+use crate::host::config::{Installation, Kind};
+use crate::seed::{self, JOINING_NODES, NAMESPACE};
+
+pub(crate) use client::BootstrapClient;
+
+/// Names the format, so that a later one can be recognized.
+const PREFIX: &str = "corten1.";
+const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
+
+/// What `corten join` needs. It has no `Debug`, which keeps it out of logs.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinToken {
+    /// URLs of the API, as in `https://192.0.2.1:6443`.
+    pub servers: Vec<String>,
+    /// The CA certificate that the API's certificate chains to.
+    pub ca_pem: String,
+    /// The public part of the bootstrap token: 6 characters.
+    pub id: String,
+    /// The secret part: 16 characters.
+    pub secret: String,
+    /// In a server token, the AES-256 key of the Secret with the cluster's keys.
+    pub key: Option<[u8; 32]>,
+}
+
+impl JoinToken {
+    fn generate(servers: Vec<String>, ca_pem: &str, kind: Kind) -> Self {
+        const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
+        let random = |length| {
+            (0..length)
+                .map(|_| char::from(ALPHABET[rand::random_range(0..ALPHABET.len())]))
+                .collect()
+        };
+        Self {
+            servers,
+            ca_pem: ca_pem.to_owned(),
+            id: random(6),
+            secret: random(16),
+            key: (kind == Kind::Server).then(rand::random),
+        }
+    }
+
+    /// What a host becomes by joining with this token.
+    pub fn kind(&self) -> Kind {
+        self.key.map_or(Kind::Node, |_| Kind::Server)
+    }
+
+    /// Creates the bootstrap token's Secret.
+    async fn register(&self, client: &Client, ttl: Duration) -> Result<Secret> {
+        let (description, group) = match self.kind() {
+            Kind::Server => ("server", "system:bootstrappers:corten:servers"),
+            Kind::Node => ("node", JOINING_NODES),
+        };
+        let expiration = Timestamp::now()
+            .checked_add(ttl)
+            .context("the token's lifetime is too long")?;
+        let secret: Secret = serde_json::from_value(json!({
+            "metadata": {"namespace": NAMESPACE, "name": secret_name(&self.id)},
+            "type": SECRET_TYPE,
+            "stringData": {
+                "token-id": self.id,
+                "token-secret": self.secret,
+                "expiration": format!("{expiration:.0}"),
+                "usage-bootstrap-authentication": "true",
+                "auth-extra-groups": group,
+                "description": description,
+            },
+        }))?;
+        client
+            .create(&secret)
+            .await
+            .context("cannot create the token's Secret")
+    }
+}
+
+impl fmt::Display for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let json = serde_json::to_vec(self).map_err(|_| fmt::Error)?;
+        write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(json))
+    }
+}
+
+impl FromStr for JoinToken {
+    type Err = anyhow::Error;
+
+    /// White space is ignored, as terminals and mail wrap long lines.
+    fn from_str(text: &str) -> Result<Self> {
+        let text: String = text.split_whitespace().collect();
+        let parse = || {
+            let json = URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?;
+            serde_json::from_slice::<Self>(&json)
+                .ok()
+                .filter(|token| !token.servers.is_empty())
+        };
+        parse().context(
+            "this is not a complete join token; copy the whole output of `corten token create`",
+        )
+    }
+}
+
+/// Creates a token with which any number of workers can join until `ttl` has passed.
+pub async fn create_node(
+    client: &Client,
+    servers: Vec<String>,
+    ca_pem: &str,
+    ttl: Duration,
+) -> Result<JoinToken> {
+    let token = JoinToken::generate(servers, ca_pem, Kind::Node);
+    token.register(client, ttl).await?;
+    Ok(token)
+}
+
+/// On a server: creates a token, and publishes this host's `cluster.toml` for those who join with it.
+pub async fn create(installation: &Installation, kind: Kind, ttl: Duration) -> Result<JoinToken> {
+    let members = installation.store().members().await?;
+    installation.save_members(&crate::membership::addresses(&members))?;
+    let client = installation.client()?;
+    seed::publish(&client, &installation.cluster).await?;
+    let mut servers = installation.servers();
+    servers.extend(
+        installation
+            .cluster
+            .shared_names()
+            .map(|name| url(name, ports::API)),
+    );
+    let ca_pem = std::fs::read_to_string(installation.pki().path("ca.crt"))?;
+    let token = JoinToken::generate(servers, &ca_pem, kind);
+    let secret = token.register(&client, ttl).await?;
+    if kind == Kind::Server {
+        keys::publish(&client, installation, &token, &secret).await?;
+    }
+    Ok(token)
+}
+
+/// ID, description and expiration of each bootstrap token.
+pub async fn list(client: &Client) -> Result<Vec<[String; 3]>> {
+    let options = ListOptions::namespace(NAMESPACE).fields(&format!("type={SECRET_TYPE}"));
+    let row = |secret: Secret| {
+        let mut data = secret.data.unwrap_or_default();
+        ["token-id", "description", "expiration"].map(|key| {
+            String::from_utf8_lossy(&data.remove(key).unwrap_or_default().0).into_owned()
+        })
+    };
+    Ok(client
+        .list::<Secret>(&options)
+        .await?
+        .items
+        .into_iter()
+        .map(row)
+        .collect())
+}
+
+/// Revokes a token; returns whether it existed. The garbage collector removes what a server token owns.
+pub async fn delete(client: &Client, id: &str) -> Result<bool> {
+    match client
+        .delete::<Secret>(NAMESPACE, &secret_name(id), &DeleteOptions::default())
+        .await
+    {
+        Ok(_) => Ok(true),
+        Err(error) if error.is_not_found() => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn secret_name(id: &str) -> String {
+    format!("bootstrap-token-{id}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_survives_line_wrapping_but_no_truncation() {
+        for kind in [Kind::Server, Kind::Node] {
+            let token = JoinToken::generate(vec!["https://api:6443".to_owned()], "PEM\n", kind);
+            let text = token.to_string();
+            let parsed: JoinToken = format!(" {}\r\n{}\n", &text[..40], &text[40..])
+                .parse()
+                .unwrap();
+            assert!(parsed == token && parsed.kind() == kind);
+            assert!((0..text.len()).all(|length| text[..length].parse::<JoinToken>().is_err()));
+        }
+    }
+}

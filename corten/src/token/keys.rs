@@ -1,0 +1,171 @@
+//! How a joining server gets the cluster's keys: in the Secret `corten-join-<token ID>`, encrypted with AES-256-GCM.
+//!
+//! The bootstrap token's Secret owns it, so both go when the token is used, revoked or expired. Invariant: of several hosts
+//! that run `corten join` with one token, only the first to claim the Secret proceeds.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, Result, ensure};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use corten_base::pki::{write_private, write_public};
+use corten_client::Client;
+use http::Method;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{BootstrapClient, JoinToken};
+use crate::cluster::Member;
+use crate::host::config::Installation;
+use crate::pki::SHARED_FILES;
+use crate::seed::{self, NAMESPACE};
+
+/// Annotation with the address of the host that uses the token.
+const CLAIMED_BY: &str = "corten.dev/claimed-by";
+
+/// What every server has.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ClusterKeys {
+    /// Contents by file name.
+    files: BTreeMap<String, String>,
+    /// The store members when the token was made.
+    members: Vec<Member>,
+}
+
+impl ClusterKeys {
+    /// Writes the keys and the member list to the host.
+    pub(crate) fn save(&self, installation: &Installation) -> Result<()> {
+        for name in SHARED_FILES {
+            let text = self
+                .files
+                .get(name)
+                .with_context(|| format!("the cluster's keys lack {name}"))?;
+            let write = if name.ends_with(".key") {
+                write_private
+            } else {
+                write_public
+            };
+            write(&installation.pki().path(name), text)?;
+        }
+        installation.save_members(&self.members)
+    }
+}
+
+/// Creates the Secret and lets only the token's user read and claim it. `owner` is the bootstrap token's Secret.
+pub(super) async fn publish(
+    client: &Client,
+    installation: &Installation,
+    token: &JoinToken,
+    owner: &Secret,
+) -> Result<()> {
+    let mut keys = ClusterKeys {
+        files: BTreeMap::new(),
+        members: installation.members(),
+    };
+    for name in SHARED_FILES {
+        let text = std::fs::read_to_string(installation.pki().path(name)).context(name)?;
+        keys.files.insert(name.to_owned(), text);
+    }
+    let encrypted = ByteString(encrypt(token, serde_json::to_vec(&keys)?)?);
+    let name = secret_name(token);
+    let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": owner.metadata.name, "uid": owner.metadata.uid});
+    let metadata = json!({"namespace": NAMESPACE, "name": name, "ownerReferences": [owner]});
+    let rule = json!({"apiGroups": [""], "resources": ["secrets"], "resourceNames": [name], "verbs": ["get", "update"]});
+    let [role, binding] = seed::grant(
+        &metadata,
+        &rule,
+        "User",
+        &format!("system:bootstrap:{}", token.id),
+    );
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"keys": encrypted}});
+    for object in [role, binding, secret] {
+        seed::apply_object(client, object).await?;
+    }
+    Ok(())
+}
+
+/// Claims the token for the host with this address and returns the keys. The same host may repeat it.
+pub(crate) async fn claim(
+    client: &BootstrapClient,
+    token: &JoinToken,
+    ip: Ipv4Addr,
+) -> Result<ClusterKeys> {
+    let path = format!(
+        "/api/v1/namespaces/{NAMESPACE}/secrets/{}",
+        secret_name(token)
+    );
+    let mut secret: Secret = client.get(&path).await?;
+    let encrypted = secret
+        .data
+        .as_ref()
+        .and_then(|data| data.get("keys"))
+        .context("the token's Secret has no keys")?;
+    let keys = serde_json::from_slice(&decrypt(token, encrypted.0.clone())?)?;
+    let annotations = secret.metadata.annotations.get_or_insert_default();
+    let claimant = annotations
+        .entry(CLAIMED_BY.to_owned())
+        .or_insert_with(|| ip.to_string());
+    ensure!(
+        *claimant == ip.to_string(),
+        "the token is already used by {claimant}; each server needs its own"
+    );
+    // The update carries the resourceVersion, so a concurrent claim conflicts.
+    client
+        .write(Method::PUT, &path, &secret)
+        .await
+        .context("cannot claim the token")?;
+    Ok(keys)
+}
+
+fn secret_name(token: &JoinToken) -> String {
+    format!("corten-join-{}", token.id)
+}
+
+fn cipher(token: &JoinToken) -> Result<RandomizedNonceKey> {
+    Ok(RandomizedNonceKey::new(
+        &AES_256_GCM,
+        &token.key.context("this is not a server token")?,
+    )?)
+}
+
+/// Returns nonce, ciphertext and tag.
+fn encrypt(token: &JoinToken, mut data: Vec<u8>) -> Result<Vec<u8>> {
+    let nonce = cipher(token)?.seal_in_place_append_tag(Aad::from(&token.id), &mut data)?;
+    Ok([&nonce.as_ref()[..], &data].concat())
+}
+
+fn decrypt(token: &JoinToken, mut data: Vec<u8>) -> Result<Vec<u8>> {
+    let (nonce, ciphertext) = data
+        .split_at_mut_checked(NONCE_LEN)
+        .context("the encrypted keys are truncated")?;
+    let plain = cipher(token)?.open_in_place(
+        Nonce::try_assume_unique_for_key(nonce)?,
+        Aad::from(&token.id),
+        ciphertext,
+    );
+    Ok(plain
+        .ok()
+        .context("the token does not decrypt the cluster's keys; copy it again")?
+        .to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::config::Kind;
+
+    #[test]
+    fn only_the_token_decrypts_the_keys() {
+        let mut token = JoinToken::generate(Vec::new(), "", Kind::Server);
+        let encrypted = encrypt(&token, b"private key".to_vec()).unwrap();
+        assert_eq!(decrypt(&token, encrypted.clone()).unwrap(), b"private key");
+        assert!(
+            (0..encrypted.len())
+                .all(|length| decrypt(&token, encrypted[..length].to_vec()).is_err())
+        );
+        token.key = Some([0; 32]);
+        assert!(decrypt(&token, encrypted).is_err());
+    }
+}

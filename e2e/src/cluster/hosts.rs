@@ -1,0 +1,85 @@
+//! Clusters whose hosts a test sets up itself with `corten init` and `corten join`, as an operator does.
+
+use std::process::Command;
+
+use anyhow::{Result, bail};
+use corten::host::layout::Layout;
+use corten::lab::{Setup, Shape};
+
+use super::{Cluster, step};
+
+impl Cluster {
+    /// Hosts `h1` to `hN` with a network and a registry, and nothing installed.
+    pub fn bare(name: &str, hosts: u8) -> Result<Self> {
+        let shape = Shape {
+            members: 1,
+            nodes: hosts,
+            segments: 1,
+        };
+        Self::prepare_with(name, shape, Setup::Installed)
+    }
+
+    /// Runs `init` on `h1`, then joins the other servers and the workers. Servers are tainted.
+    pub fn install(name: &str, servers: u8, workers: u8, init_args: &[&str]) -> Result<Self> {
+        let shape = Shape {
+            members: servers,
+            nodes: servers + workers,
+            segments: 1,
+        };
+        let cluster = Self::prepare_with(name, shape, Setup::Installed)?;
+        cluster.init("h1", init_args)?;
+        for index in 2..=servers + workers {
+            let token = cluster.token("h1", if index <= servers { "server" } else { "node" })?;
+            cluster.join(&format!("h{index}"), &token, &[])?;
+        }
+        step(&format!(
+            "{servers} servers and {workers} workers are installed"
+        ));
+        Ok(cluster)
+    }
+
+    /// The directories of a host.
+    pub fn layout(&self, host: &str) -> Result<Layout> {
+        self.lab().layout(host)
+    }
+
+    /// `corten` with these arguments on a host, not yet started.
+    pub fn corten_command(&self, host: &str, args: &[&str]) -> Result<Command> {
+        self.lab().corten_command(host, args)
+    }
+
+    /// `corten` that must succeed; its standard output.
+    pub fn corten(&self, host: &str, args: &[&str]) -> Result<String> {
+        self.lab().corten(host, args, "")
+    }
+
+    /// `corten` that must fail; all that it printed.
+    pub fn corten_fails(&self, host: &str, args: &[&str]) -> Result<String> {
+        match self.corten(host, args) {
+            Ok(output) => bail!("corten {} was expected to fail: {output}", args.join(" ")),
+            Err(error) => Ok(error.to_string()),
+        }
+    }
+
+    /// `corten init`.
+    pub fn init(&self, host: &str, args: &[&str]) -> Result<String> {
+        self.corten(host, &[&["init"], args].concat())
+    }
+
+    /// A new join token of the kind `server` or `node`.
+    pub fn token(&self, host: &str, kind: &str) -> Result<String> {
+        Ok(self
+            .corten(host, &["token", "create", kind])?
+            .trim()
+            .to_owned())
+    }
+
+    /// `corten join`.
+    pub fn join(&self, host: &str, token: &str, args: &[&str]) -> Result<String> {
+        self.lab().corten(
+            host,
+            &[&["join", "--token-file", "-"], args].concat(),
+            token,
+        )
+    }
+}
