@@ -36,6 +36,9 @@ pub struct Config {
     /// Address under which nodes and pods reach this server; the kubernetes Service points there.
     #[arg(long)]
     pub advertise_address: Option<IpAddr>,
+    /// File with the IP:port to advertise instead, such as a load balancer's. Read every 5 s; it may appear later.
+    #[arg(long)]
+    pub advertise_file: Option<PathBuf>,
     /// URLs of the store's members, as in https://10.0.0.1:2379. A real etcd will do too.
     #[arg(long, value_delimiter = ',')]
     pub store_endpoints: Vec<String>,
@@ -112,6 +115,7 @@ pub struct Config {
 pub struct Checked {
     pub listen: SocketAddr,
     pub advertise: IpAddr,
+    pub advertise_file: Option<PathBuf>,
     pub serving: TlsFiles,
     pub store_tls: Option<TlsFiles>,
     pub agents: Option<TlsFiles>,
@@ -136,6 +140,7 @@ impl Config {
             bind_address: self.bind_address.or(below.bind_address),
             secure_port: self.secure_port.or(below.secure_port),
             advertise_address: self.advertise_address.or(below.advertise_address),
+            advertise_file: self.advertise_file.or(below.advertise_file),
             store_endpoints: list(self.store_endpoints, below.store_endpoints),
             store_cafile: self.store_cafile.or(below.store_cafile),
             store_certfile: self.store_certfile.or(below.store_certfile),
@@ -184,10 +189,8 @@ impl Config {
         let bind = self
             .bind_address
             .unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        let advertise = self
-            .advertise_address
-            .or_else(|| Some(bind).filter(|bind| !bind.is_unspecified()));
-        if advertise.is_none_or(|address| address.is_unspecified()) {
+        let advertise = self.advertise_address.unwrap_or(bind);
+        if advertise.is_unspecified() && self.advertise_file.is_none() {
             faults.push(
                 "advertise_address must be set when the server listens on all addresses".to_owned(),
             );
@@ -229,10 +232,11 @@ impl Config {
         });
         let cache = self.cache_limits(&mut faults);
         let seats = self.seats(&mut faults);
-        match (serving, advertise) {
-            (Some(serving), Some(advertise)) if faults.is_empty() => Ok(Checked {
+        match serving {
+            Some(serving) if faults.is_empty() => Ok(Checked {
                 listen: SocketAddr::new(bind, self.secure_port.unwrap_or(PORT)),
                 advertise,
+                advertise_file: self.advertise_file.clone(),
                 serving,
                 store_tls,
                 agents: self.agents(),

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,10 @@ const RENEW: Duration = Duration::from_secs(5);
 pub struct Advertised {
     /// Where pods reach this server.
     pub address: SocketAddr,
+    /// Holds an `IP:port` that replaces `address`; read at each renewal.
+    pub file: Option<PathBuf>,
+    /// Distinguishes servers that advertise the same address.
+    pub server: String,
     /// The Service's address: the first of the service range.
     pub cluster_ip: IpAddr,
 }
@@ -42,32 +47,49 @@ pub struct Advertised {
 /// Tracks the live API servers.
 #[async_trait]
 pub trait Presence: Send + Sync + 'static {
-    /// Registers the server at this address until its lease expires.
-    async fn announce(&self, ip: IpAddr) -> Result<(), Status>;
-    /// Deregisters the server at this address.
-    async fn withdraw(&self, ip: IpAddr) -> Result<(), Status>;
-    /// The addresses of all live servers.
-    async fn living(&self) -> Result<BTreeSet<IpAddr>, Status>;
+    /// Registers a server and its address until its lease expires.
+    async fn announce(&self, server: &str, address: SocketAddr) -> Result<(), Status>;
+    /// Deregisters a server.
+    async fn withdraw(&self, server: &str) -> Result<(), Status>;
+    /// The addresses of all live servers; `port` is assumed for those that announce none.
+    async fn living(&self, port: u16) -> Result<BTreeSet<SocketAddr>, Status>;
 }
 
 #[async_trait]
 impl Presence for Store {
-    async fn announce(&self, ip: IpAddr) -> Result<(), Status> {
-        // The form that upstream's servers write and read.
-        let value = json!({
-            "kind": "Endpoints", "apiVersion": "v1", "metadata": {}, "subsets": [{"addresses": [{"ip": ip}]}],
-        });
-        let value = Bytes::from(value.to_string());
-        Ok(Self::announce(self, ip, value, LEASE_TTL).await?)
+    async fn announce(&self, server: &str, address: SocketAddr) -> Result<(), Status> {
+        Ok(Self::announce(self, server, encode_lease(address), LEASE_TTL).await?)
     }
 
-    async fn withdraw(&self, ip: IpAddr) -> Result<(), Status> {
-        Ok(Self::withdraw(self, ip).await?)
+    async fn withdraw(&self, server: &str) -> Result<(), Status> {
+        Ok(Self::withdraw(self, server).await?)
     }
 
-    async fn living(&self) -> Result<BTreeSet<IpAddr>, Status> {
-        Ok(self.announced().await?)
+    async fn living(&self, port: u16) -> Result<BTreeSet<SocketAddr>, Status> {
+        let leases = self.announced().await?.into_iter();
+        Ok(leases
+            .filter_map(|(server, value)| decode_lease(&server, &value, port))
+            .collect())
     }
+}
+
+/// An Endpoints object, which is what upstream's servers read.
+fn encode_lease(address: SocketAddr) -> Bytes {
+    let subset = json!({"addresses": [{"ip": address.ip()}], "ports": [{"port": address.port()}]});
+    let value =
+        json!({"kind": "Endpoints", "apiVersion": "v1", "metadata": {}, "subsets": [subset]});
+    value.to_string().into()
+}
+
+fn decode_lease(server: &str, value: &[u8], port: u16) -> Option<SocketAddr> {
+    // Upstream's servers use their IP address as the key and announce no port.
+    if let Ok(ip) = server.parse() {
+        return Some(SocketAddr::new(ip, port));
+    }
+    let value: Value = serde_json::from_slice(value).ok()?;
+    let ip = value.pointer("/subsets/0/addresses/0/ip")?.as_str()?;
+    let port = value.pointer("/subsets/0/ports/0/port")?.as_u64()?;
+    Some(SocketAddr::new(ip.parse().ok()?, port.try_into().ok()?))
 }
 
 /// Keeps everything up to date until shutdown, then takes this server's address out.
@@ -124,7 +146,17 @@ struct EndpointReconciler {
 impl EndpointReconciler {
     /// Whether the address is loopback, which Endpoints do not allow.
     fn is_local(&self) -> bool {
-        self.advertised.address.ip().is_loopback()
+        self.advertised.file.is_none() && self.advertised.address.ip().is_loopback()
+    }
+
+    async fn address(&self) -> Result<SocketAddr, Status> {
+        let Some(path) = &self.advertised.file else {
+            return Ok(self.advertised.address);
+        };
+        let text = tokio::fs::read_to_string(path).await;
+        let address = text.and_then(|text| text.trim().parse().map_err(std::io::Error::other));
+        address
+            .map_err(|error| Status::internal(format!("no IP:port in {}: {error}", path.display())))
     }
 
     async fn renew(&self) -> Result<(), Status> {
@@ -132,20 +164,19 @@ impl EndpointReconciler {
         if self.is_local() {
             return Ok(());
         }
-        self.presence.announce(self.advertised.address.ip()).await?;
-        let living = self.presence.living().await?;
-        self.write(&living).await
+        let address = self.address().await?;
+        self.presence
+            .announce(&self.advertised.server, address)
+            .await?;
+        self.write().await
     }
 
     async fn leave(&self) -> Result<(), Status> {
         if self.is_local() {
             return Ok(());
         }
-        let own = self.advertised.address.ip();
-        self.presence.withdraw(own).await?;
-        let mut living = self.presence.living().await?;
-        living.remove(&own);
-        self.write(&living).await
+        self.presence.withdraw(&self.advertised.server).await?;
+        self.write().await
     }
 
     async fn ensure_service(&self) -> Result<(), Status> {
@@ -172,9 +203,18 @@ impl EndpointReconciler {
         create(&*self.objects, SERVICES, NAMESPACE, service).await
     }
 
-    async fn write(&self, addresses: &BTreeSet<IpAddr>) -> Result<(), Status> {
-        let port =
-            json!([{"name": "https", "port": self.advertised.address.port(), "protocol": "TCP"}]);
+    async fn write(&self) -> Result<(), Status> {
+        let own_port = self.advertised.address.port();
+        let mut living = self.presence.living(own_port).await?;
+        // An EndpointSlice has one port for all addresses. Where servers differ, all of them must pick the same one.
+        let port = living
+            .iter()
+            .map(SocketAddr::port)
+            .min()
+            .unwrap_or(own_port);
+        living.retain(|address| address.port() == port);
+        let addresses: Vec<IpAddr> = living.iter().map(SocketAddr::ip).collect();
+        let port = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
         let listed: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
         let subsets = match listed.is_empty() {
             true => json!([]),

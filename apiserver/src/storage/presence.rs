@@ -1,10 +1,8 @@
 //! Tracks live API servers through store keys with a lease.
 //!
-//! Only the store's leader measures time. The keys are upstream's, so both kinds of server see each other. Invariant: a
+//! Only the store's leader measures time. The prefix is upstream's, so both kinds of server see each other. Invariant: a
 //! server that stops renewing disappears within its TTL plus one second.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,32 +11,32 @@ use super::{Error, Op, RangeQuery, Store, Txn};
 
 const PREFIX: &str = "/registry/masterleases/";
 
-fn key(ip: IpAddr) -> String {
-    format!("{PREFIX}{ip}")
+fn key(server: &str) -> String {
+    format!("{PREFIX}{server}")
 }
 
 impl Store {
-    /// Registers the server at this address until its lease expires.
-    pub async fn announce(&self, ip: IpAddr, value: Bytes, ttl: Duration) -> Result<(), Error> {
+    /// Registers the server with this identity until its lease expires.
+    pub async fn announce(&self, server: &str, value: Bytes, ttl: Duration) -> Result<(), Error> {
         let put = Op::Put {
-            key: key(ip),
+            key: key(server),
             value,
             ttl: Some(ttl),
         };
         self.presence(put).await
     }
 
-    /// Deregisters the server at this address.
-    pub async fn withdraw(&self, ip: IpAddr) -> Result<(), Error> {
-        self.presence(Op::Delete { key: key(ip) }).await
+    /// Deregisters the server with this identity.
+    pub async fn withdraw(&self, server: &str) -> Result<(), Error> {
+        self.presence(Op::Delete { key: key(server) }).await
     }
 
-    /// The addresses of all live servers.
-    pub async fn announced(&self) -> Result<BTreeSet<IpAddr>, Error> {
+    /// The identities of all live servers, with the values that they announced.
+    pub async fn announced(&self) -> Result<Vec<(String, Bytes)>, Error> {
         let range = self.range(&RangeQuery::prefix(PREFIX)).await?;
-        let ips = range.items.iter();
-        Ok(ips
-            .filter_map(|stored| stored.key[PREFIX.len()..].parse().ok())
+        let leases = range.items.into_iter();
+        Ok(leases
+            .map(|stored| (stored.key[PREFIX.len()..].to_owned(), stored.value))
             .collect())
     }
 
