@@ -9,7 +9,7 @@ export CORTEN_BEGAN := $(or $(CORTEN_BEGAN),$(shell date +%s))
 # Where the benchmarks write their TSV results and SVG plots.
 OUT := docs/plots
 
-.PHONY: help setup-build setup-run setup-test build dist up down lab test unit fuzz sim check fix tidy e2e e2e-certificates e2e-upstream conformance bench bench-store bench-api bench-node bench-volume plots ci
+.PHONY: help setup-build setup-run setup-test build dist package up down lab test unit fuzz sim check fix tidy e2e e2e-certificates e2e-chart e2e-upstream conformance bench bench-store bench-api bench-node bench-volume plots ci
 
 help: ## Show the verbs
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-12s %s\n", $$1, $$2 }'
@@ -34,7 +34,12 @@ build: setup-build ## Build Corten for a try
 	@$(ENV); step "building Corten"; cargo build --locked --workspace --bin corten --test cli
 
 dist: setup-build ## Build every binary as it is to be installed: smaller and faster, slow to build
-	@$(ENV); step "building (dist)"; cargo build --profile dist --locked --workspace --bin corten
+	@$(ENV); step "building (dist)"; cargo build --profile dist --locked --workspace --bin corten \
+	  $(addprefix --bin corten-,store apiserver scheduler controllers node-agent proxy)
+
+package: dist ## Write the .deb, .tar.zst, OCI image and chart into dist/
+	@$(ENV); step "packaging"; cargo run -q --locked -p corten-package -- --binaries "$$CARGO_TARGET_DIR/dist" \
+	  --mtime "$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)}"
 
 up: build setup-run ## Start a one-machine cluster with the demo on it
 	@$(ENV); xtask/setup/up.sh
@@ -67,6 +72,9 @@ e2e-upstream: setup-test ## Compare responses, validation and apply with upstrea
 	@$(ENV); cargo build --workspace --locked --bin corten-store --bin corten-apiserver --test upstream; \
 	  CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --test upstream -- --ignored --nocapture --test-threads 1
 	@$(ENV); cargo test --workspace --locked --test cluster -- --ignored upstream
+
+e2e-chart: setup-test ## The Helm chart's tests, with every procedure of its runbook
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_chart -- --include-ignored
 
 conformance: setup-test ## Upstream's own suite against a lab: FOCUS=, SKIP=, CONTENT=json, PROCS=, LOOK=1
 	@xtask/setup/packages.sh conformance

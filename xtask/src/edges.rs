@@ -130,7 +130,7 @@ pub(crate) const TABLE: &[Edges] = &[
     Edges {
         name: "corten-e2e",
         normal: &["corten"],
-        dev: &["corten", "corten-base", "corten-proto"],
+        dev: &["corten", "corten-base", "corten-package", "corten-proto"],
     },
     // Starts the servers as binaries instead of linking them: it builds fast and can measure any build.
     Edges {
@@ -142,6 +142,11 @@ pub(crate) const TABLE: &[Edges] = &[
         name: "corten-e2e-upstream",
         normal: &[],
         dev: &["corten-base", "corten-api", "corten-bench"],
+    },
+    Edges {
+        name: "corten-package",
+        normal: &[],
+        dev: &[],
     },
     Edges {
         name: "xtask",

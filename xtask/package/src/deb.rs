@@ -1,0 +1,78 @@
+//! The Debian package, built by `dpkg-deb`.
+//!
+//! Its name contains the version, as a kernel's does: under one name, `apt upgrade` would delete the release that is running
+//! and that a rollback needs. It has no systemd units; `corten init` and `corten join` write those.
+
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::tree::Tree;
+use crate::{Release, architecture, output, read};
+
+const SCRIPTS: [(&str, &str); 2] = [
+    ("DEBIAN/postinst", include_str!("../debian/postinst")),
+    ("DEBIAN/prerm", include_str!("../debian/prerm")),
+];
+
+/// Packages the tar archive `files`.
+pub(crate) fn build(release: &Release, files: &[u8], glibc_minor: u32) -> Result<Vec<u8>> {
+    let version = &release.version;
+    let mut debian = Tree::default();
+    let (arch, kibibytes) = (architecture()?, files.len() / 1024);
+    let control = format!(
+        "Package: corten-{version}\n\
+         Version: {version}\n\
+         Architecture: {arch}\n\
+         Maintainer: The Corten Authors\n\
+         Installed-Size: {kibibytes}\n\
+         Depends: libc6 (>= 2.{glibc_minor}), libgcc-s1, libstdc++6, ca-certificates, conntrack, iproute2, nftables, crun | runc\n\
+         Provides: corten\n\
+         Section: admin\n\
+         Priority: optional\n\
+         Description: Kubernetes-compatible control plane and node stack\n \
+         Installs one release into /opt/corten, beside any others. It starts and\n \
+         restarts nothing: use corten init, corten join or corten upgrade.\n"
+    );
+    debian.file("DEBIAN/control", control);
+    let priority = priority(version)?.to_string();
+    for (path, script) in SCRIPTS {
+        debian.executable(
+            path,
+            script
+                .replace("@VERSION@", version)
+                .replace("@PRIORITY@", &priority),
+        );
+    }
+    debian.directory("usr/bin");
+    debian.copy(
+        &format!("usr/share/doc/corten-{version}/copyright"),
+        &release.source.join("LICENSE"),
+    )?;
+
+    let scratch = tempfile::tempdir()?;
+    let (root, package) = (scratch.path().join("root"), scratch.path().join("out.deb"));
+    for archive in [files, &debian.tar(release.mtime)?] {
+        tar::Archive::new(archive).unpack(&root)?;
+    }
+    std::fs::set_permissions(&root, std::fs::Permissions::from_mode(0o755))?;
+    output(
+        Command::new("dpkg-deb")
+            .env("SOURCE_DATE_EPOCH", release.mtime.to_string())
+            .args(["--root-owner-group", "--threads-max=1", "-Zzstd"])
+            .arg(format!("-z{}", release.zstd_level()))
+            .arg("--build")
+            .args([&root, &package]),
+    )?;
+    read(&package)
+}
+
+/// Priority for `update-alternatives`: the newest installed release is the `corten` command.
+fn priority(version: &str) -> Result<u32> {
+    let mut parts = version.split(['.', '-', '+']).take(3);
+    let priority = parts.try_fold(0, |sum, part| {
+        part.parse::<u32>().map(|part| sum * 1000 + part)
+    });
+    priority.with_context(|| format!("{version} is not MAJOR.MINOR.PATCH"))
+}

@@ -1,0 +1,99 @@
+//! The OCI image: one layer with the launcher, its shared libraries, public root certificates and an unprivileged user.
+//!
+//! It is for the control plane and for backups. It has no shell, and none of the tools that the node agent and the proxy call.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde_json::{Value, json};
+
+use crate::tree::Tree;
+use crate::{Release, architecture, elf, read, sha256};
+
+const LAUNCHER: &str = "/usr/bin/corten";
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+/// Not the bundle in /etc/ssl, which also holds the build machine's private CAs.
+const PUBLIC_ROOTS: &str = "/usr/share/ca-certificates/mozilla";
+
+pub(crate) fn build(release: &Release) -> Result<Vec<u8>> {
+    let layer = root_filesystem(release)?.tar(release.mtime)?;
+    let config = json!({
+        "architecture": architecture()?,
+        "config": {
+            "Entrypoint": [LAUNCHER],
+            "Env": ["PATH=/usr/bin"],
+            "Labels": {
+                "org.opencontainers.image.title": "corten",
+                "org.opencontainers.image.version": release.version,
+            },
+            "User": "65532:65532",
+        },
+        "os": "linux",
+        "rootfs": {"diff_ids": [format!("sha256:{}", sha256(&layer))], "type": "layers"},
+    });
+    let mut layout = Tree::default();
+    let config = add_blob(
+        &mut layout,
+        "application/vnd.oci.image.config.v1+json",
+        config.to_string().into(),
+    );
+    let layer = add_blob(
+        &mut layout,
+        "application/vnd.oci.image.layer.v1.tar+gzip",
+        release.gzip(&layer)?,
+    );
+    let manifest =
+        json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer]});
+    let mut manifest = add_blob(&mut layout, MANIFEST, manifest.to_string().into());
+    manifest["annotations"] =
+        json!({"org.opencontainers.image.ref.name": format!("corten:{}", release.version)});
+    layout.file(
+        "index.json",
+        json!({"schemaVersion": 2, "manifests": [manifest]}).to_string(),
+    );
+    layout.file("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#);
+    layout.tar(release.mtime)
+}
+
+fn root_filesystem(release: &Release) -> Result<Tree> {
+    let mut tree = Tree::default();
+    let launcher = release.binaries.join("corten");
+    tree.executable(LAUNCHER, elf::stripped(&launcher)?);
+    for library in elf::libraries(&launcher)? {
+        tree.executable(&library, read(Path::new(&library))?);
+    }
+    tree.file(
+        "etc/passwd",
+        "root:x:0:0::/:/sbin/nologin\ncorten:x:65532:65532::/:/sbin/nologin\n",
+    );
+    tree.file("etc/group", "root:x:0:\ncorten:x:65532:\n");
+    tree.file("etc/nsswitch.conf", "hosts: files dns\n");
+    tree.file("etc/ssl/certs/ca-certificates.crt", public_roots()?);
+    tree.copy(
+        "usr/share/doc/corten/copyright",
+        &release.source.join("LICENSE"),
+    )?;
+    for package in ["ca-certificates", "libc6", "libstdc++6"] {
+        let notice = format!("/usr/share/doc/{package}/copyright");
+        tree.copy(&notice, Path::new(&notice))?;
+    }
+    Ok(tree)
+}
+
+fn public_roots() -> Result<Vec<u8>> {
+    let mut sorted = BTreeSet::new();
+    for entry in
+        std::fs::read_dir(PUBLIC_ROOTS).context("the package ca-certificates is missing")?
+    {
+        sorted.insert(read(&entry?.path())?);
+    }
+    Ok(sorted.into_iter().flatten().collect())
+}
+
+/// Returns the blob's descriptor.
+fn add_blob(layout: &mut Tree, media_type: &str, content: Vec<u8>) -> Value {
+    let (digest, size) = (sha256(&content), content.len());
+    layout.file(&format!("blobs/sha256/{digest}"), content);
+    json!({"mediaType": media_type, "digest": format!("sha256:{digest}"), "size": size})
+}

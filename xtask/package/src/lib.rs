@@ -1,0 +1,154 @@
+//! Turns built binaries into a `.deb`, a `.tar.zst`, an OCI image and a chart archive. It compiles nothing.
+//!
+//! A crate of its own, because the chart's e2e test runs the image that is shipped.
+//! Invariant: the output does not depend on the clock, the umask, the user or the paths of the inputs.
+
+mod deb;
+mod elf;
+mod image;
+mod tree;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+use sha2::{Digest, Sha256};
+
+use tree::Tree;
+
+/// The launcher and the six roles.
+pub const BINARIES: [&str; 7] = [
+    "corten",
+    "corten-store",
+    "corten-apiserver",
+    "corten-scheduler",
+    "corten-controllers",
+    "corten-node-agent",
+    "corten-proxy",
+];
+
+/// The inputs of all packages.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Release {
+    /// Directory with the binaries, built for this machine.
+    #[arg(long)]
+    pub binaries: PathBuf,
+    /// Root of the repository.
+    #[arg(long, default_value = ".")]
+    pub source: PathBuf,
+    /// Version of the binaries: MAJOR.MINOR.PATCH.
+    #[arg(skip = env!("CARGO_PKG_VERSION"))]
+    pub version: String,
+    /// Modification time of all files, in seconds since 1970.
+    #[arg(long, env = "SOURCE_DATE_EPOCH")]
+    pub mtime: u64,
+    /// Spend as little time as possible on compression.
+    #[arg(long)]
+    pub fast: bool,
+}
+
+impl Release {
+    /// Writes all packages and `SHA256SUMS` into `out`. Returns file names with sizes in bytes.
+    pub fn write_all(&self, out: &Path) -> Result<Vec<(String, usize)>> {
+        let (version, arch) = (&self.version, architecture()?);
+        let glibc = elf::glibc_minor(&BINARIES.map(|name| self.binaries.join(name)))?;
+        let files = self.host_files()?.tar(self.mtime)?;
+        let packages = [
+            (
+                format!("corten-{version}_{version}_{arch}.deb"),
+                deb::build(self, &files, glibc)?,
+            ),
+            (
+                format!("corten-{version}-linux-{arch}-glibc2.{glibc}.tar.zst"),
+                zstd::encode_all(&files[..], self.zstd_level())?,
+            ),
+            (
+                format!("corten-{version}-linux-{arch}.oci.tar"),
+                self.image()?,
+            ),
+            (format!("corten-{version}.tgz"), self.chart()?),
+        ];
+        std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
+        let mut sums = String::new();
+        for (name, bytes) in &packages {
+            std::fs::write(out.join(name), bytes)
+                .with_context(|| format!("cannot write {name}"))?;
+            sums.push_str(&format!("{}  {name}\n", sha256(bytes)));
+        }
+        std::fs::write(out.join("SHA256SUMS"), sums)?;
+        Ok(packages.map(|(name, bytes)| (name, bytes.len())).into())
+    }
+
+    /// The image as an OCI archive, tagged `corten:VERSION`. Of the binaries it needs only the launcher.
+    pub fn image(&self) -> Result<Vec<u8>> {
+        image::build(self)
+    }
+
+    /// What a host gets. Every path contains the version, so releases install side by side.
+    fn host_files(&self) -> Result<Tree> {
+        let mut tree = Tree::default();
+        let prefix = format!("opt/corten/{}", self.version);
+        for name in BINARIES {
+            tree.executable(
+                &format!("{prefix}/bin/{name}"),
+                elf::stripped(&self.binaries.join(name))?,
+            );
+        }
+        for (to, from) in [
+            ("LICENSE", "LICENSE"),
+            ("monitoring", "helm/corten/files"),
+            ("runbooks", "docs/runbooks"),
+        ] {
+            tree.copy(&format!("{prefix}/share/{to}"), &self.source.join(from))?;
+        }
+        Ok(tree)
+    }
+
+    /// Not by `helm package`, which records modification times.
+    fn chart(&self) -> Result<Vec<u8>> {
+        let mut tree = Tree::default();
+        tree.copy("corten", &self.source.join("helm/corten"))?;
+        self.gzip(&tree.tar(self.mtime)?)
+    }
+
+    fn gzip(&self, bytes: &[u8]) -> Result<Vec<u8>> {
+        let level = flate2::Compression::new(if self.fast { 0 } else { 9 });
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), level);
+        encoder.write_all(bytes)?;
+        Ok(encoder.finish()?)
+    }
+
+    fn zstd_level(&self) -> i32 {
+        if self.fast { 1 } else { 19 }
+    }
+}
+
+/// Debian and OCI use the same names for these two.
+fn architecture() -> Result<&'static str> {
+    match std::env::consts::ARCH {
+        "x86_64" => Ok("amd64"),
+        "aarch64" => Ok("arm64"),
+        other => bail!("there are no packages for {other}"),
+    }
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>> {
+    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Standard output of a command that must succeed.
+fn output(command: &mut Command) -> Result<String> {
+    let out = command.env("LC_ALL", "C").output();
+    let out = out.with_context(|| format!("cannot run {command:?}"))?;
+    ensure!(
+        out.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&out.stderr)
+    );
+    Ok(String::from_utf8(out.stdout)?)
+}

@@ -1,0 +1,25 @@
+//! The command behind `make package`: flags and printing only.
+#![expect(clippy::print_stdout, reason = "this is a command line")]
+
+use std::path::PathBuf;
+
+use clap::Parser;
+use corten_package::Release;
+
+/// Package built binaries as .deb, .tar.zst and OCI image, with the Helm chart.
+#[derive(Debug, Parser)]
+struct Args {
+    #[command(flatten)]
+    release: Release,
+    /// Directory for the packages.
+    #[arg(long, default_value = "dist")]
+    out: PathBuf,
+}
+
+fn main() -> anyhow::Result<()> {
+    let Args { release, out } = Args::parse();
+    for (name, bytes) in release.write_all(&out)? {
+        println!("{:>8} kB  {}", bytes / 1000, out.join(name).display());
+    }
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! The packages against the real dpkg and skopeo. A small executable stands in for the binaries; `e2e_chart` runs the real image.
+
+use std::path::Path;
+use std::process::Command;
+
+use corten_package::{BINARIES, Release};
+use tempfile::TempDir;
+
+const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
+/// Runs a shell script that must succeed in `dir`; returns its standard output.
+fn sh(dir: &Path, script: &str) -> String {
+    let out = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(dir)
+        .output()
+        .expect("sh");
+    assert!(
+        out.status.success(),
+        "{script}: {}",
+        String::from_utf8_lossy(&out.stderr)
+    );
+    String::from_utf8_lossy(&out.stdout).trim().to_owned()
+}
+
+fn binaries() -> TempDir {
+    let dir = tempfile::tempdir().expect("a directory");
+    for name in BINARIES {
+        std::fs::copy("/bin/echo", dir.path().join(name)).expect("a copy");
+    }
+    dir
+}
+
+fn package(dir: &Path, version: &str) {
+    let release = Release {
+        binaries: dir.to_owned(),
+        source: SOURCE.into(),
+        version: version.to_owned(),
+        mtime: 1_700_000_000,
+        fast: true,
+    };
+    release.write_all(dir).expect("packages");
+}
+
+#[test]
+fn packages_do_not_depend_on_clock_umask_or_paths() {
+    let tool = env!("CARGO_BIN_EXE_corten-package");
+    // Archives record whole seconds, so the second run must fall into another one.
+    let sums = ["umask 022", "umask 077; sleep 1"].map(|setup| {
+        let run =
+            format!("'{tool}' --binaries . --source '{SOURCE}' --mtime 1700000000 --fast >&2");
+        let script =
+            format!("{setup}; {run}; cd dist; sha256sum --quiet -c SHA256SUMS; cat SHA256SUMS");
+        sh(binaries().path(), &script)
+    });
+    assert_eq!(sums[0].lines().count(), 4);
+    assert_eq!(sums[0], sums[1]);
+}
+
+#[test]
+fn dpkg_neither_replaces_nor_removes_the_release_in_use() {
+    let dir = binaries();
+    let sh = |script: &str| sh(dir.path(), script);
+    package(dir.path(), "0.9.0");
+    package(dir.path(), "0.10.0");
+    let dpkg = "PATH=$PATH:/usr/sbin:/sbin dpkg --root=$PWD/root --log=log --force-script-chrootless,depends,not-root";
+    sh("mkdir -p root/var/lib/dpkg root/var/log root/opt/corten/run");
+    sh(&format!(
+        "{dpkg} -i corten-0.9.0_*.deb; ln -s ../0.9.0 root/opt/corten/run/store"
+    ));
+    let in_use = || sh("stat -L -c '%i %z' root/opt/corten/run/store/bin/corten-store");
+    let before = in_use();
+
+    sh(&format!("{dpkg} -i corten-0.10.0_*.deb"));
+    assert_eq!(
+        sh("readlink root/etc/alternatives/corten"),
+        "/opt/corten/0.10.0/bin/corten"
+    );
+    let refusal = sh(&format!("! {dpkg} -r corten-0.9.0 2>&1"));
+    assert!(
+        refusal.contains("store runs from Corten 0.9.0"),
+        "{refusal}"
+    );
+    assert_eq!(in_use(), before);
+
+    sh(&format!(
+        "ln -sfn ../0.10.0 root/opt/corten/run/store; {dpkg} -r corten-0.9.0"
+    ));
+    assert_eq!(sh("ls root/opt/corten"), "0.10.0\nrun");
+}
+
+#[test]
+fn skopeo_verifies_the_image_and_its_user_is_not_root() {
+    let dir = binaries();
+    package(dir.path(), "0.9.0");
+    let script = "skopeo copy -q --insecure-policy oci-archive:$(ls *.oci.tar) dir:copy; skopeo inspect --config dir:copy";
+    let config: serde_json::Value = serde_json::from_str(&sh(dir.path(), script)).expect("JSON");
+    assert_eq!(config["config"]["User"], "65532:65532");
+}
+
+#[test]
+fn the_chart_has_the_version_of_the_workspace() {
+    let version = env!("CARGO_PKG_VERSION");
+    let chart = include_str!("../../../helm/corten/Chart.yaml");
+    assert!(
+        chart.contains(&format!("version: {version}\nappVersion: \"{version}\"\n")),
+        "{chart}"
+    );
+}
