@@ -91,6 +91,10 @@ enum Verb {
     Restore(Box<store::Restore>),
     /// Make a one-member cluster of a surviving member when a majority is lost for good.
     RecoverQuorum(Box<store::RecoverQuorum>),
+    /// Run a role in a pod of the Helm chart.
+    Hosted(Box<corten::hosted::Hosted>),
+    /// Manage certificates, store members and the join token of a release of the Helm chart.
+    Keeper(Box<corten::keeper::Options>),
     /// Run one role with a configuration file, as its own binary does.
     Role {
         /// Which.
@@ -166,6 +170,8 @@ async fn run_async(
         Verb::Backup(backup) => Box::pin(backup.run(telemetry)).await,
         Verb::Restore(restore) => Box::pin(restore.run(given)).await,
         Verb::RecoverQuorum(recover) => Box::pin(recover.run(given)).await,
+        Verb::Hosted(hosted) => Box::pin(hosted.run(telemetry, given)).await,
+        Verb::Keeper(options) => Box::pin(corten::keeper::run(*options, telemetry)).await,
         Verb::Up { paths, node_ip, .. } => {
             host::require_root()?;
             let _guard = telemetry::init(telemetry, "corten")?;

@@ -253,23 +253,33 @@ pub fn kubeconfig(pki: &Pki, server: &str, cluster: &str, user: &str) -> Result<
     let read = |path: &Path| {
         std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
     };
-    let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let files = pki.tls(user);
     let mut cert = read(&files.cert)?;
     let key = match cert.rfind("-----BEGIN") {
         Some(last_block) if pki.combined => cert.split_off(last_block),
         _ => read(&files.key)?,
     };
+    kubeconfig_of(server, cluster, user, [&read(&files.ca)?, &cert, &key])
+}
+
+/// The same from the PEM texts of CA certificate, client certificate and key.
+pub(crate) fn kubeconfig_of(
+    server: &str,
+    cluster: &str,
+    user: &str,
+    [ca, cert, key]: [&str; 3],
+) -> Result<String> {
+    let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let config = serde_json::json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": cluster, "cluster": {
             "server": server,
-            "certificate-authority-data": encode(&read(&files.ca)?),
+            "certificate-authority-data": encode(ca),
         }}],
         "users": [{"name": user, "user": {
-            "client-certificate-data": encode(&cert),
-            "client-key-data": encode(&key),
+            "client-certificate-data": encode(cert),
+            "client-key-data": encode(key),
         }}],
         "contexts": [{"name": cluster, "context": {"cluster": cluster, "user": user}}],
         "current-context": cluster,

@@ -175,6 +175,11 @@ pub(crate) fn load(dir: &Path) -> Result<Option<(Identity, String)>, IdentityErr
     Ok(Some((identity, message.name)))
 }
 
+/// The (cluster id, member id) in a data directory; `None` if no member has started there.
+pub fn stored_identity(dir: &Path) -> Result<Option<(u64, u64)>, IdentityError> {
+    Ok(load(dir)?.map(|(identity, _)| (identity.cluster, identity.member.0)))
+}
+
 pub(crate) fn save(dir: &Path, identity: Identity, name: &str) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     let message = pb::Identity {

@@ -1,0 +1,212 @@
+//! `corten hosted`: the entry points of the pods of `helm/corten`.
+//!
+//! Each computes its role's settings from the release's name and the mounted Secret; the role's own flags override them. Only
+//! the [`keeper`](crate::keeper) calls the management cluster's API. See docs/decisions/0017-hosted-control-plane.md.
+
+mod check;
+pub(crate) mod members;
+mod settings;
+mod store;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use corten_base::shutdown::Shutdown;
+use corten_base::telemetry::{self, TelemetryConfig};
+use corten_base::tls::TlsFiles;
+use corten_client::ClientConfig;
+use ipnet::Ipv4Net;
+
+use crate::cluster::{Networks, ports};
+
+/// Where each pod mounts its Secret.
+const PKI_DIR: &str = "/etc/corten/pki";
+/// Key in the store's Secret: UID of the one pod that may found the cluster. Absent once the cluster exists.
+pub(crate) const FOUNDER: &str = "founder";
+/// Key in the API servers' Secret: the `IP:port` at which nodes reach them.
+pub(crate) const ADVERTISE: &str = "advertise";
+/// The largest `store.replicas`.
+pub(crate) const MEMBERS_MAX: u8 = 5;
+
+/// Arguments of `corten hosted`.
+#[derive(Debug, clap::Args)]
+pub struct Hosted {
+    #[command(flatten)]
+    plane: ControlPlane,
+    #[command(subcommand)]
+    component: Component,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Component {
+    /// Found, join or resume the store as this pod's member.
+    Store(Box<store::StorePod>),
+    /// Run an API server.
+    Apiserver(Box<corten_apiserver::Config>),
+    /// Run a scheduler.
+    Scheduler(Box<corten_scheduler::config::Flags>),
+    /// Run the controllers.
+    Controllers(Box<corten_controllers::Config>),
+    /// Check that all roles work, for `helm test`.
+    Check,
+}
+
+/// One Helm release. The chart sets these variables in every pod.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ControlPlane {
+    /// Prefix of the names of the release's objects.
+    #[arg(long, env = "CORTEN_HOSTED_NAME")]
+    pub(crate) name: String,
+    /// Their namespace in the management cluster.
+    #[arg(long, env = "CORTEN_HOSTED_NAMESPACE")]
+    pub(crate) namespace: String,
+    /// DNS domain of the management cluster.
+    #[arg(long, env = "CORTEN_HOSTED_CLUSTER_DOMAIN")]
+    cluster_domain: String,
+    /// Pod network of the hosted cluster.
+    #[arg(long, env = "CORTEN_HOSTED_POD_CIDR")]
+    pod_cidr: Ipv4Net,
+    /// Service network of the hosted cluster.
+    #[arg(long, env = "CORTEN_HOSTED_SERVICE_CIDR")]
+    service_cidr: Ipv4Net,
+}
+
+impl Hosted {
+    /// Runs the component until SIGTERM. `given` are the matches of `corten hosted`.
+    pub async fn run(self, telemetry: &TelemetryConfig, given: &clap::ArgMatches) -> Result<()> {
+        let Self { plane, component } = self;
+        let _guard = telemetry::init(telemetry, component.name())?;
+        let shutdown = Shutdown::new();
+        shutdown.on_signals()?;
+        match component {
+            Component::Store(pod) => {
+                let given = given.subcommand().map_or(given, |(_, given)| given);
+                Box::pin(pod.run(&plane, given, shutdown)).await?;
+            }
+            Component::Apiserver(flags) => {
+                let config = flags.over(settings::apiserver(&plane));
+                corten_apiserver::Server::build(&config)
+                    .await?
+                    .run(shutdown)
+                    .await?;
+            }
+            Component::Scheduler(flags) => {
+                let config = settings::scheduler(&plane).overridden_by(*flags);
+                corten_scheduler::Scheduler::build(config, None)?
+                    .run(shutdown)
+                    .await?;
+            }
+            Component::Controllers(flags) => {
+                let config = settings::controllers(&plane).overridden_by(&flags);
+                corten_controllers::Controllers::build(config, None)?
+                    .run(shutdown)
+                    .await?;
+            }
+            Component::Check => Box::pin(check::run(&plane)).await?,
+        }
+        Ok(())
+    }
+}
+
+impl Component {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Store(_) => "store",
+            Self::Apiserver(_) => "apiserver",
+            Self::Scheduler(_) => "scheduler",
+            Self::Controllers(_) => "controllers",
+            Self::Check => "check",
+        }
+    }
+}
+
+impl ControlPlane {
+    /// Name of one of the release's objects.
+    pub(crate) fn object(&self, suffix: &str) -> String {
+        format!("{}-{suffix}", self.name)
+    }
+
+    /// DNS name of one of the release's Services.
+    pub(crate) fn service_host(&self, suffix: &str) -> String {
+        format!(
+            "{}.{}.svc.{}",
+            self.object(suffix),
+            self.namespace,
+            self.cluster_domain
+        )
+    }
+
+    /// Name of a store pod, and of its member.
+    pub(crate) fn store_pod(&self, ordinal: u8) -> String {
+        self.object(&format!("store-{ordinal}"))
+    }
+
+    pub(crate) fn store_host(&self, ordinal: u8) -> String {
+        format!("{}.{}", self.store_pod(ordinal), self.service_host("store"))
+    }
+
+    pub(crate) fn peer_url(&self, ordinal: u8) -> String {
+        format!("https://{}:{}", self.store_host(ordinal), ports::STORE_PEER)
+    }
+
+    fn client_url(&self, ordinal: u8) -> String {
+        format!(
+            "https://{}:{}",
+            self.store_host(ordinal),
+            ports::STORE_CLIENT
+        )
+    }
+
+    /// The hosted cluster's networks; DNS is at the tenth Service address, as with kubeadm.
+    pub(crate) fn networks(&self) -> Networks {
+        Networks {
+            pods: self.pod_cidr,
+            services: self.service_cidr,
+            dns: u32::from(self.service_cidr.network())
+                .saturating_add(10)
+                .into(),
+            ..Networks::default()
+        }
+    }
+
+    /// The hosted API from inside the management cluster, with the certificate `identity`.
+    pub(crate) fn client(&self, identity: &str) -> ClientConfig {
+        let files = tls("ca", identity);
+        ClientConfig {
+            servers: vec![format!(
+                "https://{}:{}",
+                self.service_host("apiserver"),
+                ports::API
+            )],
+            ca: Some(files.ca),
+            cert: Some(files.cert),
+            key: Some(files.key),
+            servers_file: None,
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn example() -> Self {
+        let networks = Networks::default();
+        Self {
+            name: "a".to_owned(),
+            namespace: "team".to_owned(),
+            cluster_domain: networks.domain,
+            pod_cidr: networks.pods,
+            service_cidr: networks.services,
+        }
+    }
+}
+
+/// Path of a key of the pod's Secret.
+pub(crate) fn secret_file(key: &str) -> PathBuf {
+    Path::new(PKI_DIR).join(key)
+}
+
+fn tls(ca: &str, name: &str) -> TlsFiles {
+    TlsFiles {
+        ca: secret_file(&format!("{ca}.crt")),
+        cert: secret_file(&format!("{name}.crt")),
+        key: secret_file(&format!("{name}.key")),
+    }
+}

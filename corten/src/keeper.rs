@@ -1,0 +1,304 @@
+//! `corten keeper`: does for one release of `helm/corten` what templates cannot. It issues and renews certificates, manages the
+//! store's membership and cluster level, and publishes a kubeconfig and a join token.
+//!
+//! The control plane runs on without it. It is ready when everything is as requested, which `helm --wait` relies on.
+//! Invariant: it writes no field that the chart renders, and all its state is in Secrets, so it may be killed at any time.
+
+mod address;
+mod join;
+mod level;
+mod management;
+mod membership;
+mod pki;
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use corten_base::admin::{AdminServer, Readiness};
+use corten_base::shutdown::Shutdown;
+use corten_base::telemetry::{self, TelemetryConfig};
+use jiff::Timestamp;
+
+use crate::hosted::members::{self, Connection, Consistency};
+use crate::hosted::{ControlPlane, FOUNDER, secret_file};
+use address::Address;
+use management::{Data, Management, StoreSet};
+use membership::Change;
+use pki::Consumer;
+
+/// Lifetime of all leaf certificates, nodes' included.
+pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
+/// Health and metrics.
+const ADMIN_PORT: u16 = 10262;
+/// Pauses between passes. A pass is about 15 reads by name; watching them would need as many streams.
+const INTERVAL_BUSY: Duration = Duration::from_millis(500);
+const INTERVAL_IDLE: Duration = Duration::from_secs(5);
+/// Limits a pass that hangs on a dead connection.
+const PASS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Key in the state Secret: the cluster id, from the first time that a member responded.
+const FOUNDED: &str = "founded";
+
+/// Arguments of `corten keeper`.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    plane: ControlPlane,
+    /// Number of store members.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
+    members: u8,
+    /// DNS name or IPv4 address of the API for nodes and users. Default: the Service's.
+    #[arg(long)]
+    address: Option<String>,
+    /// How long after an upgrade the store's cluster level is held, as in 24h.
+    #[arg(long, default_value = "24h", value_parser = crate::backup::parse_period)]
+    soak: Duration,
+    /// The store's data is deleted with its StatefulSet, so the record that the cluster exists must be too.
+    #[arg(long)]
+    ephemeral: bool,
+}
+
+struct Keeper {
+    options: Options,
+    management: Management,
+    readiness: Readiness,
+    /// The keeper's own certificates, as in its PKI directory.
+    credentials: Data,
+    tokens: join::Publisher,
+}
+
+/// Reconciles until SIGTERM. Fails only at the start, outside a pod with a service account.
+pub async fn run(options: Options, telemetry: &TelemetryConfig) -> Result<()> {
+    let _guard = telemetry::init(telemetry, "keeper")?;
+    let shutdown = Shutdown::new();
+    shutdown.on_signals()?;
+    let admin = AdminServer::new("keeper");
+    let mut keeper = Keeper {
+        management: Management::connect(&options.plane)?,
+        options,
+        readiness: admin.readiness(),
+        credentials: Data::new(),
+        tokens: join::Publisher::default(),
+    };
+    keeper
+        .readiness
+        .set("reconcile", Err("starting".to_owned()));
+    admin
+        .serve(
+            (Ipv4Addr::UNSPECIFIED, ADMIN_PORT).into(),
+            None,
+            shutdown.clone(),
+        )
+        .await?;
+    loop {
+        tokio::select! {
+            biased;
+            () = shutdown.wait() => return Ok(()),
+            // Cancel-safe: each write is complete in itself.
+            () = Box::pin(keeper.pass()) => {}
+        }
+    }
+}
+
+impl Keeper {
+    async fn pass(&mut self) {
+        let outcome = tokio::time::timeout(PASS_TIMEOUT, Box::pin(self.reconcile())).await;
+        self.report("reconcile", outcome.context("timed out").flatten());
+        let idle = self
+            .readiness
+            .run()
+            .iter()
+            .all(|(_, outcome)| outcome.is_ok());
+        tokio::time::sleep(if idle { INTERVAL_IDLE } else { INTERVAL_BUSY }).await;
+    }
+
+    /// Steps that are reported one by one do not hold up the others: a pending load balancer must not delay a member's repair.
+    async fn reconcile(&mut self) -> Result<()> {
+        let set = self.management.store_set().await?;
+        let roots = self.roots().await?;
+        self.renew_own_credentials(&roots)?;
+
+        let connect = |consistency| {
+            members::connect(&self.options.plane, pki::KEEPER_STORE_CLIENT, consistency)
+        };
+        let (store, consistency) = match connect(Consistency::Linearizable).await {
+            Ok(store) => (Ok(store), Consistency::Linearizable),
+            Err(_) => (
+                connect(Consistency::Serializable).await,
+                Consistency::Serializable,
+            ),
+        };
+        let state = self.update_state(&set, store.as_ref().ok()).await?;
+        let founded = state.contains_key(FOUNDED);
+        self.publish_store_secret(&set, &roots, founded).await?;
+        // Nobody else gets credentials before the founding is on record, so a repeated founding loses no write.
+        ensure!(
+            founded,
+            "waiting for the first store pod to found the cluster"
+        );
+
+        let membership = self
+            .change_membership(&set, store.as_ref().ok(), consistency)
+            .await;
+        self.report("membership", membership);
+        if let Ok(store) = &store {
+            self.report(
+                "level",
+                level::finalize_after(self.options.soak, &state, store).await,
+            );
+        }
+        let address = self.publish_client_secrets(&set, &roots).await?;
+        let mut secret = self.management.secret("join").await?;
+        self.tokens
+            .refresh(
+                &self.options.plane,
+                &address,
+                pki::get(&roots, "ca.crt")?,
+                &mut secret.data,
+            )
+            .await?;
+        self.management.save(&secret, Some(&set)).await
+    }
+
+    /// The CAs and keys. They have no owner: volumes and backups outlive the release and are useless without them.
+    async fn roots(&self) -> Result<Data> {
+        let mut secret = self.management.secret("pki").await?;
+        if secret.data.is_empty() {
+            ensure!(
+                !self
+                    .management
+                    .secret("state")
+                    .await?
+                    .data
+                    .contains_key(FOUNDED),
+                "Secret {} is missing although the cluster exists; restore it from your copy",
+                self.options.plane.object("pki")
+            );
+            secret.data = pki::create_roots()?;
+            self.management.save(&secret, None).await?;
+        }
+        Ok(secret.data)
+    }
+
+    fn renew_own_credentials(&mut self, roots: &Data) -> Result<()> {
+        let mut renewed = self.credentials.clone();
+        Consumer::keeper().renew(roots, &mut renewed, Timestamp::now())?;
+        if renewed != self.credentials {
+            for (key, value) in &renewed {
+                corten_base::pki::write_private(&secret_file(key), value)?;
+            }
+            self.credentials = renewed;
+        }
+        Ok(())
+    }
+
+    async fn update_state(&self, set: &StoreSet, store: Option<&Connection>) -> Result<Data> {
+        let mut state = self.management.secret("state").await?;
+        if let Some(store) = store {
+            state.data.insert(
+                FOUNDED.to_owned(),
+                format!("{:x}", store.membership.cluster_id),
+            );
+        }
+        if set.rolled_out {
+            level::start_soak(
+                &mut state.data,
+                corten_store::known_level(),
+                Timestamp::now(),
+            );
+        }
+        self.management
+            .save(&state, self.options.ephemeral.then_some(set))
+            .await?;
+        Ok(state.data)
+    }
+
+    async fn publish_store_secret(
+        &self,
+        set: &StoreSet,
+        roots: &Data,
+        founded: bool,
+    ) -> Result<()> {
+        let consumer = Consumer::store(&self.options.plane);
+        let mut secret = self.management.secret(consumer.secret).await?;
+        consumer.renew(roots, &mut secret.data, Timestamp::now())?;
+        secret.data.remove(FOUNDER);
+        // More replicas prove an earlier founding, even if the state Secret was deleted.
+        if !founded && set.replicas == 1 {
+            let uid = set
+                .first_pod_uid
+                .clone()
+                .context("the first store pod does not exist yet")?;
+            secret.data.insert(FOUNDER.to_owned(), uid);
+        }
+        self.management.save(&secret, Some(set)).await
+    }
+
+    /// Makes at most one change. `Ok` means that none is needed.
+    async fn change_membership(
+        &self,
+        set: &StoreSet,
+        store: Option<&Connection>,
+        consistency: Consistency,
+    ) -> Result<()> {
+        let members = store.map_or(&[][..], |store| &store.membership.members);
+        let admin = || {
+            store
+                .map(|store| &store.admin)
+                .context("no store member responds")
+        };
+        let Some(change) = membership::plan(self.options.members, set, members, consistency) else {
+            return Ok(());
+        };
+        match change {
+            Change::Scale(replicas) => self.management.scale(replicas).await?,
+            Change::Add(ordinal) => {
+                admin()?.add(&self.options.plane.peer_url(ordinal)).await?;
+            }
+            Change::Remove(member) => admin()?.remove(member.id).await?,
+            Change::Wait(reason) => bail!("waiting for {reason}"),
+        }
+        bail!("in progress: {change:?}")
+    }
+
+    /// Fails while the API's address is unknown, after it has written all that does not need it.
+    async fn publish_client_secrets(&self, set: &StoreSet, roots: &Data) -> Result<Address> {
+        let (plane, now) = (&self.options.plane, Timestamp::now());
+        let mut secret = self.management.secret("apiserver").await?;
+        let service = self.management.api_service().await;
+        // A failed lookup must not take names out of the certificate.
+        let last = Address::recorded(&secret.data);
+        let current =
+            async { Address::of(&service?, self.options.address.as_deref(), last.as_ref()).await }
+                .await;
+        let address = current.as_ref().ok().or(last.as_ref());
+        Consumer::apiserver(plane, address).renew(roots, &mut secret.data, now)?;
+        if let Some(address) = address {
+            address.record(&mut secret.data);
+        }
+        self.management.save(&secret, Some(set)).await?;
+
+        for consumer in Consumer::clients() {
+            let mut secret = self.management.secret(consumer.secret).await?;
+            consumer.renew(roots, &mut secret.data, now)?;
+            if let (pki::KUBECONFIG, Some(address)) = (consumer.secret, address) {
+                let kubeconfig = pki::kubeconfig(plane, address, &secret.data)?;
+                secret.data.insert(pki::KUBECONFIG.to_owned(), kubeconfig);
+            }
+            self.management.save(&secret, Some(set)).await?;
+        }
+        current
+    }
+
+    /// Sets a readiness check, and logs when it changes.
+    fn report(&self, check: &str, outcome: Result<()>) {
+        let outcome = outcome.map_err(|error| format!("{error:#}"));
+        if self.readiness.run_one(check).as_ref() != Some(&outcome) {
+            match &outcome {
+                Ok(()) => tracing::info!(check, "ready"),
+                Err(reason) => tracing::warn!(check, reason, "not ready"),
+            }
+        }
+        self.readiness.set(check, outcome);
+    }
+}

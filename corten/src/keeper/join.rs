@@ -1,0 +1,77 @@
+//! Prepares the hosted cluster for `corten join` and keeps a valid node token in the join Secret.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use corten_client::Client;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+
+use super::address::Address;
+use super::management::Data;
+use crate::host::config::ClusterConfig;
+use crate::hosted::ControlPlane;
+use crate::token::{self, JoinToken};
+
+/// A token is replaced after half of this, so one that was just read is valid for at least the other half.
+const TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
+/// Short, because the next membership change waits for these calls.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Keys in the join Secret.
+const TOKEN: &str = "token";
+const EXPIRES: &str = "expires";
+
+#[derive(Default)]
+pub(super) struct Publisher {
+    /// Set once this process has applied the objects that joining needs.
+    client: Option<Client>,
+}
+
+impl Publisher {
+    /// Replaces the token in `data` if it is missing, old, revoked, or for another address.
+    pub(super) async fn refresh(
+        &mut self,
+        plane: &ControlPlane,
+        address: &Address,
+        ca_pem: &str,
+        data: &mut Data,
+    ) -> Result<()> {
+        let client = match &self.client {
+            Some(client) => client,
+            None => self
+                .client
+                .insert(seed(plane).await.context("waiting for the hosted API")?),
+        };
+        let (servers, now) = (vec![address.url()], Timestamp::now());
+        let expires = data
+            .get(EXPIRES)
+            .and_then(|text| text.parse::<Timestamp>().ok());
+        if let Some(Ok(token)) = data.get(TOKEN).map(|text| text.parse::<JoinToken>())
+            && token.servers == servers
+            && expires > Some(now + TOKEN_TTL / 2)
+        {
+            let name = format!("bootstrap-token-{}", token.id);
+            if client
+                .get_opt::<Secret>("kube-system", &name)
+                .await?
+                .is_some()
+            {
+                return Ok(());
+            }
+        }
+        let token = token::create_node(client, servers, ca_pem, TOKEN_TTL).await?;
+        data.insert(TOKEN.to_owned(), token.to_string());
+        data.insert(EXPIRES.to_owned(), (now + TOKEN_TTL).to_string());
+        Ok(())
+    }
+}
+
+async fn seed(plane: &ControlPlane) -> Result<Client> {
+    let client = Client::connect(&plane.client("keeper"))?.with_timeout(CALL_TIMEOUT);
+    let cluster = ClusterConfig {
+        networks: plane.networks(),
+        ..ClusterConfig::default()
+    };
+    crate::seed::apply(&client, &cluster).await?;
+    Ok(client)
+}

@@ -1,0 +1,81 @@
+//! Raises the store's cluster level once an upgrade has soaked. Until then `helm rollback` finds data that it can read.
+//!
+//! The keeper runs the same image as the store, so its own highest level is the one that the members are waiting for.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use corten_proto::etcd::etcdserverpb::kv_client::KvClient;
+use corten_proto::etcd::etcdserverpb::{PutRequest, RangeRequest};
+use corten_store::{FINALIZED_LEVEL_KEY, known_level};
+use jiff::Timestamp;
+
+use super::management::Data;
+use crate::hosted::members::Connection;
+
+/// Keys in the state Secret: the level that all pods support, and since when (RFC 3339).
+const LEVEL: &str = "level";
+const SINCE: &str = "level-since";
+
+/// Records that all store pods support `level`. Restarts of the same release do not reset the clock.
+pub(super) fn start_soak(state: &mut Data, level: u32, now: Timestamp) {
+    if state.insert(LEVEL.to_owned(), level.to_string()) != Some(level.to_string()) {
+        state.insert(SINCE.to_owned(), now.to_string());
+    }
+}
+
+pub(super) async fn finalize_after(soak: Duration, state: &Data, store: &Connection) -> Result<()> {
+    let level = known_level();
+    if soaked(state, level, Timestamp::now()).is_none_or(|time| time < soak) {
+        return Ok(());
+    }
+    let mut kv = KvClient::new(store.channel.clone());
+    let request = RangeRequest {
+        key: FINALIZED_LEVEL_KEY.into(),
+        serializable: true,
+        ..RangeRequest::default()
+    };
+    let stored = kv.range(request).await?.into_inner().kvs.pop();
+    let finalized =
+        stored.and_then(|stored| str::from_utf8(&stored.value).ok()?.parse::<u32>().ok());
+    if finalized < Some(level) {
+        kv.put(PutRequest {
+            key: FINALIZED_LEVEL_KEY.into(),
+            value: level.to_string().into(),
+            ..PutRequest::default()
+        })
+        .await?;
+        tracing::info!(cluster_level = level, "finalized the store's cluster level");
+    }
+    Ok(())
+}
+
+/// For how long all store pods have supported `level`.
+fn soaked(state: &Data, level: u32, now: Timestamp) -> Option<Duration> {
+    state
+        .get(LEVEL)
+        .filter(|recorded| **recorded == level.to_string())?;
+    now.duration_since(state.get(SINCE)?.parse().ok()?)
+        .try_into()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_soak_counts_from_the_latest_rollout_of_another_level() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let mut state = Data::new();
+        start_soak(&mut state, 2, at(0));
+        assert_eq!(soaked(&state, 3, at(90)), None);
+        start_soak(&mut state, 3, at(100));
+        start_soak(&mut state, 3, at(150));
+        assert_eq!(soaked(&state, 3, at(160)), Some(Duration::from_secs(60)));
+        // A rollback, and the upgrade again.
+        start_soak(&mut state, 2, at(200));
+        start_soak(&mut state, 3, at(300));
+        assert_eq!(soaked(&state, 3, at(310)), Some(Duration::from_secs(10)));
+    }
+}

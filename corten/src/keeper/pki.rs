@@ -1,0 +1,251 @@
+//! Which keys and certificates each Secret of a release holds. No IO.
+//!
+//! Invariant: a Secret holds only what its consumer needs, and changes only when a certificate is due or its names differ.
+
+use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use corten_base::pki::{Authority, CertRequest, Usage, signing_key_pair};
+use jiff::Timestamp;
+
+use super::CERTIFICATE_LIFETIME;
+use super::address::Address;
+use super::management::Data;
+use crate::certificates::renewal_reason;
+use crate::hosted::{ControlPlane, MEMBERS_MAX};
+use crate::pki::STORE_MEMBER;
+
+/// Suffix of the administrator's Secret, and the key of the kubeconfig in it.
+pub(super) const KUBECONFIG: &str = "kubeconfig";
+pub(super) const KEEPER_STORE_CLIENT: &str = "keeper-store-client";
+
+/// The content of one Secret.
+pub(super) struct Consumer {
+    /// Suffix of the Secret's name.
+    pub(super) secret: &'static str,
+    /// Keys that are copied from the roots, besides the certificates of the CAs that sign `leaves`.
+    copied: &'static [&'static str],
+    leaves: Vec<Leaf>,
+}
+
+/// A certificate, stored as `<name>.crt` and `<name>.key`.
+struct Leaf {
+    ca: &'static str,
+    name: &'static str,
+    request: CertRequest,
+}
+
+/// The three CAs, the service account key and the encryption key, under the names that they have on hosts.
+pub(super) fn create_roots() -> Result<Data> {
+    let mut roots = Data::new();
+    for name in ["ca", "store-ca", "node-ca"] {
+        let ca = Authority::create(&format!("corten-{name}"))?;
+        roots.insert(format!("{name}.crt"), ca.cert_pem().to_owned());
+        roots.insert(format!("{name}.key"), ca.key_pem().to_owned());
+    }
+    roots.insert("service-account.key".to_owned(), signing_key_pair()?.0);
+    roots.insert(
+        "encryption.key".to_owned(),
+        STANDARD.encode(rand::random::<[u8; 32]>()),
+    );
+    Ok(roots)
+}
+
+impl Consumer {
+    pub(super) fn keeper() -> Self {
+        let api = client("ca", "keeper", "corten:keeper", &["system:masters"]);
+        let store = client("store-ca", KEEPER_STORE_CLIENT, "corten-keeper", &[]);
+        Self::new("keeper", &[], vec![api, store])
+    }
+
+    /// One certificate for every possible ordinal, so that scaling changes no Secret.
+    pub(super) fn store(plane: &ControlPlane) -> Self {
+        let mut leaf = client("store-ca", "store", "corten-store", &[]);
+        leaf.request.usage = Usage::Both;
+        let hosts = (0..MEMBERS_MAX).map(|ordinal| plane.store_host(ordinal));
+        // localhost is for `kubectl port-forward`.
+        leaf.request.dns_names = hosts
+            .chain([STORE_MEMBER, "localhost"].map(str::to_owned))
+            .collect();
+        Self::new("store", &[], vec![leaf])
+    }
+
+    pub(super) fn apiserver(plane: &ControlPlane, address: Option<&Address>) -> Self {
+        let networks = plane.networks();
+        let mut serving = client("ca", "apiserver", "kube-apiserver", &[]);
+        let request = &mut serving.request;
+        request.usage = Usage::Server;
+        request.dns_names = [
+            "localhost",
+            "kubernetes",
+            "kubernetes.default",
+            "kubernetes.default.svc",
+        ]
+        .map(str::to_owned)
+        .into();
+        request
+            .dns_names
+            .push(format!("kubernetes.default.svc.{}", networks.domain));
+        request.dns_names.push(plane.service_host("apiserver"));
+        request.ips.push(networks.kubernetes());
+        if let Some(Address { host, socket }) = address {
+            request.ips.push(socket.ip());
+            if *host != socket.ip().to_string() {
+                request.dns_names.push(host.clone());
+            }
+        }
+        let store = client(
+            "store-ca",
+            "apiserver-store-client",
+            "corten-apiserver",
+            &[],
+        );
+        let nodes = client(
+            "ca",
+            "apiserver-node-client",
+            "kube-apiserver-kubelet-client",
+            &["system:masters"],
+        );
+        let copied = &["node-ca.crt", "service-account.key", "encryption.key"];
+        Self::new("apiserver", copied, vec![serving, store, nodes])
+    }
+
+    /// The consumers that have one client certificate each.
+    pub(super) fn clients() -> [Self; 5] {
+        let scheduler = client("ca", "scheduler", "system:kube-scheduler", &[]);
+        let controllers = client("ca", "controllers", "system:kube-controller-manager", &[]);
+        let signing = &[
+            "ca.key",
+            "node-ca.crt",
+            "node-ca.key",
+            "service-account.key",
+        ];
+        let backup = client("store-ca", "backup", "corten-backup", &[]);
+        let monitoring = client(
+            "ca",
+            "monitoring",
+            "corten:monitoring",
+            &["system:monitoring"],
+        );
+        let admin = client("ca", "admin", "kubernetes-admin", &["corten:admins"]);
+        [
+            Self::new("scheduler", &[], vec![scheduler]),
+            Self::new("controllers", signing, vec![controllers]),
+            Self::new("backup", &[], vec![backup]),
+            Self::new("monitoring", &[], vec![monitoring]),
+            Self::new(KUBECONFIG, &[], vec![admin]),
+        ]
+    }
+
+    fn new(secret: &'static str, copied: &'static [&'static str], leaves: Vec<Leaf>) -> Self {
+        Self {
+            secret,
+            copied,
+            leaves,
+        }
+    }
+
+    /// Brings `data` up to date. Other keys stay: pods of another release may need them during an upgrade.
+    pub(super) fn renew(&self, roots: &Data, data: &mut Data, now: Timestamp) -> Result<()> {
+        for key in self.copied {
+            data.insert((*key).to_owned(), get(roots, key)?.to_owned());
+        }
+        for Leaf { ca, name, request } in &self.leaves {
+            let ca_pem = get(roots, &format!("{ca}.crt"))?;
+            data.insert(format!("{ca}.crt"), ca_pem.to_owned());
+            let (cert, key) = (format!("{name}.crt"), format!("{name}.key"));
+            let current = data.get(&key).and(data.get(&cert));
+            if current.is_none_or(|pem| renewal_reason(pem, ca_pem, request, now).is_some()) {
+                let ca_key = get(roots, &format!("{ca}.key"))?;
+                let issuer =
+                    Authority::from_pem((*ca).to_owned(), ca_pem.to_owned(), ca_key.to_owned())?;
+                let issued = issuer.issue(request)?;
+                data.extend([(cert, issued.cert_pem), (key, issued.key_pem)]);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A kubeconfig with the administrator's certificate from `data`.
+pub(super) fn kubeconfig(plane: &ControlPlane, address: &Address, data: &Data) -> Result<String> {
+    let pems = [
+        get(data, "ca.crt")?,
+        get(data, "admin.crt")?,
+        get(data, "admin.key")?,
+    ];
+    crate::pki::kubeconfig_of(&address.url(), &plane.name, &plane.object("admin"), pems)
+}
+
+pub(super) fn get<'a>(data: &'a Data, key: &str) -> Result<&'a str> {
+    data.get(key)
+        .map(String::as_str)
+        .with_context(|| format!("the PKI Secret has no {key}"))
+}
+
+fn client(ca: &'static str, name: &'static str, user: &str, groups: &[&str]) -> Leaf {
+    let request = CertRequest {
+        common_name: user.to_owned(),
+        organizations: groups.iter().map(|group| (*group).to_owned()).collect(),
+        valid_for: CERTIFICATE_LIFETIME,
+        ..CertRequest::default()
+    };
+    Leaf { ca, name, request }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_change_only_with_their_names_or_their_age() {
+        let (plane, roots, now) = (
+            ControlPlane::example(),
+            create_roots().unwrap(),
+            Timestamp::now(),
+        );
+        let mut data = Data::new();
+        let mut changed = |address: Option<&Address>, now| {
+            let before = data.clone();
+            Consumer::apiserver(&plane, address)
+                .renew(&roots, &mut data, now)
+                .unwrap();
+            let changed = data.keys().filter(|key| before.get(*key) != data.get(*key));
+            changed.cloned().collect::<Vec<_>>()
+        };
+        changed(None, now);
+        assert!(changed(None, now + CERTIFICATE_LIFETIME / 2).is_empty());
+        let address = Address {
+            host: "api.example.org".to_owned(),
+            socket: "192.0.2.1:443".parse().unwrap(),
+        };
+        assert_eq!(
+            changed(Some(&address), now),
+            ["apiserver.crt", "apiserver.key"]
+        );
+        assert_eq!(
+            changed(Some(&address), now + CERTIFICATE_LIFETIME * 4 / 5).len(),
+            6
+        );
+    }
+
+    #[test]
+    fn root_keys_reach_only_the_roles_that_use_them() {
+        let (plane, roots) = (ControlPlane::example(), create_roots().unwrap());
+        let holders = |key: &str| {
+            let servers = [Consumer::store(&plane), Consumer::apiserver(&plane, None)];
+            let holds = |consumer: &Consumer| {
+                let mut data = Data::new();
+                consumer.renew(&roots, &mut data, Timestamp::now()).unwrap();
+                data.values().any(|value| *value == roots[key])
+            };
+            let all = servers.into_iter().chain(Consumer::clients());
+            all.filter(holds)
+                .map(|consumer| consumer.secret)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(holders("ca.key"), ["controllers"]);
+        assert_eq!(holders("encryption.key"), ["apiserver"]);
+        assert!(holders("store-ca.key").is_empty());
+    }
+}
