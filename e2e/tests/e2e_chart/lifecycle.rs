@@ -1,0 +1,82 @@
+//! A release from installation to removal. The store is on emptyDir, so each rollout also replaces every member.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten_e2e::cluster::step;
+
+use crate::release::{Release, eventually};
+
+#[test]
+fn data_and_containers_survive_upgrade_and_rollback_with_helm_3() {
+    Release::test("chart3", "helm-3", lifecycle);
+}
+
+#[test]
+fn data_and_containers_survive_upgrade_and_rollback_with_helm_4() {
+    Release::test("chart4", "helm-4", lifecycle);
+}
+
+fn lifecycle(release: &Release) -> Result<()> {
+    release.management("label namespace team pod-security.kubernetes.io/enforce=restricted")?;
+    release.install("")?;
+    release.join_and_deploy()?;
+    release.advertises_node_port()?;
+    eventually("serving 1", || release.hosted("logs deployment/web"))?;
+    release.helm("test", "")?;
+    let containers =
+        || release.hosted("get pods -o jsonpath={..state.running.startedAt}{..containerID}");
+    let before = containers()?;
+
+    let stop = AtomicBool::new(false);
+    let acknowledged = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| write_until(release, &stop));
+        let rolled = upgrade_and_roll_back(release);
+        stop.store(true, Ordering::Relaxed);
+        rolled.map(|()| writer.join().expect("the writer"))
+    })?;
+    eventually(&before, containers)?;
+    let stored = release.hosted("get secrets -o name")?;
+    ensure!(!acknowledged.is_empty(), "no write succeeded");
+    for name in &acknowledged {
+        ensure!(stored.contains(name), "{name} is lost");
+    }
+    release.scale_web(2)?;
+    release.uninstall("secret/a-pki")
+}
+
+fn upgrade_and_roll_back(release: &Release) -> Result<()> {
+    // Without waiting: `--wait` must cover the store's rollout.
+    let store_runs = |tag: &str| {
+        let images = release.management(
+            "get pods -l app.kubernetes.io/component=store -o jsonpath={..containers[0].image}",
+        )?;
+        ensure!(images.matches(tag).count() == 3, "{images}");
+        Ok(())
+    };
+    release.upgrade("image.tag=next")?;
+    store_runs("next")?;
+    release.helm("rollback", "--wait")?;
+    store_runs(env!("CARGO_PKG_VERSION"))
+}
+
+/// Creates about one Secret a second; returns the acknowledged names, each with a newline.
+fn write_until(release: &Release, stop: &AtomicBool) -> Vec<String> {
+    let (mut acknowledged, mut attempts) = (Vec::new(), 0);
+    while !stop.load(Ordering::Relaxed) {
+        attempts += 1;
+        match release.hosted(&format!(
+            "create secret generic w{attempts} --from-literal=k=v -o name"
+        )) {
+            Ok(name) => acknowledged.push(name),
+            Err(error) => step(&error.to_string()),
+        }
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    step(&format!(
+        "{} of {attempts} writes acknowledged",
+        acknowledged.len()
+    ));
+    acknowledged
+}
