@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_proto::corten::api::v1::resources_client::ResourcesClient;
 use k8s_openapi::api::core::v1::Binding;
+use prometheus_client::registry::Registry;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -15,6 +16,7 @@ use tonic::transport::Channel;
 use crate::config::ClientConfig;
 use crate::connect;
 use crate::error::{Error, Result};
+use crate::metrics::CallMetrics;
 use crate::object::{Object, Revision, Target};
 use crate::raw::{Deleted, decode};
 use crate::watch::WatchStream;
@@ -32,6 +34,7 @@ pub struct Client {
     watches: ResourcesClient<Channel>,
     timeout: Duration,
     field_manager: Arc<str>,
+    pub(crate) metrics: Arc<CallMetrics>,
 }
 
 /// Which objects of a collection.
@@ -186,7 +189,13 @@ impl Client {
             watches: stub(watches),
             timeout: DEFAULT_TIMEOUT,
             field_manager: Arc::from("corten"),
+            metrics: Arc::default(),
         }
+    }
+
+    /// Exports the calls of this client and its clones as `rest_client_*`.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.metrics.register(registry);
     }
 
     /// The same client with another time limit per call. Watches have none.

@@ -11,6 +11,7 @@ pub mod connect;
 pub mod error;
 pub mod events;
 pub mod leader;
+mod metrics;
 pub mod object;
 mod outage;
 pub mod queue;

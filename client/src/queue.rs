@@ -55,6 +55,7 @@ struct State<K> {
     delayed: BTreeSet<(Instant, K)>,
     due: HashMap<K, Instant>,
     failures: BTreeMap<K, u32>,
+    adds: u64,
     closed: bool,
 }
 
@@ -142,6 +143,7 @@ impl<K: Key> WorkQueue<K> {
             delayed: BTreeSet::new(),
             due: HashMap::new(),
             failures: BTreeMap::new(),
+            adds: 0,
             closed: false,
         };
         let inner = Inner {
@@ -229,6 +231,11 @@ impl<K: Key> WorkQueue<K> {
         self.inner.state.lock().ready.len()
     }
 
+    /// How many keys became ready since the last call, after deduplication.
+    pub(crate) fn take_adds(&self) -> u64 {
+        std::mem::take(&mut self.inner.state.lock().adds)
+    }
+
     /// Whether no key is ready.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -301,6 +308,7 @@ impl<K: Key> State<K> {
             self.dirty.insert(key);
         } else if self.waiting_ready.insert(key.clone()) {
             self.ready.push_back((key, now));
+            self.adds += 1;
         }
     }
 

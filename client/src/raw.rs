@@ -176,11 +176,15 @@ impl Client {
         target: &Target,
         call: impl Future<Output = std::result::Result<tonic::Response<R>, tonic::Status>>,
     ) -> Result<R> {
-        match tokio::time::timeout(self.timeout(), call).await {
+        let started = tokio::time::Instant::now();
+        let result = match tokio::time::timeout(self.timeout(), call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) => Err(Error::from(status)),
             Err(_) => Err(Error::timeout(format_args!("{verb} {target}"))),
-        }
+        };
+        self.metrics
+            .observe(verb, result.as_ref().err(), started.elapsed());
+        result
     }
 
     /// A request that carries the client's timeout as its gRPC deadline.

@@ -269,6 +269,7 @@ impl<C: Reconciler> Runner<C> {
                 () = shutdown.wait() => return,
                 _ = gauges.tick() => {
                     self.metrics.depth(self.queue.len());
+                    self.metrics.added(self.queue.take_adds());
                 }
                 _ = resync.tick() => {
                     for source in &self.sources {

@@ -1,6 +1,7 @@
 //! The controller manager: the list of controllers, their configuration and leader election. Every replica keeps its
 //! caches and queues current; only the leader reconciles.
 
+mod node_metrics;
 mod starter;
 
 use std::net::SocketAddr;
@@ -185,10 +186,14 @@ impl Controllers {
                 .map_err(bind)?;
         }
         let metrics = Metrics::default();
-        self.admin
-            .with_registry(|registry| metrics.register(registry));
         let (leadership, election) = self.elect(&shutdown);
         let caches = Caches::new(&self.client, &shutdown);
+        let nodes = node_metrics::NodeReadiness(caches.of());
+        self.admin.with_registry(|registry| {
+            metrics.register(registry);
+            self.client.register_metrics(registry);
+            registry.register_collector(Box::new(nodes));
+        });
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let mut starter = Starter {
             client: self.client,

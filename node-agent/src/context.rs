@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus, Service};
 use crate::cgroup::Cgroups;
 use crate::check::ProbeCounts;
 use crate::host::Capacity;
+use crate::metrics::Metrics;
 use crate::pod::types::{Now, Severity};
 use crate::runtime::ContainerRuntime;
 use crate::sandbox::DnsSettings;
@@ -67,6 +68,7 @@ pub struct NodeContext {
     pub cgroups: Cgroups,
     pub origin: Instant,
     pub probes: ProbeCounts,
+    pub metrics: Metrics,
     pub runtime: Arc<dyn ContainerRuntime>,
     pub images: Arc<dyn ImageService>,
     pub volumes: Arc<dyn VolumeService>,

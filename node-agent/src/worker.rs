@@ -90,6 +90,8 @@ pub(crate) struct Worker {
     view: watch::Sender<Option<Arc<PodView>>>,
     /// The checkpointed back-off state.
     waits: waits::Waits,
+    /// Monotonic time at which the worker got the pod; `None` once the pod has started.
+    pending_since: Option<Duration>,
 }
 
 /// Starts the worker of a pod whose allocation is applied. It first adopts what an earlier agent left. A rejected pod
@@ -121,6 +123,8 @@ pub fn start(
     };
     tasks::spawn("pod-worker", TaskKind::Background, async move {
         let now = shared.context.now();
+        let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
+        let pending_since = matches!(phase, None | Some("Pending")).then_some(now.mono);
         let mut machine = PodMachine::new(pod, shared.context.host_ips.clone(), now);
         machine.recursive_read_only = shared.context.host.recursive_read_only;
         adopt::adopt(&shared, &mut machine).await;
@@ -133,6 +137,7 @@ pub fn start(
             publisher,
             view: view_sender,
             waits,
+            pending_since,
         }
         .run(first)
         .await;
@@ -194,6 +199,16 @@ impl Worker {
             return;
         }
         let status = crate::pod::status::render(&self.machine, now);
+        if matches!(status.phase.as_deref(), Some("Running" | "Succeeded"))
+            && let Some(since) = self.pending_since.take()
+        {
+            let seconds = now.mono.saturating_sub(since).as_secs_f64();
+            self.shared
+                .context
+                .metrics
+                .pod_start_seconds
+                .observe(seconds);
+        }
         self.machine.remember(&status);
         let view = layout::view(&self.shared, &self.machine, Some(&status));
         self.view.send_replace(Some(Arc::new(view)));

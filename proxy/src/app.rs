@@ -12,6 +12,7 @@ use corten_client::object::Target;
 use hickory_proto::rr::Name;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::watch;
 
 use crate::config::Config;
@@ -88,6 +89,20 @@ impl Proxy {
         &self.admin
     }
 
+    /// Returns the histogram of sync durations, from 1 ms to 16 s.
+    fn register_metrics(&self) -> Histogram {
+        let durations = Histogram::new(exponential_buckets(0.001, 2.0, 15));
+        self.admin.with_registry(|registry| {
+            self.client.register_metrics(registry);
+            registry.register(
+                "kubeproxy_sync_proxy_rules_duration_seconds",
+                "Time to compute and apply the Service rules",
+                durations.clone(),
+            );
+        });
+        durations
+    }
+
     /// Runs until `shutdown`. Rules stay in the kernel afterwards.
     pub async fn run(self, shutdown: Shutdown) -> Result<(), StartError> {
         let config = &self.config;
@@ -138,6 +153,7 @@ impl Proxy {
             services,
             slices,
             synced,
+            durations: self.register_metrics(),
         };
         let done = spawn(
             "service-rules",

@@ -13,6 +13,7 @@ use corten_client::cache::{Cache, Change, Changes};
 use corten_client::object::Cached;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 
 use crate::affinity;
@@ -59,6 +60,8 @@ pub struct Sync {
     pub slices: Cache<EndpointSlice>,
     /// Publishes whether the kernel's rules are up to date.
     pub synced: watch::Sender<bool>,
+    /// Duration of each sync, in seconds.
+    pub durations: Histogram,
 }
 
 #[derive(Default)]
@@ -94,7 +97,10 @@ impl Sync {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let mut rebuild = tokio::time::interval_at(tokio::time::Instant::now() + REBUILD, REBUILD);
         loop {
-            let retry = if self.apply(&mut state).await {
+            let started = tokio::time::Instant::now();
+            let applied = self.apply(&mut state).await;
+            self.durations.observe(started.elapsed().as_secs_f64());
+            let retry = if applied {
                 backoff.reset();
                 None
             } else {

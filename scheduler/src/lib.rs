@@ -58,6 +58,7 @@ impl Scheduler {
         };
         let admin = AdminServer::new("corten-scheduler");
         let metrics = admin.with_registry(metrics::Metrics::register);
+        admin.with_registry(|registry| client.register_metrics(registry));
         Ok(Self {
             config,
             client: client.with_field_manager("kube-scheduler"),

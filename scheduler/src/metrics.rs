@@ -19,6 +19,7 @@ pub struct Metrics {
     attempts: Family<Labels, Counter>,
     pending: Family<Labels, Gauge>,
     attempt_seconds: Histogram,
+    algorithm_seconds: Histogram,
     pod_seconds: Histogram,
     bind_seconds: Histogram,
     victims: Counter,
@@ -35,6 +36,7 @@ impl Metrics {
             pending: Family::default(),
             // 10 µs to about 10 s.
             attempt_seconds: Histogram::new(exponential_buckets(0.000_01, 2.0, 21)),
+            algorithm_seconds: Histogram::new(exponential_buckets(0.000_01, 2.0, 21)),
             // 1 ms to about 35 minutes.
             pod_seconds: Histogram::new(exponential_buckets(0.001, 2.0, 21)),
             bind_seconds: Histogram::new(exponential_buckets(0.000_1, 2.0, 18)),
@@ -44,6 +46,11 @@ impl Metrics {
             dropped: Counter::default(),
         };
         let m = metrics.clone();
+        registry.register(
+            "scheduler_scheduling_algorithm_duration_seconds",
+            "Time to filter and score the nodes for one pod",
+            m.algorithm_seconds,
+        );
         registry.register(
             "scheduler_schedule_attempts",
             "Attempts by result",
@@ -86,6 +93,10 @@ impl Metrics {
             m.dropped,
         );
         metrics
+    }
+
+    pub(crate) fn algorithm(&self, took: Duration) {
+        self.algorithm_seconds.observe(took.as_secs_f64());
     }
 
     pub(crate) fn attempt(&self, result: &'static str, took: Duration) {

@@ -9,12 +9,13 @@ mod tests;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
 
@@ -51,21 +52,22 @@ const QUEUE: usize = 8192;
 #[derive(Clone, Default)]
 pub struct Log {
     sender: Option<mpsc::Sender<String>>,
-    dropped: Arc<AtomicU64>,
+    dropped: Counter,
 }
 
 impl Log {
     /// Writes to a file until shutdown.
     pub fn start(settings: Settings, shutdown: &Shutdown) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE);
+        let dropped: Counter = Counter::default();
         spawn(
             "audit",
             TaskKind::Background,
-            file::write(settings, receiver, shutdown.clone()),
+            file::write(settings, receiver, dropped.clone(), shutdown.clone()),
         );
         Self {
             sender: Some(sender),
-            dropped: Arc::default(),
+            dropped,
         }
     }
 
@@ -74,9 +76,10 @@ impl Log {
         Self::default()
     }
 
-    /// Lines lost because the disk was too slow.
-    pub fn dropped(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
+    /// Exports the number of lost events.
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Audit events lost because the queue was full or the write failed";
+        registry.register("apiserver_audit_error", help, self.dropped.clone());
     }
 
     /// Records a finished request (or the start of a long-running one).
@@ -86,7 +89,7 @@ impl Log {
             return;
         }
         if sender.try_send(event.line()).is_err() {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
+            self.dropped.inc();
         }
     }
 }

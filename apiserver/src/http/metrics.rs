@@ -44,6 +44,7 @@ struct Kind {
 #[derive(Clone)]
 pub(crate) struct Metrics {
     requests: Family<ResponseLabels, Counter>,
+    terminations: Family<ResponseLabels, Counter>,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     inflight: Family<Kind, Gauge>,
     long_running: Family<Kind, Gauge>,
@@ -52,15 +53,16 @@ pub(crate) struct Metrics {
     panics: Counter,
 }
 
-/// Latency buckets in seconds, from a cached read to a slow list.
-const BUCKETS: [f64; 14] = [
-    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 1.5, 3.0, 10.0, 60.0,
+/// Latency buckets in seconds, from a cached read to a slow list. The SLO rules read 1, 5 and 30.
+const BUCKETS: [f64; 16] = [
+    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 1.0, 1.5, 3.0, 5.0, 10.0, 30.0, 60.0,
 ];
 
 impl Metrics {
     pub(crate) fn register(admin: &AdminServer) -> Self {
         let metrics = Self {
             requests: Family::default(),
+            terminations: Family::default(),
             durations: Family::new_with_constructor(|| Histogram::new(BUCKETS)),
             inflight: Family::default(),
             long_running: Family::default(),
@@ -78,7 +80,18 @@ impl Metrics {
             registry.register(
                 "apiserver_request_duration_seconds",
                 "Time until the response headers, in seconds.",
+                all.durations.clone(),
+            );
+            // Upstream's SLI leaves out webhooks, which are not called here, and queueing, which counts here.
+            registry.register(
+                "apiserver_request_sli_duration_seconds",
+                "Time until the response headers, including flow control, in seconds",
                 all.durations,
+            );
+            registry.register(
+                "apiserver_request_terminations",
+                "Requests rejected by flow control (429) or timed out (504)",
+                all.terminations,
             );
             registry.register(
                 "apiserver_current_inflight_requests",
@@ -115,9 +128,13 @@ impl Metrics {
             let durations = self.durations.get_or_create(&labels);
             durations.observe(took.as_secs_f64());
         }
-        self.requests
-            .get_or_create(&ResponseLabels { labels, code })
-            .inc();
+        // An eviction gets 429 from a disruption budget, which says nothing about load.
+        let terminated = code == 504 || (code == 429 && labels.subresource != "eviction");
+        let labels = ResponseLabels { labels, code };
+        if terminated {
+            self.terminations.get_or_create(&labels).inc();
+        }
+        self.requests.get_or_create(&labels).inc();
     }
 
     pub(crate) fn inflight(&self, kind: &'static str) -> Gauge {
@@ -217,6 +234,25 @@ mod tests {
     use http::Method;
 
     use super::*;
+
+    #[test]
+    fn only_overload_and_timeouts_count_as_terminations() {
+        for (path, code, expected) in [
+            ("", 429, 1),
+            ("", 504, 1),
+            ("", 500, 0),
+            ("/p/eviction", 429, 0),
+        ] {
+            let metrics = Metrics::register(&AdminServer::new("test"));
+            let uri = format!("/api/v1/namespaces/a/pods{path}");
+            let uri: http::Uri = uri.parse().expect("a path");
+            let labels = RequestLabels::of(&RequestInfo::resolve(&Method::POST, &uri), "", false);
+            metrics.observe(labels.clone(), code, Duration::ZERO);
+            let labels = ResponseLabels { labels, code };
+            let count = metrics.terminations.get_or_create(&labels).get();
+            assert_eq!(count, expected, "{uri} {code}");
+        }
+    }
 
     #[test]
     fn requests_are_counted_by_upstreams_verbs_and_scopes() {

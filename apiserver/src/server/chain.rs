@@ -173,6 +173,9 @@ impl RequestRecord {
 impl FilterChain {
     pub fn new(parts: Parts) -> Arc<Self> {
         let metrics = Metrics::register(&parts.admin);
+        parts
+            .admin
+            .with_registry(|registry| parts.audit.register(registry));
         let gate = match parts.load {
             FlowControl::Fair { seats, objects } => {
                 Gate::Fair(Seats::new(seats, objects, &parts.admin, &metrics))

@@ -59,6 +59,12 @@ pub(super) fn register_process_metrics(registry: &mut Registry, component: &'sta
         ("git_commit", crate::version::GIT_COMMIT),
     ]);
     registry.register("corten_build", "What this process was built from", build);
+    let kubernetes = Info::new(vec![("git_version", crate::version::kubernetes())]);
+    registry.register(
+        "kubernetes_build",
+        "The Kubernetes version that is implemented",
+        kubernetes,
+    );
     registry.register_collector(Box::new(Process));
 }
 

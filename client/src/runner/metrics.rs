@@ -13,6 +13,7 @@ type Labels = [(&'static str, &'static str); 1];
 /// The metrics of all runners of a process.
 #[derive(Clone, Debug)]
 pub struct Metrics {
+    adds: Family<Labels, Counter>,
     depth: Family<Labels, Gauge>,
     queue_seconds: Family<Labels, Histogram, fn() -> Histogram>,
     work_seconds: Family<Labels, Histogram, fn() -> Histogram>,
@@ -24,6 +25,7 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         Self {
+            adds: Family::default(),
             depth: Family::default(),
             queue_seconds: Family::new_with_constructor(latency),
             work_seconds: Family::new_with_constructor(latency),
@@ -42,6 +44,11 @@ fn latency() -> Histogram {
 impl Metrics {
     /// Registers under the names that upstream's work queues have, where they mean the same.
     pub fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "workqueue_adds",
+            "Keys added to the work queue",
+            self.adds.clone(),
+        );
         registry.register(
             "workqueue_depth",
             "Number of keys waiting in the work queue",
@@ -77,6 +84,7 @@ impl Metrics {
     pub(super) fn controller(&self, name: &'static str) -> ControllerMetrics {
         let labels = [("name", name)];
         ControllerMetrics {
+            adds: self.adds.get_or_create(&labels).clone(),
             depth: self.depth.get_or_create(&labels).clone(),
             queue_seconds: self.queue_seconds.get_or_create(&labels).clone(),
             work_seconds: self.work_seconds.get_or_create(&labels).clone(),
@@ -90,6 +98,7 @@ impl Metrics {
 /// The metrics of one controller.
 #[derive(Clone, Debug)]
 pub(super) struct ControllerMetrics {
+    adds: Counter,
     depth: Gauge,
     queue_seconds: Histogram,
     work_seconds: Histogram,
@@ -99,6 +108,10 @@ pub(super) struct ControllerMetrics {
 }
 
 impl ControllerMetrics {
+    pub(super) fn added(&self, keys: u64) {
+        self.adds.inc_by(keys);
+    }
+
     pub(super) fn depth(&self, depth: usize) {
         self.depth.set(i64::try_from(depth).unwrap_or(i64::MAX));
     }

@@ -102,12 +102,12 @@ impl Agent {
         let taints = taints(&config.register_taints).map_err(|e| setting("register_taints")(&e))?;
         let runtimes = config.resolved_runtimes();
         let workers = super::Workers::default();
-        let admin = AdminServer::new("corten-node-agent");
         let access = Arc::new(Access {
             context: context.clone(),
             workers: workers.clone(),
             rates: Arc::default(),
         });
+        let admin = admin(&client, &access);
         let tls = tls(&config, &name, &addresses)?;
         let server = AgentServer::bind(config.listen, tls, access, admin.clone())
             .await
@@ -152,6 +152,18 @@ impl Agent {
             caches,
         })
     }
+}
+
+fn admin(client: &Client, access: &Arc<Access>) -> AdminServer {
+    let admin = AdminServer::new("corten-node-agent");
+    let context = &access.context;
+    admin.with_registry(|registry| {
+        client.register_metrics(registry);
+        context
+            .metrics
+            .register(registry, &context.node_name, access.clone());
+    });
+    admin
 }
 
 /// The configured addresses, else that of the default route's interface.
@@ -370,6 +382,7 @@ fn context(
         cgroups: cgroups.clone(),
         origin: Instant::now(),
         probes: ProbeCounts::default(),
+        metrics: crate::metrics::Metrics::default(),
         runtime: Arc::new(OciRuntime::new(settings, cgroups)),
         images: services.images.clone(),
         volumes: services.volumes.clone(),

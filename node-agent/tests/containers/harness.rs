@@ -108,6 +108,7 @@ impl Node {
             cgroups: cgroups.clone(),
             origin: Instant::now(),
             probes: corten_node_agent::check::ProbeCounts::default(),
+            metrics: corten_node_agent::metrics::Metrics::default(),
             runtime: Arc::new(OciRuntime::new(settings, cgroups)),
             images: Arc::new(DirectoryImage(dir.join("image"))),
             volumes: Arc::new(PlainVolumes),

@@ -18,12 +18,14 @@ impl Shell {
     pub(super) fn attempt(&mut self, turn: &QueuedPod) {
         let begin = Instant::now();
         let state = &mut self.state;
-        match place(
+        let placement = place(
             &mut state.cluster,
             &turn.pod,
             &state.options,
             &mut state.rng,
-        ) {
+        );
+        self.metrics.algorithm(begin.elapsed());
+        match placement {
             Ok(slot) => {
                 let node = state.cluster.node(slot).name.clone();
                 state.cluster.add_pod(&turn.pod, &node);

@@ -5,6 +5,7 @@
 use std::sync::{Arc, Weak};
 
 use corten_base::admin::AdminServer;
+use corten_proto::etcd::etcdserverpb::AlarmType;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -172,8 +173,25 @@ impl Collector for MemberCollector {
             let metric = encoder.encode_descriptor(name, help, None, counter.metric_type())?;
             counter.encode(metric)?;
         }
+        alarms(&member, &mut encoder)?;
         prefixes(&member, &mut encoder)
     }
+}
+
+/// Omitted when the alarms cannot be read, so that a damaged member still reports its other metrics.
+fn alarms(member: &Member, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+    let Ok(active) = member.engine().store().alarms() else {
+        return Ok(());
+    };
+    let help = "Whether any member has raised this alarm";
+    let mut family =
+        encoder.encode_descriptor("corten_store_alarm", help, None, MetricType::Gauge)?;
+    for kind in [AlarmType::Nospace, AlarmType::Corrupt] {
+        let raised = active.iter().any(|alarm| alarm.alarm() == kind);
+        let gauge = ConstGauge::new(i64::from(raised));
+        gauge.encode(family.encode_family(&[("alarm", kind.as_str_name())])?)?;
+    }
+    Ok(())
 }
 
 /// One line for each prefix that an operator has set a quota for.

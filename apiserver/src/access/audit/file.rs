@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use corten_base::shutdown::Shutdown;
+use prometheus_client::metrics::counter::Counter;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
@@ -19,6 +20,7 @@ const BATCH: usize = 256;
 pub(super) async fn write(
     settings: Settings,
     mut lines: mpsc::Receiver<String>,
+    dropped: Counter,
     shutdown: Shutdown,
 ) {
     let mut log = Rotated {
@@ -39,6 +41,7 @@ pub(super) async fn write(
         }
         if let Err(error) = log.append(&batch).await {
             tracing::error!(%error, path = %log.settings.path.display(), "audit log cannot be written");
+            dropped.inc_by(received as u64);
             log.file = None;
         }
         batch.clear();

@@ -98,7 +98,7 @@ async fn files_are_rotated_by_size() {
     let writer = spawn(
         "test",
         TaskKind::Background,
-        file::write(settings, receiver, shutdown),
+        file::write(settings, receiver, Counter::default(), shutdown),
     );
     for number in 0..4 {
         sender
@@ -118,4 +118,17 @@ async fn files_are_rotated_by_size() {
     assert_eq!(read("audit.log.1"), "line number 2\n");
     assert_eq!(read("audit.log.2"), "line number 1\n");
     assert!(!dir.path().join("logs/audit.log.3").exists());
+}
+
+#[tokio::test]
+async fn events_that_cannot_be_written_count_as_dropped() {
+    let (sender, receiver) = mpsc::channel(2);
+    for line in ["one", "two"] {
+        sender.try_send(line.to_owned()).expect("capacity");
+    }
+    drop(sender);
+    let dropped: Counter = Counter::default();
+    let settings = Settings::at("/dev/null/audit.log".into());
+    file::write(settings, receiver, dropped.clone(), Shutdown::new()).await;
+    assert_eq!(dropped.get(), 2);
 }
