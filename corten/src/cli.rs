@@ -1,5 +1,6 @@
 //! The command line: what can be asked, and where each answer comes from.
 
+mod debug;
 mod hosts;
 mod lab;
 mod store;
@@ -83,6 +84,9 @@ enum Verb {
     },
     #[command(flatten)]
     Hosts(hosts::Verb),
+    /// Collect diagnostics of an installed host.
+    #[command(subcommand)]
+    Debug(debug::Verb),
     /// A cluster of several hosts on this machine, each a network namespace.
     Lab(lab::Lab),
     /// Take a backup of the store: checksummed, compressed, encrypted when asked, verified; once or on a schedule.
@@ -166,6 +170,7 @@ async fn run_async(
     // What was given to the verb, as opposed to what it has by default.
     let given = given.subcommand().map_or(given, |(_, given)| given);
     match verb {
+        Verb::Debug(verb) => Box::pin(verb.run()).await,
         Verb::Hosts(verb) => Box::pin(verb.run(telemetry)).await,
         Verb::Backup(backup) => Box::pin(backup.run(telemetry)).await,
         Verb::Restore(restore) => Box::pin(restore.run(given)).await,

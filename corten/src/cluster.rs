@@ -31,6 +31,8 @@ pub mod ports {
     pub const STORE_METRICS: u16 = 2381;
     /// Host daemon, health and metrics.
     pub const HOST: u16 = 10261;
+    /// Host daemon, the metrics of all units over mTLS.
+    pub const METRICS: u16 = 10262;
 }
 
 /// `https://host:port`.

@@ -7,6 +7,7 @@ pub mod config;
 pub mod daemon;
 pub mod layout;
 pub(crate) mod members;
+mod metrics;
 pub mod probe;
 pub mod releases;
 pub mod render;

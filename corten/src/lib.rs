@@ -7,6 +7,7 @@
 pub mod apply;
 pub mod backup;
 pub mod bench;
+pub mod bundle;
 pub mod certificates;
 pub mod cluster;
 pub mod detach;

@@ -120,6 +120,7 @@ pub(crate) fn issue(installation: &Installation) -> Result<()> {
     pki.client("scheduler", "system:kube-scheduler", &[])?;
     pki.client("controllers", "system:kube-controller-manager", &[])?;
     pki.client(HOST, &format!("corten:host:{}", host.name), &[SERVERS])?;
+    pki.client("monitoring", "corten:monitoring", &[super::metrics::GROUP])?;
     pki.client("admin", "kubernetes-admin", &[ADMINS])?;
     pki.client(SUPER_ADMIN, "kubernetes-super-admin", &["system:masters"])?;
     pki.issue_by(CA, NODE_CLIENT, node_client(host))?;

@@ -84,6 +84,11 @@ pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
 /// Starts the tasks that have nothing to hand over at shutdown.
 fn start_tasks(context: &Context) {
     spawn(
+        "metrics",
+        TaskKind::Background,
+        Box::pin(super::metrics::run(context.clone())),
+    );
+    spawn(
         "certificates",
         TaskKind::Critical,
         Box::pin(certificates::run(context.clone())),

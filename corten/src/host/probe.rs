@@ -15,6 +15,16 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The body of a GET on the unit's admin port. Fails unless a 2xx response arrives within two seconds.
 pub async fn get(installation: &Installation, unit: Unit, path: &str) -> Result<String> {
+    get_within(installation, unit, path, TIMEOUT).await
+}
+
+/// As [`get`], with another time limit.
+pub async fn get_within(
+    installation: &Installation,
+    unit: Unit,
+    path: &str,
+    timeout: Duration,
+) -> Result<String> {
     let local = Ipv4Addr::LOCALHOST;
     let (scheme, ip, port) = match unit {
         Unit::Host => ("http", local, ports::HOST),
@@ -30,7 +40,7 @@ pub async fn get(installation: &Installation, unit: Unit, path: &str) -> Result<
         .then(|| corten_base::tls::client_config(&files))
         .transpose()?;
     let request = http::Request::get(format!("{scheme}://{ip}:{port}{path}")).body(Bytes::new())?;
-    let response = tokio::time::timeout(TIMEOUT, Box::pin(crate::https::send(request, tls))).await;
+    let response = tokio::time::timeout(timeout, Box::pin(crate::https::send(request, tls))).await;
     let response = response.context("no response")??;
     let body = String::from_utf8_lossy(response.body()).into_owned();
     let failed = || {

@@ -1,0 +1,47 @@
+//! `corten debug`: diagnostics of an installed host.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use corten::backup::parse_period;
+use corten::bundle;
+use corten::host::config::Installation;
+use corten::host::layout::Layout;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Verb {
+    /// Collect this host's logs, metrics and state for a bug report, without keys, Secrets or container output.
+    Bundle {
+        #[command(flatten)]
+        layout: Layout,
+        /// How far back logs go, as in 30m, 2h or 7d.
+        #[arg(long, default_value = "2h", value_parser = parse_period)]
+        since: Duration,
+        /// The archive to create [default: corten-HOST-TIME.tar.zst]
+        #[arg(short, long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+}
+
+impl Verb {
+    pub(super) async fn run(self) -> Result<()> {
+        let Self::Bundle {
+            layout,
+            since,
+            output,
+        } = self;
+        corten::host::require_root()?;
+        let installation = Installation::load(&layout)?;
+        let output = output.unwrap_or_else(|| {
+            let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
+            format!("corten-{}-{time}.tar.zst", installation.host.name).into()
+        });
+        let index = Box::pin(bundle::create(&installation, since, &output)).await?;
+        println!("{index}\nwrote {}", output.display());
+        println!(
+            "It contains names, addresses and Corten's own logs: review it before you share it."
+        );
+        Ok(())
+    }
+}

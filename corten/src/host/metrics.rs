@@ -1,0 +1,117 @@
+//! The metrics gateway: serves `/metrics/<unit>` on the host's address, since the units' admin ports are on loopback.
+//!
+//! Invariant: only client certificates in the group `system:monitoring` are served. Tokens are not accepted: checking
+//! them needs the API, and metrics matter most while it is down.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use bytes::Bytes;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tls::{ClientAuth, TlsListener, peer_identity, server_config};
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::server::TlsStream;
+
+use super::certificates::NODE_SERVING;
+use super::config::Installation;
+use super::daemon::Context;
+use super::units::Unit;
+use super::{probe, tick};
+use crate::cluster::ports;
+
+/// Upstream's group for scrapers.
+pub(super) const GROUP: &str = "system:monitoring";
+/// Prometheus keeps one connection for each of the seven units.
+const CONNECTIONS_MAX: usize = 128;
+/// Frees the slots of vanished scrapers, and has certificates checked again.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
+/// Just below the default scrape timeout of Prometheus.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(9);
+/// At boot the host's address may not be configured yet.
+const LISTEN_RETRY: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(context: Context) {
+    while let Err(error) = listen(&context).await {
+        tracing::warn!(port = ports::METRICS, "cannot serve metrics: {error:#}");
+        if !tick(LISTEN_RETRY, &context.shutdown).await {
+            return;
+        }
+    }
+}
+
+async fn listen(context: &Context) -> Result<()> {
+    let installation = &context.installation;
+    let tls = server_config(&installation.pki().tls(NODE_SERVING), ClientAuth::Required)?;
+    let listener = TcpListener::bind((installation.host.ip, ports::METRICS)).await?;
+    let mut listener = TlsListener::start(listener, tls, context.shutdown.clone())?;
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Some((stream, peer)) = listener.next().await {
+        if !is_scraper(&stream) {
+            tracing::warn!(%peer, "metrics refused: the client certificate is not in {GROUP}");
+            continue;
+        }
+        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+            tracing::warn!(%peer, "metrics refused: too many connections");
+            continue;
+        };
+        let serving = Box::pin(serve(stream, Arc::clone(installation)));
+        spawn("metrics-connection", TaskKind::Connection, async move {
+            serving.await;
+            drop(slot);
+        });
+    }
+    Ok(())
+}
+
+fn is_scraper(stream: &TlsStream<TcpStream>) -> bool {
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let identity = chain.first().and_then(|leaf| peer_identity(leaf).ok());
+    identity.is_some_and(|identity| identity.organizations.iter().any(|group| group == GROUP))
+}
+
+async fn serve(stream: TlsStream<TcpStream>, installation: Arc<Installation>) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let installation = Arc::clone(&installation);
+        let name = request.uri().path().strip_prefix("/metrics/");
+        let unit = name.and_then(|name| name.parse::<Unit>().ok());
+        async move { Ok::<_, Infallible>(respond(&installation, unit).await) }
+    });
+    let builder = auto::Builder::new(TokioExecutor::new());
+    let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
+    if tokio::time::timeout(CONNECTION_AGE_MAX, connection.as_mut())
+        .await
+        .is_err()
+    {
+        connection.as_mut().graceful_shutdown();
+        // The scraper reports connection errors itself.
+        let _ = tokio::time::timeout(SCRAPE_TIMEOUT, connection).await;
+    }
+}
+
+async fn respond(installation: &Installation, unit: Option<Unit>) -> Response<Full<Bytes>> {
+    let (status, body) = match unit.filter(|unit| installation.all_units().contains(unit)) {
+        None => (
+            StatusCode::NOT_FOUND,
+            "expected /metrics/<a unit of this host>\n".to_owned(),
+        ),
+        Some(unit) => match probe::get_within(installation, unit, "/metrics", SCRAPE_TIMEOUT).await
+        {
+            Ok(page) => (StatusCode::OK, page),
+            Err(error) => (StatusCode::BAD_GATEWAY, format!("{error:#}\n")),
+        },
+    };
+    let mut response = Response::new(Full::new(Bytes::from(body)));
+    *response.status_mut() = status;
+    let format = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    response.headers_mut().insert(header::CONTENT_TYPE, format);
+    response
+}
