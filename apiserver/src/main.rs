@@ -8,7 +8,7 @@ use corten_base::process::Common;
 
 /// Kubernetes' API over REST and gRPC, on an etcd-compatible store.
 #[derive(Debug, Parser)]
-#[command(name = "corten-apiserver", version = corten_base::version::LONG)]
+#[command(name = "corten-apiserver", version = corten_base::version::long())]
 struct Args {
     #[command(flatten)]
     common: Common,

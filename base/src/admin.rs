@@ -127,9 +127,9 @@ impl AdminServer {
     fn version(&self) -> AdminResponse {
         let body = serde_json::json!({
             "component": self.inner.component,
-            "version": crate::version::VERSION,
+            "version": crate::version::version(),
             "gitCommit": crate::version::GIT_COMMIT,
-            "kubernetes": crate::version::KUBERNETES,
+            "kubernetes": crate::version::kubernetes(),
             "uptimeSeconds": self.inner.started.elapsed().as_secs(),
         });
         with_type(StatusCode::OK, "application/json", body.to_string())

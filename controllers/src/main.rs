@@ -8,7 +8,7 @@ use corten_controllers::{Config, Controllers};
 
 /// Runs the controllers that reconcile the cluster with its desired state.
 #[derive(Debug, Parser)]
-#[command(name = "corten-controllers", version = corten_base::version::LONG)]
+#[command(name = "corten-controllers", version = corten_base::version::long())]
 struct Args {
     #[command(flatten)]
     common: Common,

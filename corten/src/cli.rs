@@ -21,7 +21,7 @@ use corten_client::ClientConfig;
 
 /// A Kubernetes-compatible cluster in one binary: start it, look at it, break it, mend it.
 #[derive(Debug, Parser)]
-#[command(name = "corten", version = corten_base::version::LONG, arg_required_else_help = true)]
+#[command(name = "corten", version = corten_base::version::long(), arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
     command: Verb,

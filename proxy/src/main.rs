@@ -8,7 +8,7 @@ use corten_proxy::{Config, Proxy};
 
 /// The node's data plane: Services as nftables verdict maps, and cluster DNS on every node.
 #[derive(Debug, Parser)]
-#[command(name = "corten-proxy", version = corten_base::version::LONG)]
+#[command(name = "corten-proxy", version = corten_base::version::long())]
 struct Args {
     #[command(flatten)]
     common: Common,

@@ -9,7 +9,7 @@ use corten_scheduler::config::{Config, Flags};
 
 /// Decides which node each pod runs on.
 #[derive(Debug, Parser)]
-#[command(name = "corten-scheduler", version = corten_base::version::LONG)]
+#[command(name = "corten-scheduler", version = corten_base::version::long())]
 struct Args {
     #[command(flatten)]
     common: Common,

@@ -13,7 +13,7 @@ use corten_store_backup::Secret;
 
 /// A member of Corten's replicated key-value store, which speaks etcd's v3 API.
 #[derive(Parser)]
-#[command(name = "corten-store", version = corten_base::version::LONG)]
+#[command(name = "corten-store", version = corten_base::version::long())]
 struct Args {
     /// TOML file with the same names as the flags; flags win over it.
     #[arg(long)]

@@ -7,7 +7,7 @@ use corten_base::version;
 use serde_json::{Value, json};
 
 pub(crate) fn document() -> Value {
-    let (major, minor) = numbers(version::KUBERNETES);
+    let (major, minor) = numbers(version::kubernetes());
     json!({
         "major": major,
         "minor": minor,
@@ -15,7 +15,7 @@ pub(crate) fn document() -> Value {
         "emulationMinor": minor,
         "minCompatibilityMajor": major,
         "minCompatibilityMinor": minor.parse::<u32>().map_or_else(|_| minor.to_owned(), |minor| (minor - 1).to_string()),
-        "gitVersion": version::KUBERNETES,
+        "gitVersion": version::kubernetes(),
         "gitCommit": version::GIT_COMMIT,
         "gitTreeState": "clean",
         // Builds are reproducible, so there is no date of a build.

@@ -55,7 +55,7 @@ impl Readiness {
 pub(super) fn register_process_metrics(registry: &mut Registry, component: &'static str) {
     let build = Info::new(vec![
         ("component", component),
-        ("version", crate::version::VERSION),
+        ("version", crate::version::version()),
         ("git_commit", crate::version::GIT_COMMIT),
     ]);
     registry.register("corten_build", "What this process was built from", build);

@@ -167,7 +167,7 @@ impl Backup {
             options: TakeOptions {
                 secret,
                 scratch: self.scratch,
-                corten_version: corten_base::version::LONG.to_owned(),
+                corten_version: corten_base::version::long().to_owned(),
             },
             keep: self
                 .keep

@@ -37,7 +37,7 @@ pub fn job(installation: &Installation) -> Result<Job> {
         options: TakeOptions {
             secret: secret.unwrap_or(Secret::None),
             scratch: installation.layout.data_dir(),
-            corten_version: corten_base::version::LONG.to_owned(),
+            corten_version: corten_base::version::long().to_owned(),
         },
         keep: Some(config.keep),
     })

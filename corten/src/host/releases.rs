@@ -13,7 +13,7 @@ use super::units::Unit;
 
 /// Installs the running executable as a release unless its version is installed already; returns the version.
 pub fn install_running(layout: &Layout) -> Result<String> {
-    let version = corten_base::version::VERSION.to_owned();
+    let version = corten_base::version::version().to_owned();
     let bin = layout.release_dir(&version).join("bin");
     if !bin.join("corten").exists() {
         install(&std::env::current_exe()?, &bin)

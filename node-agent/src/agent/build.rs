@@ -204,7 +204,7 @@ fn runtime_name(runtimes: &BTreeMap<String, PathBuf>) -> String {
     let name = file
         .map(|name| name.to_string_lossy().into_owned())
         .unwrap_or_default();
-    format!("{}-{name}", corten_base::version::VERSION)
+    format!("{}-{name}", corten_base::version::version())
 }
 
 fn prepare_directories(config: &Config) -> Result<(), BuildError> {

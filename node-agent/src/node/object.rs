@@ -161,7 +161,7 @@ fn image(record: &ImageRecord) -> ContainerImage {
 fn node_info(keeper: &NodeReporter) -> NodeSystemInfo {
     let (kernel, os) = host::kernel_and_os();
     let (machine, system, boot) = host::machine_ids();
-    let version = format!("v1.35.0+corten-{}", corten_base::version::VERSION);
+    let version = format!("v1.35.0+corten-{}", corten_base::version::version());
     NodeSystemInfo {
         architecture: architecture().to_owned(),
         boot_id: boot,
