@@ -146,8 +146,11 @@ pub struct Config {
     pub bcrypt_cost: u32,
     /// Highest cluster level that this member accepts. The level rises automatically to what all members accept, and
     /// never falls. To keep a rollback possible after an upgrade, set this to the older version's level.
-    #[arg(long, default_value_t = corten_store_core::level::KNOWN)]
+    #[arg(long, default_value_t = crate::known_level())]
     pub max_level: u32,
+    /// When the cluster level rises. Give all members the same value: the leader's applies.
+    #[arg(long, value_enum, default_value_t)]
+    pub raise_level: crate::RaiseLevel,
     /// Memory for blocks of table files, in bytes.
     #[arg(long, default_value_t = 32 << 20)]
     pub block_cache_bytes: usize,

@@ -342,7 +342,8 @@ pub(crate) fn spawn_background(
     );
     let disk = member::watch_disk(Arc::clone(member), settings.election, stop.clone());
     spawn("watch-disk", TaskKind::Critical, disk);
-    let raising = member::raise_level(Arc::clone(member), stop.clone());
+    let policy = settings.config.raise_level;
+    let raising = member::raise_level(Arc::clone(member), policy, stop.clone());
     spawn("raise-level", TaskKind::Critical, raising);
     let repairer = Repairer::new(settings.clone(), Arc::clone(&wal), metrics.clone());
     spawn(

@@ -12,13 +12,14 @@ use corten_store_core::level;
 use pb::raft_request::Command;
 
 use super::Member;
+use crate::level::RaiseLevel;
 use crate::raft::types::Node;
 
 /// Short, because a new cluster rejects users and roles until the level rises. A check costs a few comparisons.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// On the leader: raises the level when all are ready. Runs until `shutdown`.
-pub(crate) async fn raise_level(member: Arc<Member>, shutdown: Shutdown) {
+pub(crate) async fn raise_level(member: Arc<Member>, policy: RaiseLevel, shutdown: Shutdown) {
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     loop {
         tokio::select! {
@@ -29,12 +30,13 @@ pub(crate) async fn raise_level(member: Arc<Member>, shutdown: Shutdown) {
         if member.engine().store().level() >= level::KNOWN || !member.raft().is_leader() {
             continue;
         }
-        member.raise_level_here().await;
+        let limit = policy.limit(member.engine().store());
+        member.raise_level_here(limit).await;
     }
 }
 
 impl Member {
-    async fn raise_level_here(&self) {
+    async fn raise_level_here(&self, limit: u32) {
         let _turn = self.changes.lock().await;
         let Some(term) = self.leading_term() else {
             return;
@@ -43,7 +45,7 @@ impl Member {
         let Some(wanted) = understood(self.membership().nodes().map(|(_, node)| node)) else {
             return;
         };
-        let wanted = wanted.min(level::KNOWN);
+        let wanted = wanted.min(limit);
         if wanted <= now {
             return;
         }
