@@ -25,6 +25,9 @@ pub struct ClientConfig {
     /// PEM file of our client key.
     #[arg(long = "key", id = "key")]
     pub key: Option<PathBuf>,
+    /// File with the live API servers, one URL a line; read for each connection and tried before `--server`.
+    #[arg(long = "servers-file", id = "servers_file")]
+    pub servers_file: Option<PathBuf>,
 }
 
 impl ClientConfig {
@@ -37,6 +40,7 @@ impl ClientConfig {
             (&mut self.ca, &flags.ca),
             (&mut self.cert, &flags.cert),
             (&mut self.key, &flags.key),
+            (&mut self.servers_file, &flags.servers_file),
         ] {
             if theirs.is_some() {
                 mine.clone_from(theirs);

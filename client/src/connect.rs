@@ -2,7 +2,10 @@
 //! the current certificates, so rotation needs no restart. Invariant: a dead server costs at most `CONNECT_TIMEOUT`
 //! before the next one is tried.
 
+mod live;
+
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -55,19 +58,20 @@ impl Server {
 
 struct Connector {
     servers: Vec<Server>,
+    servers_file: Option<PathBuf>,
     next: AtomicUsize,
     tls: Arc<rustls::ClientConfig>,
 }
 
 impl Connector {
     /// Tries each server once, round-robin, so the server whose connection broke is tried last.
-    async fn connect(&self) -> io::Result<TlsStream<TcpStream>> {
+    async fn connect(&self) -> io::Result<live::Connection<TlsStream<TcpStream>>> {
         let start = self.next.fetch_add(1, Ordering::Relaxed);
         let mut failures = Vec::new();
-        for offset in 0..self.servers.len() {
-            let server = &self.servers[(start + offset) % self.servers.len()];
+        let file = self.servers_file.as_deref();
+        for server in &live::candidates(file, &self.servers, start).await {
             match tokio::time::timeout(CONNECT_TIMEOUT, self.connect_one(server)).await {
-                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Ok(stream)) => return Ok(live::Connection::new(stream, file, server)),
                 Ok(Err(error)) => {
                     failures.push(format!("{}:{}: {error}", server.host, server.port))
                 }
@@ -110,8 +114,9 @@ pub(crate) fn channel(config: &ClientConfig) -> Result<Channel> {
     let mut tls = rustls::ClientConfig::clone(&tls);
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let connector = Arc::new(Connector {
-        next: AtomicUsize::new(rand::random_range(0..servers.len())),
+        next: AtomicUsize::new(rand::random::<u16>().into()),
         servers,
+        servers_file: config.servers_file.clone(),
         tls: Arc::new(tls),
     });
     // The URI only names the authority of requests: the connector picks the server and speaks TLS itself.

@@ -17,6 +17,7 @@ mod outage;
 pub mod queue;
 pub mod raw;
 pub mod runner;
+pub mod servers;
 pub mod watch;
 
 #[cfg(test)]

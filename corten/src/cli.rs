@@ -315,6 +315,7 @@ fn admin(paths: &Paths) -> ClientConfig {
         ca: Some(pki.join("ca.crt")),
         cert: Some(pki.join("admin.crt")),
         key: Some(pki.join("admin.key")),
+        servers_file: None,
     }
 }
 

@@ -130,6 +130,7 @@ impl HostSettings {
             ca: Some(files.ca),
             cert: Some(files.cert),
             key: Some(files.key),
+            servers_file: None,
         }
     }
 

@@ -220,6 +220,7 @@ fn client(dir: &std::path::Path) -> corten_client::Client {
         ca: file("ca.crt"),
         cert: file("c.crt"),
         key: file("c.key"),
+        servers_file: None,
     };
     corten_client::Client::connect(&config).expect("a client")
 }
