@@ -8,6 +8,7 @@ mod virtual_resources;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_base::admin::AdminServer;
 use corten_base::clock::SystemClock;
@@ -78,6 +79,7 @@ pub struct Server {
     client_ca: PathBuf,
     /// Stops the server's background tasks.
     inner: Shutdown,
+    shutdown_delay: Duration,
 }
 
 impl Server {
@@ -157,6 +159,7 @@ impl Server {
             advertised,
             client_ca: checked.serving.ca.clone(),
             inner,
+            shutdown_delay: Duration::from_secs(config.shutdown_delay_seconds.unwrap_or(0).into()),
         })
     }
 
@@ -182,20 +185,14 @@ impl Server {
 
     /// Serves until shutdown, then drains.
     pub async fn run(self, shutdown: Shutdown) -> std::io::Result<()> {
-        tasks::start(&self);
-        let inner = self.inner.clone();
-        let serving = server::serve(self.chain, self.listener, self.tls, inner.clone());
-        tokio::pin!(serving);
-        tokio::select! {
-            biased;
-            () = shutdown.wait() => {}
-            ended = &mut serving => {
-                inner.trigger();
-                return ended;
-            }
-        }
-        inner.trigger();
-        serving.await
+        let advertising = tasks::start(&self, &shutdown);
+        let delay = self.shutdown_delay;
+        let served = server::serve(self.chain, self.listener, self.tls, shutdown, delay).await;
+        // If the store is unreachable, the address expires with its lease instead.
+        drop(tokio::time::timeout(Duration::from_secs(1), advertising).await);
+        // Only now: requests that were draining needed the caches.
+        self.inner.trigger();
+        served
     }
 }
 

@@ -108,6 +108,10 @@ pub struct Config {
     /// Audit log; none is written when left out.
     #[arg(long)]
     pub audit_log_path: Option<PathBuf>,
+    /// Seconds to keep serving after SIGTERM, not ready, while clients move to other servers. Default 0; 5 suits several
+    /// servers, 20 an external load balancer.
+    #[arg(long)]
+    pub shutdown_delay_seconds: Option<u16>,
 }
 
 /// Settings that have been checked.
@@ -180,6 +184,7 @@ impl Config {
                 .or(below.enable_priority_and_fairness),
             watch_cache_budget: self.watch_cache_budget.or(below.watch_cache_budget),
             audit_log_path: self.audit_log_path.or(below.audit_log_path),
+            shutdown_delay_seconds: self.shutdown_delay_seconds.or(below.shutdown_delay_seconds),
         }
     }
 

@@ -4,6 +4,7 @@
 //! memory, and has a deadline for its first request.
 
 pub mod chain;
+pub(crate) mod drain;
 #[cfg(test)]
 mod tests;
 
@@ -22,11 +23,11 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use hyper_util::server::graceful::GracefulShutdown;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::server::TlsStream;
+use tokio_util::task::TaskTracker;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::access::authn::Peer;
@@ -34,6 +35,7 @@ use crate::access::user::User;
 use crate::fairness::yielding::YieldingStream;
 use crate::http::request::Body;
 use crate::server::chain::FilterChain;
+use drain::Drain;
 
 /// Maximum number of concurrent connections.
 const CONNECTIONS: usize = 10_000;
@@ -55,16 +57,26 @@ const DRAIN: Duration = Duration::from_secs(5);
 /// Buffer size of an in-process connection.
 const DUPLEX_BYTES: usize = 256 * 1024;
 
-/// Serves requests on a socket until shutdown, then drains.
+/// Serves requests on a socket until `delay` after shutdown, then drains.
 pub async fn serve(
     chain: Arc<FilterChain>,
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     shutdown: Shutdown,
+    delay: Duration,
 ) -> std::io::Result<()> {
-    let mut connections = TlsListener::start(listener, tls, shutdown.clone())?;
+    let drain = Drain::new(shutdown, delay);
+    let mut connections = TlsListener::start(listener, tls, drain.closed.clone())?;
+    spawn(
+        "shutdown-delay",
+        TaskKind::Critical,
+        drain.clone().close_after_delay(),
+    );
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
-    let shared = Connections::new(&chain);
+    let shared = Connections {
+        drain,
+        ..Connections::new(&chain)
+    };
     while let Some((stream, address)) = connections.next().await {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
             break;
@@ -163,18 +175,19 @@ fn peer_of(stream: &TlsStream<TcpStream>, address: SocketAddr) -> Peer {
 struct Connections {
     chain: Arc<FilterChain>,
     builder: Builder<TokioExecutor>,
-    graceful: GracefulShutdown,
+    connections: TaskTracker,
+    drain: Drain,
     /// Closes all connections immediately.
     abort: Shutdown,
 }
 
 impl Connections {
     fn new(chain: &Arc<FilterChain>) -> Self {
-        let graceful = GracefulShutdown::new();
         Self {
             chain: Arc::clone(chain),
             builder: builder(),
-            graceful,
+            connections: TaskTracker::new(),
+            drain: Drain::default(),
             abort: Shutdown::new(),
         }
     }
@@ -187,19 +200,35 @@ impl Connections {
         let (chain, peer) = (Arc::clone(&self.chain), Arc::new(peer));
         let used = Arc::new(AtomicBool::new(false));
         let first = Arc::clone(&used);
+        let stop = Arc::new((self.drain.for_connection(), Shutdown::new()));
+        let connection_stop = Arc::clone(&stop);
         let service = service_fn(move |request: Request<Incoming>| {
             first.store(true, Ordering::Relaxed);
             let (chain, peer) = (Arc::clone(&chain), Arc::clone(&peer));
+            let stop = Arc::clone(&stop);
             async move {
+                let ((drain, goaway), version) = (&*stop, request.version());
                 let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
-                Ok::<Response<Body>, Infallible>(Box::pin(chain.handle(&peer, request)).await)
+                let response = Box::pin(chain.handle(&peer, request)).await;
+                Ok::<Response<Body>, Infallible>(drain.prepare(response, version, goaway))
             }
         });
         let connection = self
             .builder
             .serve_connection_with_upgrades(TokioIo::new(YieldingStream::new(stream)), service)
             .into_owned();
-        let watched = self.graceful.watch(connection);
+        let mut connection = Box::pin(connection);
+        let watched = self.connections.track_future(async move {
+            let (drain, goaway) = &*connection_stop;
+            tokio::select! {
+                biased;
+                () = drain.goaway_due() => {}
+                closed = &mut connection => return closed,
+            }
+            connection.as_mut().graceful_shutdown();
+            goaway.trigger();
+            connection.await
+        });
         let abort = self.abort.clone();
         // Connections within the process hold no slot and may wait as long as they like.
         let limited = slot.is_some();
@@ -228,11 +257,13 @@ impl Connections {
     }
 
     async fn drain(self) {
-        if tokio::time::timeout(DRAIN, self.graceful.shutdown())
+        let timeout = self.drain.timeout();
+        self.connections.close();
+        if tokio::time::timeout(timeout, self.connections.wait())
             .await
             .is_err()
         {
-            tracing::info!("connections were still open after {DRAIN:?}, closing them");
+            tracing::info!("connections were still open after {timeout:?}, closing them");
             self.abort.trigger();
         }
     }

@@ -33,7 +33,11 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const STORE: &str = "etcd";
 
 /// Starts all background tasks; they stop with the server.
-pub(super) fn start(server: &Server) {
+///
+/// At `stopping` the server turns unready and leaves the kubernetes Service; the returned task finishes when it has left.
+pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHandle<()> {
+    unready_when(stopping.clone(), &server.admin);
+    let stopping = stopping.clone();
     let shutdown = &server.inner;
     spawn(
         "watch-cache",
@@ -80,11 +84,21 @@ pub(super) fn start(server: &Server) {
         bootstrap::client_ca::start(&objects, client_ca, &stop);
         bootstrap::token_tracking::start(&objects, &stop);
         let living = Arc::new(registry.store.clone());
-        bootstrap::endpoints::start(&objects, living, advertised, &stop);
+        let advertising = bootstrap::endpoints::start(&objects, living, advertised, &stopping);
         wait_for_defaults(&authorizer, seats.as_deref(), &stop).await;
         authorizer.loaded();
         admin.readiness().set(BOOTSTRAP, Ok(()));
-    });
+        drop(advertising.await);
+    })
+}
+
+fn unready_when(stopping: Shutdown, admin: &AdminServer) {
+    admin
+        .readiness()
+        .check("shutdown", move || match stopping.is_triggered() {
+            true => Err("the server is shutting down".to_owned()),
+            false => Ok(()),
+        });
 }
 
 /// Waits until the default objects have reached the authorizer and flow control through the watch cache.

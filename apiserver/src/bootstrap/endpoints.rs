@@ -98,7 +98,7 @@ pub fn start(
     presence: Arc<dyn Presence>,
     advertised: Advertised,
     shutdown: &Shutdown,
-) {
+) -> tokio::task::JoinHandle<()> {
     let reconciler = EndpointReconciler {
         objects: Arc::clone(objects),
         presence,
@@ -134,7 +134,7 @@ pub fn start(
         }
         // If the store is unreachable, the lease expires by itself.
         drop(tokio::time::timeout(Duration::from_secs(1), reconciler.leave()).await);
-    });
+    })
 }
 
 struct EndpointReconciler {

@@ -249,6 +249,10 @@ impl FilterChain {
                 .entry(CACHE_CONTROL)
                 .or_insert(HeaderValue::from_static("no-cache, private"));
         }
+        if record.info.verb == "watch" {
+            let watch = crate::server::drain::WatchResponse { grpc: record.grpc };
+            response.extensions_mut().insert(watch);
+        }
         if head_only {
             response = respond::without_body(response);
         }

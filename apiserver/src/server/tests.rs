@@ -75,7 +75,7 @@ async fn client_certificates_work_over_both_protocols_until_shutdown() {
     let served = spawn(
         "test-server",
         TaskKind::Background,
-        serve(chain(), listener, tls, shutdown.clone()),
+        serve(chain(), listener, tls, shutdown.clone(), Duration::ZERO),
     );
 
     let config = client_config(&admin_files).expect("client TLS");

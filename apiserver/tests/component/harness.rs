@@ -50,7 +50,7 @@ pub(crate) struct Api {
     pub(crate) admin: AdminServer,
     channels: HashMap<&'static str, Channel>,
     dir: tempfile::TempDir,
-    shutdown: Shutdown,
+    pub(crate) shutdown: Shutdown,
 }
 
 impl Drop for Api {

@@ -9,3 +9,4 @@ mod kubectl;
 mod outage;
 mod overload;
 mod resources;
+mod shutdown;
