@@ -87,6 +87,9 @@ impl Server {
     pub async fn build(config: &Config) -> Result<Self, BuildError> {
         let checked = config.check()?;
         let endpoints = Endpoints::connect(&config.store_endpoints, checked.store_tls.as_ref())?;
+        if config.store_discovery == Some(true) {
+            endpoints.discover(checked.store_tls.clone());
+        }
         Self::assemble(config, checked, endpoints).await
     }
 

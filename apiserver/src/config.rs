@@ -112,6 +112,10 @@ pub struct Config {
     /// servers, 20 an external load balancer.
     #[arg(long)]
     pub shutdown_delay_seconds: Option<u16>,
+    /// Whether to follow the client URLs that the store's members advertise, starting from the store endpoints. Default
+    /// false, since a store behind a proxy advertises addresses that cannot be reached.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub store_discovery: Option<bool>,
 }
 
 /// Settings that have been checked.
@@ -184,6 +188,7 @@ impl Config {
                 .or(below.enable_priority_and_fairness),
             watch_cache_budget: self.watch_cache_budget.or(below.watch_cache_budget),
             audit_log_path: self.audit_log_path.or(below.audit_log_path),
+            store_discovery: self.store_discovery.or(below.store_discovery),
             shutdown_delay_seconds: self.shutdown_delay_seconds.or(below.shutdown_delay_seconds),
         }
     }

@@ -3,6 +3,8 @@
 //! Callers must ensure that a retry is safe. Invariant: only transient errors are retried, for at most
 //! [`RETRY_TIMEOUT`].
 
+mod discovery;
+
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -11,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use corten_base::backoff::Backoff;
 use corten_base::tls::TlsFiles;
 use corten_base::trace;
@@ -55,7 +58,7 @@ pub enum ConnectError {
 /// The members of the store.
 #[derive(Clone)]
 pub struct Endpoints {
-    members: Arc<[Member]>,
+    members: Arc<ArcSwap<Vec<Member>>>,
     requests: Arc<Rotation>,
     watches: Arc<Rotation>,
 }
@@ -76,6 +79,8 @@ impl Rotation {
 /// One member's channel with its typed stubs.
 #[derive(Clone)]
 pub(super) struct Member {
+    /// Empty for a store in this process.
+    url: Arc<str>,
     channel: Channel,
 }
 
@@ -110,7 +115,8 @@ impl Member {
 impl Endpoints {
     /// A store in this process.
     pub fn in_process(channel: Channel) -> Self {
-        Self::of(vec![Member { channel }])
+        let url = Arc::default();
+        Self::of(vec![Member { url, channel }])
     }
 
     /// Members by URL, `http://host:port` or `https://host:port`; connections are made when first used.
@@ -124,7 +130,7 @@ impl Endpoints {
 
     fn of(members: Vec<Member>) -> Self {
         Self {
-            members: members.into(),
+            members: Arc::new(ArcSwap::from_pointee(members)),
             requests: Arc::default(),
             watches: Arc::default(),
         }
@@ -132,8 +138,9 @@ impl Endpoints {
 
     /// The next member in turn.
     pub(super) fn pick(&self) -> Member {
-        let turn = self.requests.order(self.members.len()).next();
-        self.members[turn.unwrap_or(0)].clone()
+        let members = self.members.load();
+        let turn = self.requests.order(members.len()).next();
+        members[turn.unwrap_or(0)].clone()
     }
 
     /// Runs a request on every member at once, each with the time of one attempt.
@@ -149,7 +156,7 @@ impl Endpoints {
                 attempt.await.map_err(late)?
             }
         };
-        futures::future::join_all(self.members.iter().map(ask)).await
+        futures::future::join_all(self.members.load_full().iter().map(ask)).await
     }
 
     /// Runs an idempotent request, retrying on one member after another.
@@ -176,11 +183,12 @@ impl Endpoints {
         F: FnMut(Member) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        let mut order = rotation.order(self.members.len());
+        let members = self.members.load_full();
+        let mut order = rotation.order(members.len());
         let deadline = tokio::time::Instant::now() + RETRY_TIMEOUT;
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
-            let member = self.members[order.next().unwrap_or(0)].clone();
+            let member = members[order.next().unwrap_or(0)].clone();
             let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, request(member)).await;
             let status = match attempt {
                 Ok(Ok(answer)) => return Ok(answer),
@@ -231,6 +239,7 @@ fn member(endpoint: &str, tls: Option<&TlsFiles>) -> Result<Member, ConnectError
         .initial_stream_window_size(4 << 20);
     if !secure {
         return Ok(Member {
+            url: url.into(),
             channel: builder.connect_lazy(),
         });
     }
@@ -239,6 +248,7 @@ fn member(endpoint: &str, tls: Option<&TlsFiles>) -> Result<Member, ConnectError
     })?;
     let connector = TlsConnector::new(files)?;
     Ok(Member {
+        url: url.into(),
         channel: builder.connect_with_connector_lazy(connector),
     })
 }
