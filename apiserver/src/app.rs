@@ -2,6 +2,7 @@
 //!
 //! Invariant: the server is ready only when the caches and authorization rules are loaded and the system objects exist.
 
+mod startup;
 mod tasks;
 mod virtual_resources;
 
@@ -79,6 +80,7 @@ pub struct Server {
     client_ca: PathBuf,
     /// Stops the server's background tasks.
     inner: Shutdown,
+    startup_wait: Duration,
     shutdown_delay: Duration,
 }
 
@@ -162,6 +164,7 @@ impl Server {
             advertised,
             client_ca: checked.serving.ca.clone(),
             inner,
+            startup_wait: Duration::from_secs(config.startup_wait_seconds.unwrap_or(0).into()),
             shutdown_delay: Duration::from_secs(config.shutdown_delay_seconds.unwrap_or(0).into()),
         })
     }
@@ -189,8 +192,12 @@ impl Server {
     /// Serves until shutdown, then drains.
     pub async fn run(self, shutdown: Shutdown) -> std::io::Result<()> {
         let advertising = tasks::start(&self, &shutdown);
-        let delay = self.shutdown_delay;
-        let served = server::serve(self.chain, self.listener, self.tls, shutdown, delay).await;
+        let (wait, delay) = (self.startup_wait, self.shutdown_delay);
+        let served =
+            match startup::listen_when_ready(self.listener, &self.admin, wait, &shutdown).await {
+                Ok(listener) => server::serve(self.chain, listener, self.tls, shutdown, delay).await,
+                Err(error) => Err(error),
+            };
         // If the store is unreachable, the address expires with its lease instead.
         drop(tokio::time::timeout(Duration::from_secs(1), advertising).await);
         // Only now: requests that were draining needed the caches.

@@ -112,6 +112,10 @@ pub struct Config {
     /// servers, 20 an external load balancer.
     #[arg(long)]
     pub shutdown_delay_seconds: Option<u16>,
+    /// Seconds for which the port stays closed while the server is not yet ready, so that clients go to another server
+    /// instead of getting 503. Default 0.
+    #[arg(long)]
+    pub startup_wait_seconds: Option<u16>,
     /// Whether to follow the client URLs that the store's members advertise, starting from the store endpoints. Default
     /// false, since a store behind a proxy advertises addresses that cannot be reached.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
@@ -188,6 +192,7 @@ impl Config {
                 .or(below.enable_priority_and_fairness),
             watch_cache_budget: self.watch_cache_budget.or(below.watch_cache_budget),
             audit_log_path: self.audit_log_path.or(below.audit_log_path),
+            startup_wait_seconds: self.startup_wait_seconds.or(below.startup_wait_seconds),
             store_discovery: self.store_discovery.or(below.store_discovery),
             shutdown_delay_seconds: self.shutdown_delay_seconds.or(below.shutdown_delay_seconds),
         }
