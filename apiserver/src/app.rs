@@ -193,11 +193,12 @@ impl Server {
     pub async fn run(self, shutdown: Shutdown) -> std::io::Result<()> {
         let advertising = tasks::start(&self, &shutdown);
         let (wait, delay) = (self.startup_wait, self.shutdown_delay);
-        let served =
-            match startup::listen_when_ready(self.listener, &self.admin, wait, &shutdown).await {
-                Ok(listener) => server::serve(self.chain, listener, self.tls, shutdown, delay).await,
-                Err(error) => Err(error),
-            };
+        let served = match startup::listen_when_ready(self.listener, &self.admin, wait, &shutdown)
+            .await
+        {
+            Ok(listener) => server::serve(self.chain, listener, self.tls, shutdown, delay).await,
+            Err(error) => Err(error),
+        };
         // If the store is unreachable, the address expires with its lease instead.
         drop(tokio::time::timeout(Duration::from_secs(1), advertising).await);
         // Only now: requests that were draining needed the caches.

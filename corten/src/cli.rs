@@ -3,7 +3,9 @@
 mod debug;
 mod hosts;
 mod lab;
+mod release;
 mod store;
+mod upgrade;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -87,6 +89,12 @@ enum Verb {
     /// Collect diagnostics of an installed host.
     #[command(subcommand)]
     Debug(debug::Verb),
+    /// Put a release on this host beside the others. Nothing restarts.
+    Stage(release::Stage),
+    /// List, switch or remove the releases on this host.
+    Release(release::Release),
+    /// Upgrade all hosts, one role after the other, with health gates and automatic rollback.
+    Upgrade(Box<upgrade::Upgrade>),
     /// A cluster of several hosts on this machine, each a network namespace.
     Lab(lab::Lab),
     /// Take a backup of the store: checksummed, compressed, encrypted when asked, verified; once or on a schedule.
@@ -172,6 +180,9 @@ async fn run_async(
     match verb {
         Verb::Debug(verb) => Box::pin(verb.run()).await,
         Verb::Hosts(verb) => Box::pin(verb.run(telemetry)).await,
+        Verb::Stage(stage) => stage.run(),
+        Verb::Release(release) => Box::pin(release.run(telemetry)).await,
+        Verb::Upgrade(upgrade) => Box::pin(upgrade.run()).await,
         Verb::Backup(backup) => Box::pin(backup.run(telemetry)).await,
         Verb::Restore(restore) => Box::pin(restore.run(given)).await,
         Verb::RecoverQuorum(recover) => Box::pin(recover.run(given)).await,

@@ -118,6 +118,8 @@ pub struct HostSettings {
     pub networks: Networks,
     /// Where the API servers are; any of them will do.
     pub servers: Vec<String>,
+    /// The live list of API servers, on hosts whose daemon keeps one.
+    pub servers_file: Option<PathBuf>,
     /// The store's members.
     pub members: Vec<Member>,
 }
@@ -130,7 +132,7 @@ impl HostSettings {
             ca: Some(files.ca),
             cert: Some(files.cert),
             key: Some(files.key),
-            servers_file: None,
+            servers_file: self.servers_file.clone(),
         }
     }
 

@@ -124,6 +124,7 @@ pub fn settings(paths: &Paths, node_ip: Option<Ipv4Addr>) -> Result<HostSettings
     pki.control_plane()?;
     pki.node(&name, &[IpAddr::V4(ip)])?;
     Ok(HostSettings {
+        servers_file: None,
         name,
         ip,
         data_dir: paths.data_dir.clone(),

@@ -73,6 +73,10 @@ fn objects() -> Vec<Value> {
     let read = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [CONFIG_MAP], "verbs": ["get"]});
     let metadata = json!({"namespace": NAMESPACE, "name": "corten:cluster-config"});
     objects.extend(grant(&metadata, &read, "Group", "system:bootstrappers"));
+    let upgrade = crate::upgrade::objects::NAME;
+    let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [upgrade], "verbs": ["get", "list", "watch"]});
+    let metadata = json!({"namespace": NAMESPACE, "name": "corten:upgrade"});
+    objects.extend(grant(&metadata, &watch, "Group", "system:nodes"));
     objects
 }
 

@@ -30,8 +30,8 @@ mod snapshot;
 
 pub use config::{ClusterState, Config, Repair};
 pub use corten_store_core::Refounding;
-pub use raft::identity::stored_identity;
 pub use level::{FINALIZED_LEVEL_KEY, RaiseLevel, known_level};
+pub use raft::identity::stored_identity;
 pub use recovery::repair::Refusal as RepairRefusal;
 pub use recovery::restore::{RestoreError, Restored, check_empty, restore};
 pub use recovery::survivor::{RecoverError, Recovered, Recovery, Refusal, recover};

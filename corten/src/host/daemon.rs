@@ -93,6 +93,15 @@ fn start_tasks(context: &Context) {
         TaskKind::Critical,
         Box::pin(certificates::run(context.clone())),
     );
+    let file = context.installation.layout.servers_file();
+    let servers =
+        corten_client::servers::follow(context.client.clone(), file, context.shutdown.clone());
+    spawn("api-servers", TaskKind::Critical, servers);
+    spawn(
+        "upgrade",
+        TaskKind::Critical,
+        crate::upgrade::run(context.clone()),
+    );
     if context.installation.is_server() {
         spawn(
             "members",

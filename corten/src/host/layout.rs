@@ -69,6 +69,11 @@ impl Layout {
         self.data_dir().join("members.json")
     }
 
+    /// The API servers as this host last saw them.
+    pub fn servers_file(&self) -> PathBuf {
+        self.data_dir().join("api-servers")
+    }
+
     /// The administrator's kubeconfig, whose permissions come from a ClusterRoleBinding.
     pub fn kubeconfig(&self) -> PathBuf {
         self.config_dir().join("admin.kubeconfig")

@@ -20,6 +20,10 @@ use crate::cluster::HostSettings;
 use crate::roles::Role;
 
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
+/// An API server that is not ready by then opens its port all the same, so that /readyz can say why.
+const STARTUP_WAIT_SECONDS: u16 = 15;
+/// Long enough for the virtual IP, the proxies and the hosts' server lists to move on.
+const SHUTDOWN_DELAY_SECONDS: u16 = 5;
 
 /// Writes the role's settings and replaces this process with the role. Returns only on failure.
 pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
@@ -80,6 +84,7 @@ pub(super) fn settings(installation: &Installation) -> HostSettings {
         registries: Some(layout.config_dir().join("registries")),
         networks: cluster.networks.clone(),
         servers: installation.servers(),
+        servers_file: Some(layout.servers_file()),
         members: installation.members(),
     }
 }
@@ -92,12 +97,16 @@ fn store(installation: &Installation, settings: &HostSettings) -> corten_store::
         _ => ClusterState::Existing,
     };
     config.initial_cluster_token = installation.host.cluster_token.clone().unwrap_or_default();
+    config.raise_level = corten_store::RaiseLevel::Held;
     config
 }
 
 fn apiserver(settings: &HostSettings) -> corten_apiserver::Config {
     corten_apiserver::Config {
         kubelet_certificate_authority: Some(settings.pki.path("node-ca.crt")),
+        startup_wait_seconds: Some(STARTUP_WAIT_SECONDS),
+        shutdown_delay_seconds: Some(SHUTDOWN_DELAY_SECONDS),
+        store_discovery: Some(true),
         ..settings.apiserver()
     }
 }

@@ -113,6 +113,7 @@ fn elector(context: &Context) -> Result<LeaderElector> {
         ca: Some(tls.ca),
         cert: Some(tls.cert),
         key: Some(tls.key),
+        servers_file: None,
     })?;
     // The same after a restart of the daemon, which then keeps the address.
     let identity = format!("{}_{}", installation.host.name, installation.host.ip);

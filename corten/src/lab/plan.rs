@@ -218,6 +218,7 @@ impl Plan {
             .map(|h| format!("https://{}:{}", h.ip, ports::API))
             .collect();
         Ok(HostSettings {
+            servers_file: None,
             name: host.name.clone(),
             ip: host.ip,
             data_dir: dir.join("data"),

@@ -1,0 +1,250 @@
+//! `corten upgrade`: edits the upgrade's ConfigMap and prints its progress. The host daemons do the work, so interrupting
+//! this command interrupts nothing.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use corten::host::config::Installation;
+use corten::host::layout::Layout;
+use corten::release::Version;
+use corten::upgrade::objects::{self, Record};
+use corten::upgrade::plan;
+use corten::upgrade::state::{Host, ORDER, Phase, Status};
+use corten_client::Client;
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A refusal stands only after this: the hosts' reports lag a `corten stage` or a restart by a second or two.
+const REPORT_LAG: Duration = Duration::from_secs(3);
+/// Long enough for the only API server of a cluster to fail its gate and be put back.
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Debug, clap::Args)]
+#[command(subcommand_negates_reqs = true)]
+pub(super) struct Upgrade {
+    #[command(flatten)]
+    layout: Layout,
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    /// The release to upgrade to; it must be staged on every host.
+    #[arg(required = true)]
+    release: Option<Version>,
+    /// What follows a failed health gate [default: rollback].
+    #[arg(long, value_parser = ["rollback", "pause"])]
+    on_failure: Option<String>,
+    /// How long a rollback stays possible afterwards [default: 24h].
+    #[arg(long, value_name = "DURATION")]
+    soak: Option<String>,
+    /// How long each restarted role must stay healthy [default: 1s to 30s, by role].
+    #[arg(long, value_name = "DURATION")]
+    min_ready: Option<String>,
+    /// How long a restarted role may take to become healthy [default: 45s].
+    #[arg(long, value_name = "DURATION")]
+    ready_timeout: Option<String>,
+    /// Share of the hosts whose agent or proxy restarts at once [default: 10].
+    #[arg(long, value_name = "PERCENT")]
+    batch_percent: Option<String>,
+    /// Return at once instead of printing the progress.
+    #[arg(long, global = true)]
+    no_wait: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Subcommand)]
+enum Verb {
+    /// Show the upgrade's phase and the release of every role.
+    Status,
+    /// Start no further step, and keep the soak from expiring.
+    Pause,
+    /// Go on after a pause or a halt.
+    Resume,
+    /// Go back to the previous release, keeping all data. After an automatic rollback: acknowledge it.
+    Rollback,
+    /// Finish the soak now and raise the store's level. No rollback is possible afterwards.
+    Finalize,
+}
+
+impl Upgrade {
+    pub(super) async fn run(self) -> Result<()> {
+        let installation = Installation::load(&self.layout)?;
+        ensure!(
+            installation.is_server(),
+            "run `corten upgrade` on a control-plane host"
+        );
+        let client = installation.client()?;
+        if self.verb == Some(Verb::Status) {
+            return print_status(&client).await;
+        }
+        let began = Instant::now();
+        loop {
+            let mut record = Record::load(&client).await?;
+            match self.edit(&mut record, &objects::hosts(&client).await?) {
+                Ok(()) if record.clone().save(&client).await? => break,
+                Err(refusal) if began.elapsed() >= REPORT_LAG => return Err(refusal),
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        }
+        if self.no_wait {
+            println!("accepted; `corten upgrade status` shows the progress");
+            return Ok(());
+        }
+        follow(&client).await
+    }
+
+    fn edit(&self, record: &mut Record, hosts: &[Host]) -> Result<()> {
+        let current = record.status()?;
+        let status = match (self.release, self.verb, &current) {
+            (Some(version), None, _) => {
+                // Repeating the command for an upgrade in progress keeps the settings that it does not name.
+                let fresh = current.as_ref().is_none_or(Status::is_finished);
+                record.set("version", Some(version.to_string()));
+                for (key, value) in [
+                    ("onFailure", &self.on_failure),
+                    ("soak", &self.soak),
+                    ("minReady", &self.min_ready),
+                    ("readyTimeout", &self.ready_timeout),
+                    ("batchPercent", &self.batch_percent),
+                ] {
+                    if fresh || value.is_some() {
+                        record.set(key, value.clone());
+                    }
+                }
+                plan::start(current.as_ref(), version, hosts)?
+            }
+            (Some(_), Some(_), _) => bail!("give either a release or a subcommand"),
+            (_, _, None) => bail!("no upgrade has been started"),
+            (_, Some(Verb::Resume), Some(status)) => plan::resume(status, hosts),
+            (_, Some(Verb::Rollback), Some(status)) => plan::rollback(status)?,
+            (_, Some(Verb::Finalize), Some(status)) => plan::finalize(status, hosts)?,
+            (_, _, Some(status)) => status.clone(),
+        };
+        record.set(
+            "paused",
+            (self.verb == Some(Verb::Pause)).then(|| true.to_string()),
+        );
+        record.set_status(&status);
+        record.request().map(drop)
+    }
+}
+
+/// Prints each step until the upgrade comes to rest; fails if a step did.
+async fn follow(client: &Client) -> Result<()> {
+    let began = Instant::now();
+    let (mut reached, mut printed) = (began, String::new());
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let record = match Record::load(client).await {
+            Ok(record) => record,
+            Err(_) if reached.elapsed() < OUTAGE_MAX => continue,
+            Err(error) => {
+                return Err(error)
+                    .context("the API is down; `corten release use` works without it");
+            }
+        };
+        reached = Instant::now();
+        let status = record
+            .status()?
+            .context("the upgrade's ConfigMap was deleted")?;
+        if let Some(line) = activity(&record, &status).filter(|line| *line != printed) {
+            println!("{:>4} s  {line}", began.elapsed().as_secs());
+            printed = line;
+        }
+        let moving = matches!(
+            status.phase,
+            Phase::Upgrading | Phase::RollingBack | Phase::Finalizing
+        );
+        if status.step.is_some() || moving && !record.request()?.paused {
+            continue;
+        }
+        println!(
+            "{:>4} s  {}",
+            began.elapsed().as_secs(),
+            summary(&record, &status)?
+        );
+        return match status.failure {
+            Some(failure) => bail!("{failure}"),
+            None => Ok(()),
+        };
+    }
+}
+
+fn activity(record: &Record, status: &Status) -> Option<String> {
+    let Some(step) = &status.step else {
+        return Some(format!("waiting: {}", record.get("blocked")?));
+    };
+    Some(format!(
+        "{:<11}  to {} on {}",
+        step.unit,
+        step.version,
+        step.hosts.join(" ")
+    ))
+}
+
+fn summary(record: &Record, status: &Status) -> Result<String> {
+    let request = record.request()?;
+    let next = match (status.phase, status.soak_started) {
+        _ if request.paused => "; paused until `corten upgrade resume`".to_owned(),
+        (_, Some(started)) => format!(
+            " until {:.0}; before that: `corten upgrade rollback` or `corten upgrade finalize`",
+            started.checked_add(request.soak)?
+        ),
+        (Phase::Halted, _) => {
+            "; next: `corten upgrade resume` or `corten upgrade rollback`".to_owned()
+        }
+        (Phase::RollbackHalted, _) => "; repair the host, then: `corten upgrade resume`".to_owned(),
+        (Phase::RolledBack, _) if status.failure.is_some() => {
+            "; `corten upgrade rollback` acknowledges the failure".to_owned()
+        }
+        _ => String::new(),
+    };
+    Ok(format!(
+        "{} -> {}: {:?}{next}",
+        status.from, status.to, status.phase
+    ))
+}
+
+async fn print_status(client: &Client) -> Result<()> {
+    let (record, hosts) = (Record::load(client).await?, objects::hosts(client).await?);
+    if let Some(status) = record.status()? {
+        println!("upgrade  {}", summary(&record, &status)?);
+        if let Some(line) = activity(&record, &status) {
+            println!("now      {line}");
+        }
+        if let Some(failure) = status.failure {
+            println!("failure  {failure}");
+        }
+    } else {
+        println!("upgrade  {}", record.get("blocked").unwrap_or("none"));
+    }
+    if let Some(level) = hosts
+        .iter()
+        .filter_map(|host| host.report.store_level)
+        .max()
+    {
+        println!("store    level {level}");
+    }
+    for problem in hosts.iter().filter_map(Host::problem) {
+        println!("problem  {problem}");
+    }
+    let width = hosts.iter().map(|host| host.name.len()).fold(4, usize::max);
+    let row = |name: &str, cells: [String; ORDER.len()], last: &str| {
+        println!(
+            "{name:<width$}  {}{last}",
+            cells.map(|cell| format!("{cell:<13}")).concat()
+        );
+    };
+    println!();
+    row(
+        "NAME",
+        ORDER.map(|unit| unit.name().to_uppercase()),
+        "STAGED",
+    );
+    for host in &hosts {
+        let cells = ORDER.map(|unit| {
+            host.version_of(unit)
+                .map_or_else(|| "-".to_owned(), String::from)
+        });
+        let staged: Vec<String> = host.report.staged.iter().map(Version::to_string).collect();
+        row(&host.name, cells, &staged.join(" "));
+    }
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! Releases on one host: their version numbers, which are staged, and staging another.
+//!
+//! Invariant: only root on the host can add a release. An upgrade chooses among staged releases and downloads nothing.
+
+mod stage;
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use crate::host::layout::Layout;
+pub use stage::stage;
+
+/// A release number, `MAJOR.MINOR.PATCH`. Its text is always safe as a directory name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Version(u32, u32, u32);
+
+impl Version {
+    /// Whether `next` is newer and close enough to run beside this one: a patch, the next minor or the next major release.
+    pub fn can_upgrade_to(self, next: Self) -> bool {
+        next > self
+            && match next.0 - self.0 {
+                0 => next.1 - self.1 <= 1,
+                1 => next.1 == 0,
+                _ => false,
+            }
+    }
+}
+
+impl FromStr for Version {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let parts = text.strip_prefix('v').unwrap_or(text).split('.');
+        let numbers: Option<Vec<u32>> = parts.map(|part| part.parse().ok()).collect();
+        let [major, minor, patch] = numbers
+            .and_then(|numbers| <[u32; 3]>::try_from(numbers).ok())
+            .with_context(|| format!("{text:?} is not a version such as 0.3.0"))?;
+        Ok(Self(major, minor, patch))
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.0, self.1, self.2)
+    }
+}
+
+impl TryFrom<String> for Version {
+    type Error = anyhow::Error;
+
+    fn try_from(text: String) -> Result<Self> {
+        text.parse()
+    }
+}
+
+impl From<Version> for String {
+    fn from(version: Version) -> Self {
+        version.to_string()
+    }
+}
+
+/// The releases that are staged on this host, oldest first.
+pub fn staged(layout: &Layout) -> Vec<Version> {
+    let entries = std::fs::read_dir(layout.releases_dir())
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut versions: Vec<Version> = entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|version| require_staged(layout, *version).is_ok())
+        .collect();
+    versions.sort_unstable();
+    versions
+}
+
+/// Fails, naming the next step, unless `version` is staged on this host.
+pub fn require_staged(layout: &Layout, version: Version) -> Result<()> {
+    let launcher = layout.release_dir(&version.to_string()).join("bin/corten");
+    ensure!(
+        launcher.is_file(),
+        "release {version} is not staged: install its package or run `corten stage FILE`"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upgrade_goes_up_by_at_most_one_minor_version() {
+        let from = Version(0, 9, 3);
+        for (to, allowed) in [
+            ("0.9.4", true),
+            ("v0.10.7", true),
+            ("1.0.2", true),
+            ("0.9.3", false),
+            ("0.9.2", false),
+            ("0.8.9", false),
+            ("0.11.0", false),
+            ("1.1.0", false),
+            ("2.0.0", false),
+        ] {
+            assert_eq!(from.can_upgrade_to(to.parse().unwrap()), allowed, "{to}");
+        }
+    }
+
+    #[test]
+    fn a_version_is_three_numbers_and_never_a_path() {
+        for text in ["", "1.2", "1.2.3.4", "../../tmp", "1.2.3/..", "run"] {
+            assert!(text.parse::<Version>().is_err(), "{text}");
+        }
+    }
+}

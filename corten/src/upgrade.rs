@@ -1,0 +1,52 @@
+//! Rolling upgrades of a cluster of hosts, with health gates, automatic rollback and a soak (decision 0016).
+//!
+//! ```text
+//! corten upgrade ──▶ ConfigMap corten-upgrade ◀──▶ coordinator (each server): plan
+//!                           │ step                      ▲ report, on the host's Node
+//!                           ▼                           │
+//!                       reporter (each host) ───────────┘
+//!                           ↕ journal file
+//!                       executor (a process of its own): switch the link, restart, gates
+//! ```
+//!
+//! Invariant: all progress is in the ConfigMap and the journals, so any process may be killed at any moment.
+
+pub mod state;
+
+pub mod plan;
+
+mod coordinator;
+pub mod executor;
+mod gates;
+pub mod objects;
+mod reporter;
+
+use corten_client::cache::{Cache, CacheOptions};
+use corten_client::client::ListOptions;
+
+use crate::host::daemon::Context;
+
+/// The host daemon's part in upgrades. Runs until shutdown.
+pub async fn run(context: Context) {
+    let select = ListOptions::namespace(objects::NAMESPACE)
+        .fields(&format!("metadata.name={}", objects::NAME));
+    let options = CacheOptions::all().select(select);
+    let upgrades = Cache::start(&context.client, options, &context.shutdown);
+    tokio::select! {
+        biased;
+        () = context.shutdown.wait() => {}
+        () = Box::pin(reporter::run(&context, &upgrades)) => {}
+        () = Box::pin(coordinator::run(&context, &upgrades)), if context.installation.is_server() => {}
+    }
+}
+
+/// Logs the failure of a loop's iteration, unless the previous one failed in the same way.
+fn log_new_failure(last: &mut String, result: anyhow::Result<()>, what: &str) {
+    let error = result
+        .err()
+        .map_or_else(String::new, |error| format!("{error:#}"));
+    if !error.is_empty() && error != *last {
+        tracing::warn!(error, "{what}");
+    }
+    *last = error;
+}

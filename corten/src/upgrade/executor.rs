@@ -1,0 +1,240 @@
+//! Carries out one step on one host: switches the unit's link, restarts it, and puts it back if its gate fails.
+//!
+//! It runs as a process of its own, from the older of the two releases, and needs no API to put a unit back. So it also
+//! recovers a host daemon that does not start, and the only API server. Invariant: the journal is written before each
+//! action, so a step that was killed goes on and still knows the release to go back to.
+
+use std::fs::{File, TryLockError};
+use std::io::{ErrorKind, Write};
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::gates::{self, Containers};
+use super::state::{Outcome, Request, Step};
+use crate::backup;
+use crate::host::config::Installation;
+use crate::host::layout::Layout;
+use crate::host::units::Unit;
+use crate::host::{backups, releases};
+use crate::release::{self, Version};
+
+/// An executor that died this often will not succeed on another try.
+const STARTS_MAX: u32 = 5;
+
+/// The host's latest step and how far it is. Read by two releases: fields are only added, with defaults.
+#[derive(Serialize, Deserialize)]
+struct Journal {
+    step: Step,
+    previous: Version,
+    starts: u32,
+    stage: Stage,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Stage {
+    Preparing,
+    Switching { survivors: Containers },
+    Reverting { error: String },
+    Finished { error: Option<String> },
+}
+
+impl Journal {
+    fn path(layout: &Layout) -> PathBuf {
+        layout.data_dir().join("upgrade-step.json")
+    }
+
+    fn load(layout: &Layout) -> Result<Option<Self>> {
+        let path = Self::path(layout);
+        match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            bytes => serde_json::from_slice(&bytes?)
+                .with_context(|| format!("{} is damaged: remove it", path.display())),
+        }
+    }
+
+    fn save(&self, layout: &Layout) -> Result<()> {
+        Ok(corten_base::pki::write_private(
+            &Self::path(layout),
+            &serde_json::to_string(self)?,
+        )?)
+    }
+
+    fn outcome(&self) -> Option<Outcome> {
+        let Stage::Finished { error } = &self.stage else {
+            return None;
+        };
+        Some(Outcome {
+            step: self.step.id.clone(),
+            error: error.clone(),
+        })
+    }
+}
+
+/// Starts an executor for an unfinished step, or else for `wanted`. Returns the latest outcome; `None` while one runs.
+pub(super) fn drive(layout: &Layout, wanted: Option<&Step>) -> Result<Option<Outcome>> {
+    let lock = lock_file(layout)?;
+    match lock.try_lock() {
+        Err(TryLockError::WouldBlock) => return Ok(None),
+        locked => locked?,
+    }
+    reap(&lock)?;
+    let mut journal = match (Journal::load(layout)?, wanted) {
+        (Some(journal), _) if journal.outcome().is_none() => journal,
+        (Some(journal), Some(step)) if journal.step.id == step.id => return Ok(journal.outcome()),
+        (journal, None) => return Ok(journal.and_then(|journal| journal.outcome())),
+        (_, Some(step)) => {
+            release::require_staged(layout, step.version)?;
+            let previous = releases::active(layout, step.unit.parse()?)?.parse()?;
+            Journal {
+                step: step.clone(),
+                previous,
+                starts: 0,
+                stage: Stage::Preparing,
+            }
+        }
+    };
+    journal.starts += 1;
+    if journal.starts > STARTS_MAX {
+        let error = Some("the executor keeps exiting; see the host daemon's log".to_owned());
+        journal.stage = Stage::Finished { error };
+    }
+    journal.save(layout)?;
+    if journal.outcome().is_none() {
+        let older = journal.previous.min(journal.step.version);
+        let executor =
+            tokio::process::Command::new(layout.release_dir(&older.to_string()).join("bin/corten"))
+                .args(["release", "--root"])
+                .arg(&layout.root)
+                .arg("run-step")
+                // The lock travels with the descriptor, and is released however the executor exits.
+                .stdin(lock.try_clone()?)
+                .process_group(0)
+                .spawn()
+                .context("cannot start the executor")?;
+        lock.set_len(0)?;
+        write!(
+            &lock,
+            "{}",
+            executor.id().context("the executor has no PID")?
+        )?;
+    }
+    Ok(journal.outcome())
+}
+
+/// The executor's main function: takes the journaled step to its outcome. Fails only if the journal cannot be used.
+pub async fn run_step(installation: &Installation) -> Result<()> {
+    let mut journal = Journal::load(&installation.layout)?.context("there is no step")?;
+    let (step, previous) = (journal.step.clone(), journal.previous);
+    let unit: Unit = step.unit.parse()?;
+    tracing::info!(unit = step.unit, from = %previous, to = %step.version, "upgrade step started");
+    loop {
+        journal.stage = match journal.stage {
+            Stage::Preparing => match Box::pin(prepare(installation, unit, &step)).await {
+                Ok(survivors) => Stage::Switching { survivors },
+                Err(error) => Stage::Finished {
+                    error: Some(format!("{error:#}")),
+                },
+            },
+            Stage::Switching { survivors } => {
+                let gated = async {
+                    switch(installation, unit, step.version).await?;
+                    gates::after(installation, unit, &step, &survivors).await
+                };
+                match Box::pin(gated).await {
+                    Ok(()) => Stage::Finished { error: None },
+                    Err(error) => Stage::Reverting {
+                        error: format!("{error:#}"),
+                    },
+                }
+            }
+            Stage::Reverting { error } => {
+                let error = Some(match switch(installation, unit, previous).await {
+                    Ok(()) => error,
+                    Err(also) => format!("{error}; going back to {previous} failed: {also:#}"),
+                });
+                Stage::Finished { error }
+            }
+            Stage::Finished { error } => {
+                tracing::info!(unit = step.unit, error, "upgrade step finished");
+                return Ok(());
+            }
+        };
+        let saved = journal.save(&installation.layout);
+        // A full disk must not keep a bad release running.
+        if !matches!(journal.stage, Stage::Reverting { .. }) {
+            saved?;
+        }
+    }
+}
+
+/// `corten release use`: moves one unit to a staged release, without gates and without the API.
+///
+/// Waits for a running step to finish. Fails if the unit does not come up; the link then stays at `version`.
+pub async fn use_release(installation: &Installation, unit: Unit, version: Version) -> Result<()> {
+    release::require_staged(&installation.layout, version)?;
+    ensure!(
+        installation.all_units().contains(&unit),
+        "this host does not run {}",
+        unit.name()
+    );
+    let lock = lock_file(&installation.layout)?;
+    lock.lock()?;
+    switch(installation, unit, version).await?;
+    gates::started(
+        installation,
+        unit,
+        version,
+        Request::new(version).ready_timeout,
+    )
+    .await
+}
+
+async fn prepare(installation: &Installation, unit: Unit, step: &Step) -> Result<Containers> {
+    if runs(installation, unit, step.version).await {
+        return Ok(Containers::new());
+    }
+    if step.backup && installation.cluster.backup.enabled {
+        let job = backups::job(installation)?;
+        if let Err(error @ backup::Failure::NotMade(_)) =
+            backup::once(&job, &backup::Figures::default()).await
+        {
+            return Err(error.into());
+        }
+    }
+    gates::before(installation, unit, step).await
+}
+
+async fn switch(installation: &Installation, unit: Unit, version: Version) -> Result<()> {
+    releases::activate(&installation.layout, unit, &version.to_string())?;
+    if runs(installation, unit, version).await {
+        return Ok(());
+    }
+    installation.units().restart(unit).await
+}
+
+async fn runs(installation: &Installation, unit: Unit, version: Version) -> bool {
+    gates::running_version(installation, unit)
+        .await
+        .is_ok_and(|running| running == version)
+}
+
+/// Collects the executor whose PID is in the lock file. A daemon that was re-executed no longer knows its children.
+fn reap(lock: &File) -> std::io::Result<()> {
+    match std::io::read_to_string(lock)?.parse() {
+        Ok(pid) if !crate::detach::is_alive(pid) => lock.set_len(0),
+        _ => Ok(()),
+    }
+}
+
+fn lock_file(layout: &Layout) -> Result<File> {
+    std::fs::create_dir_all(layout.run_dir())?;
+    let path = layout.run_dir().join("upgrade-step.lock");
+    let file = File::options()
+        .create(true)
+        .read(true)
+        .append(true)
+        .open(&path);
+    file.with_context(|| format!("cannot open {}", path.display()))
+}

@@ -1,0 +1,365 @@
+//! Health gates, evaluated on the host that restarts a unit: is it safe to stop, and is it healthy afterwards.
+//!
+//! Invariant: a gate passes only for one process, of the wanted release, that passed every check for the whole window.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use corten_client::client::ListOptions;
+use corten_proto::etcd::etcdserverpb::Member;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
+use tokio::time::{Instant, sleep};
+
+use super::state::Step;
+use crate::host::config::Installation;
+use crate::host::probe;
+use crate::host::units::Unit;
+use crate::release::Version;
+use crate::roles::Role;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const API_TIMEOUT: Duration = Duration::from_secs(5);
+/// Checks that may find no process, about 8 s: a release that crashes fails well before the ready timeout.
+const ABSENCES_MAX: u32 = 40;
+/// Raft entries by which a member that counts as caught up may lag.
+const LAG_MAX: u64 = 1000;
+/// A container that restarted more recently may do so again by itself, which says nothing about the agent.
+const STABLE_AFTER: SignedDuration = SignedDuration::from_mins(30);
+
+/// Container ids by `namespace/pod/container (pod uid)`.
+pub(super) type Containers = BTreeMap<String, String>;
+
+/// Waits until `unit` may be stopped. Returns the containers that must survive its restart.
+pub(super) async fn before(
+    installation: &Installation,
+    unit: Unit,
+    step: &Step,
+) -> Result<Containers> {
+    let deadline = Instant::now() + step.ready_timeout;
+    loop {
+        let checked = match unit {
+            Unit::Role(Role::Store) => may_stop_member(installation)
+                .await
+                .map(|()| Containers::new()),
+            Unit::Role(Role::NodeAgent) => containers(installation, is_stable).await,
+            _ => Ok(Containers::new()),
+        };
+        if checked.is_ok() || Instant::now() >= deadline {
+            return checked.context("it is not safe to restart");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until `unit` has been healthy for the step's window; fails with the last check that it did not pass.
+pub(super) async fn after(
+    installation: &Installation,
+    unit: Unit,
+    step: &Step,
+    survivors: &Containers,
+) -> Result<()> {
+    let deadline = Instant::now() + step.ready_timeout;
+    let mut absences = 0;
+    loop {
+        let checked = match installation.units().pid(unit).await? {
+            Some(pid) => stays_healthy(installation, unit, step, pid).await,
+            None => {
+                absences += 1;
+                Err(anyhow!("the process keeps exiting; see its log"))
+            }
+        };
+        match checked {
+            Ok(()) => break,
+            Err(error) if absences >= ABSENCES_MAX || Instant::now() >= deadline => {
+                return Err(error);
+            }
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+    if !survivors.is_empty() {
+        for (name, id) in containers(installation, |_| true).await? {
+            ensure!(
+                survivors.get(&name).is_none_or(|before| *before == id),
+                "container {name} was restarted"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Waits until `unit` serves from `version`, ready or not.
+pub(super) async fn started(
+    installation: &Installation,
+    unit: Unit,
+    version: Version,
+    timeout: Duration,
+) -> Result<()> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let up = match running_version(installation, unit).await {
+            Ok(running) => running == version,
+            // An API server without a store cannot authorize /version.
+            Err(_) => probe::get(installation, unit, "/livez").await.is_ok(),
+        };
+        if up {
+            return Ok(());
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "{} {version} does not start; see its log",
+            unit.name()
+        );
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn stays_healthy(
+    installation: &Installation,
+    unit: Unit,
+    step: &Step,
+    pid: i32,
+) -> Result<()> {
+    check(installation, unit, step.version).await?;
+    let first = RequestCounts::read(installation, unit).await?;
+    let until = Instant::now() + step.min_ready;
+    while Instant::now() < until {
+        sleep(POLL_INTERVAL).await;
+        check(installation, unit, step.version).await?;
+    }
+    ensure!(
+        installation.units().pid(unit).await? == Some(pid),
+        "the process exited; see its log"
+    );
+    RequestCounts::read(installation, unit)
+        .await?
+        .check_since(first)
+}
+
+async fn check(installation: &Installation, unit: Unit, version: Version) -> Result<()> {
+    let running = running_version(installation, unit).await?;
+    ensure!(running == version, "the process reports release {running}");
+    // The daemon's readiness includes backups and certificates, which a restart does not change.
+    let path = if unit == Unit::Host {
+        "/livez"
+    } else {
+        "/readyz"
+    };
+    probe::get(installation, unit, path).await?;
+    match unit {
+        Unit::Role(Role::Store) => {
+            let members = installation.store().members().await?;
+            let own = members
+                .iter()
+                .find(|member| member.name == installation.host.name);
+            check_member(installation, own.context("it is not a member")?).await
+        }
+        // A real read, so that an idle cluster also notices a server that is ready but fails requests.
+        Unit::Role(Role::Apiserver) => probe::get(installation, unit, "/api/v1/namespaces/default")
+            .await
+            .map(drop),
+        Unit::Role(Role::NodeAgent) => check_node(installation, version).await,
+        _ => Ok(()),
+    }
+}
+
+/// The release of the process that is serving now.
+pub(super) async fn running_version(installation: &Installation, unit: Unit) -> Result<Version> {
+    let document: serde_json::Value =
+        serde_json::from_str(&probe::get(installation, unit, "/version").await?)?;
+    // The API server's document has upstream's shape.
+    let upstream = || Some(document["gitVersion"].as_str()?.split_once("+corten.")?.1);
+    document["version"]
+        .as_str()
+        .or_else(upstream)
+        .context("/version names no release")?
+        .parse()
+}
+
+async fn may_stop_member(installation: &Installation) -> Result<()> {
+    // Stopping a member that is down takes nothing from the quorum.
+    if installation
+        .units()
+        .pid(Role::Store.into())
+        .await?
+        .is_none()
+    {
+        return Ok(());
+    }
+    for member in installation.store().members().await? {
+        if member.name != installation.host.name {
+            let checked = check_member(installation, &member).await;
+            checked.with_context(|| format!("store member {:?}", member.name))?;
+        }
+    }
+    Ok(())
+}
+
+/// The member votes, has no alarm, knows a leader and has caught up with it.
+async fn check_member(installation: &Installation, member: &Member) -> Result<()> {
+    ensure!(!member.is_learner, "it is a learner");
+    let store = installation.store();
+    let leader = store.status_of(member).await?.leader;
+    let members = store.members().await?;
+    let leader = members
+        .iter()
+        .find(|member| member.id == leader)
+        .context("it knows no leader")?;
+    // The leader first, or writes between the two calls would count as lag.
+    let committed = store.status_of(leader).await?.raft_index;
+    let status = store.status_of(member).await?;
+    ensure!(
+        status.errors.is_empty(),
+        "it reports {}",
+        status.errors.join(", ")
+    );
+    let lag = committed.saturating_sub(status.raft_applied_index);
+    ensure!(lag <= LAG_MAX, "it lags by {lag} entries");
+    Ok(())
+}
+
+async fn check_node(installation: &Installation, version: Version) -> Result<()> {
+    let client = installation.client()?.with_timeout(API_TIMEOUT);
+    let node: Node = client.get("", &installation.host.name).await?;
+    ensure!(super::objects::is_ready(&node), "the Node is not Ready");
+    let shown = node
+        .status
+        .and_then(|status| status.node_info)
+        .unwrap_or_default()
+        .kubelet_version;
+    ensure!(
+        shown.ends_with(&format!("-{version}")),
+        "the Node still shows {shown}"
+    );
+    Ok(())
+}
+
+async fn containers(
+    installation: &Installation,
+    wanted: fn(&ContainerStatus) -> bool,
+) -> Result<Containers> {
+    let client = installation.client()?.with_timeout(API_TIMEOUT);
+    let here = ListOptions::default().fields(&format!("spec.nodeName={}", installation.host.name));
+    let mut found = Containers::new();
+    for Pod {
+        metadata, status, ..
+    } in client.list::<Pod>(&here).await?.items
+    {
+        if metadata.deletion_timestamp.is_some() {
+            continue;
+        }
+        let [namespace, pod, uid] =
+            [metadata.namespace, metadata.name, metadata.uid].map(Option::unwrap_or_default);
+        let statuses = status
+            .and_then(|status| status.container_statuses)
+            .unwrap_or_default();
+        for container in statuses.into_iter().filter(wanted) {
+            let name = format!("{namespace}/{pod}/{} ({uid})", container.name);
+            found.insert(name, container.container_id.unwrap_or_default());
+        }
+    }
+    Ok(found)
+}
+
+fn is_stable(container: &ContainerStatus) -> bool {
+    let started = container
+        .state
+        .as_ref()
+        .and_then(|state| state.running.as_ref()?.started_at.as_ref());
+    let is_old = started.is_some_and(|time| Timestamp::now().duration_since(time.0) > STABLE_AFTER);
+    container.ready && (container.restart_count == 0 || is_old)
+}
+
+/// What the local store member's metrics say.
+pub(super) struct StoreFacts {
+    pub(super) is_leader: bool,
+    pub(super) level: u32,
+}
+
+pub(super) async fn store_facts(installation: &Installation) -> Result<StoreFacts> {
+    let metrics = probe::get(installation, Role::Store.into(), "/metrics").await?;
+    let gauge = |name| {
+        samples(&metrics, name)
+            .next()
+            .map(|(_, value)| value)
+            .context("the store member is starting")
+    };
+    Ok(StoreFacts {
+        is_leader: gauge("etcd_server_is_leader")? == 1,
+        level: gauge("corten_store_cluster_level")?.try_into()?,
+    })
+}
+
+/// Requests that an API server has served since it started; zero for other units.
+#[derive(Clone, Copy, Default)]
+struct RequestCounts {
+    total: u64,
+    failed: u64,
+}
+
+impl RequestCounts {
+    async fn read(installation: &Installation, unit: Unit) -> Result<Self> {
+        if unit != Unit::Role(Role::Apiserver) {
+            return Ok(Self::default());
+        }
+        Ok(Self::parse(
+            &probe::get(installation, unit, "/metrics").await?,
+        ))
+    }
+
+    fn parse(metrics: &str) -> Self {
+        let mut counts = Self::default();
+        for (labels, value) in samples(metrics, "apiserver_request_total") {
+            counts.total += value;
+            if labels.contains("code=\"5") {
+                counts.failed += value;
+            }
+        }
+        counts
+    }
+
+    /// Less than 1 % may be 5xx. A single one is no rate, however few requests there were.
+    fn check_since(self, first: Self) -> Result<()> {
+        let total = self.total.saturating_sub(first.total);
+        let failed = self.failed.saturating_sub(first.failed);
+        ensure!(
+            failed <= 1 || failed * 100 < total,
+            "{failed} of {total} requests failed with 5xx"
+        );
+        Ok(())
+    }
+}
+
+/// The labels and integer values of one metric in Prometheus' text format.
+fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
+    metrics.lines().filter_map(move |line| {
+        let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
+        (labels.is_empty() || labels.starts_with('{')).then_some((labels, value.parse().ok()?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_server_errors_within_the_window_count_against_an_api_server() {
+        let counts = |refused: u64, failed: u64| {
+            RequestCounts::parse(&format!(
+                "apiserver_request_total{{verb=\"GET\",code=\"404\"}} {refused}\n\
+                 apiserver_request_total{{verb=\"GET\",code=\"503\"}} {failed}\n"
+            ))
+        };
+        for (refused, failed, passes) in [
+            (0, 0, true),
+            (5, 1, true),
+            (991, 9, true),
+            (990, 10, false),
+            (0, 2, false),
+        ] {
+            let checked = counts(refused, 50 + failed).check_since(counts(0, 50));
+            assert_eq!(checked.is_ok(), passes, "{refused}, {failed}");
+        }
+    }
+}

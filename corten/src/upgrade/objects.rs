@@ -1,0 +1,185 @@
+//! Where an upgrade is kept in the API: request and status in one ConfigMap, each host's report on its own Node.
+//!
+//! Invariant: the ConfigMap is only replaced at the resourceVersion that was read, so of several coordinators and operators
+//! that decide at once, exactly one succeeds.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use corten_client::Client;
+use corten_client::client::{ListOptions, Patch};
+use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use serde_json::json;
+
+use super::state::{Host, OnFailure, Report, Request, Status};
+
+/// The ConfigMap's namespace.
+pub const NAMESPACE: &str = "kube-system";
+/// The ConfigMap's name.
+pub const NAME: &str = "corten-upgrade";
+/// A node may write only its own Node, and so only its own report.
+const REPORT: &str = "corten.dev/host-report";
+const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// Keeps sums of timeouts far from overflow.
+const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+
+/// The ConfigMap as it was read, or an empty one before the first upgrade.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Record(pub(super) ConfigMap);
+
+impl Record {
+    /// Reads it from the API.
+    pub async fn load(client: &Client) -> corten_client::Result<Self> {
+        Ok(Self(
+            client.get_opt(NAMESPACE, NAME).await?.unwrap_or_default(),
+        ))
+    }
+
+    /// Writes it back. Returns false if somebody else changed it first.
+    pub async fn save(mut self, client: &Client) -> Result<bool> {
+        use corten_client::Error::{AlreadyExists, Conflict};
+        self.0.metadata.namespace = Some(NAMESPACE.to_owned());
+        self.0.metadata.name = Some(NAME.to_owned());
+        let saved = match self.0.metadata.resource_version {
+            Some(_) => client.update(&self.0).await,
+            None => client.create(&self.0).await,
+        };
+        match saved {
+            Ok(_) => Ok(true),
+            Err(Conflict(_) | AlreadyExists(_)) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The value of a key. `blocked` holds the reason why the coordinators cannot go on.
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.0.data.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// Sets a key, or removes it.
+    pub fn set(&mut self, key: &str, value: Option<String>) {
+        let data = self.0.data.get_or_insert_default();
+        match value {
+            Some(value) => data.insert(key.to_owned(), value),
+            None => data.remove(key),
+        };
+    }
+
+    /// The operator's keys. An unknown key is an error: a misspelt `paused` must not let an upgrade run.
+    pub fn request(&self) -> Result<Request> {
+        let version = self
+            .get("version")
+            .context("the key `version` is missing")?;
+        let mut request = Request::new(version.parse()?);
+        for (key, value) in self.0.data.iter().flatten() {
+            read_key(&mut request, key, value).with_context(|| format!("{key}: {value:?}"))?;
+        }
+        Ok(request)
+    }
+
+    /// The progress; `None` before the first upgrade.
+    pub fn status(&self) -> Result<Option<Status>> {
+        let status = self.get("status").map(serde_json::from_str).transpose();
+        status.context(
+            "the key `status` is damaged: delete the ConfigMap and start the upgrade again",
+        )
+    }
+
+    /// Replaces the progress.
+    pub fn set_status(&mut self, status: &Status) {
+        self.set("status", Some(json!(status).to_string()));
+        self.set("blocked", None);
+    }
+}
+
+fn read_key(request: &mut Request, key: &str, value: &str) -> Result<()> {
+    let duration = || {
+        let parsed = value.parse::<SignedDuration>().ok();
+        parsed
+            .and_then(|time| Duration::try_from(time).ok())
+            .filter(|time| *time <= DURATION_MAX)
+            .context("not a duration such as 90s or 24h, of at most a year")
+    };
+    match (key, value) {
+        ("version" | "status" | "blocked", _) => {}
+        ("paused", _) => request.paused = value.parse()?,
+        ("onFailure", "rollback") => request.on_failure = OnFailure::Rollback,
+        ("onFailure", "pause") => request.on_failure = OnFailure::Pause,
+        ("onFailure", _) => bail!("must be rollback or pause"),
+        ("soak", _) => request.soak = duration()?,
+        ("minReady", _) => request.min_ready = Some(duration()?),
+        ("readyTimeout", _) => request.ready_timeout = duration()?,
+        ("batchPercent", _) => {
+            request.batch_percent = value.parse()?;
+            ensure!(
+                (1..=100).contains(&request.batch_percent),
+                "must be 1 to 100"
+            );
+        }
+        _ => bail!("unknown key"),
+    }
+    Ok(())
+}
+
+/// All hosts, read from the API.
+pub async fn hosts(client: &Client) -> Result<Vec<Host>> {
+    let nodes = client.list::<Node>(&ListOptions::default()).await?;
+    Ok(nodes.items.iter().filter_map(host).collect())
+}
+
+/// The host behind a Node; `None` for a worker without a host daemon, such as a stock kubelet.
+pub(super) fn host(node: &Node) -> Option<Host> {
+    let meta = &node.metadata;
+    let report = match meta.annotations.as_ref().and_then(|all| all.get(REPORT)) {
+        Some(text) => serde_json::from_str(text).unwrap_or_default(),
+        None if meta.labels.as_ref()?.contains_key(SERVER_LABEL) => Report::default(),
+        None => return None,
+    };
+    Some(Host {
+        name: meta.name.clone()?,
+        ready: is_ready(node),
+        report,
+    })
+}
+
+pub(super) fn is_ready(node: &Node) -> bool {
+    let mut conditions = node
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+pub(super) async fn publish(client: &Client, node: &str, report: &Report) -> Result<()> {
+    let patch = json!({"metadata": {"annotations": {REPORT: json!(report).to_string()}}});
+    client.patch::<Node>("", node, &Patch::Merge(patch)).await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_key_or_value_is_refused_by_name() {
+        for (key, value, valid) in [
+            ("paused", "true", true),
+            ("pause", "true", false),
+            ("paused", "yes", false),
+            ("soak", "1h 30m", true),
+            ("soak", "-1h", false),
+            ("readyTimeout", "9999999999h", false),
+            ("onFailure", "ignore", false),
+            ("batchPercent", "0", false),
+        ] {
+            let mut record = Record::default();
+            record.set("version", Some("0.2.0".to_owned()));
+            record.set(key, Some(value.to_owned()));
+            match record.request() {
+                Ok(request) => assert!(valid && request != Request::new(request.version), "{key}"),
+                Err(error) => assert!(!valid && error.to_string().starts_with(key), "{error}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Each host's side of an upgrade: hands its steps to the executor, and publishes its report when that changes.
+//!
+//! Invariant: a report that carries a step's outcome shows releases and health as they were after that step.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use corten_client::cache::Cache;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::ConfigMap;
+use tokio::time::Instant;
+
+use super::objects::{self, NAME, NAMESPACE, Record};
+use super::state::{Outcome, Report, Step};
+use super::{executor, gates};
+use crate::host::daemon::Context;
+use crate::host::{probe, releases};
+use crate::roles::Role;
+
+/// Between two looks at the local files while this host has a step, and otherwise.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Between two rounds of readiness probes while all roles are ready.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// An unchanged report is sent again after this, in case the Node was deleted and registered anew.
+const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
+/// Short, so that a step is resumed promptly even while the API is down.
+const API_TIMEOUT: Duration = Duration::from_secs(5);
+const LEASES: [(Role, &str); 2] = [
+    (Role::Controllers, "kube-controller-manager"),
+    (Role::Scheduler, "kube-scheduler"),
+];
+
+struct Reporter<'a> {
+    context: &'a Context,
+    report: Report,
+    probe_at: Instant,
+    published: Option<(Report, Instant)>,
+    /// A step that could not even be journaled, as on a full disk.
+    rejected: Option<Outcome>,
+}
+
+pub(super) async fn run(context: &Context, upgrades: &Cache<ConfigMap>) {
+    let mut reporter = Reporter {
+        context,
+        report: Report::default(),
+        probe_at: Instant::now(),
+        published: None,
+        rejected: None,
+    };
+    let mut last_failure = String::new();
+    loop {
+        let current = upgrades.get(NAMESPACE, NAME);
+        let record = Record(current.as_deref().cloned().unwrap_or_default());
+        let step = record
+            .status()
+            .ok()
+            .flatten()
+            .and_then(|status| status.step);
+        let step = step.filter(|step| step.hosts.contains(&context.installation.host.name));
+        let result = reporter.update(step.as_ref()).await;
+        super::log_new_failure(
+            &mut last_failure,
+            result,
+            "cannot publish the host's report",
+        );
+        let interval = if step.is_some() {
+            BUSY_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        };
+        upgrades
+            .wait_until(interval, |cache| cache.get(NAMESPACE, NAME) != current)
+            .await;
+    }
+}
+
+impl Reporter<'_> {
+    async fn update(&mut self, step: Option<&Step>) -> Result<()> {
+        let installation = &self.context.installation;
+        let outcome = self.drive(step);
+        if outcome != self.report.outcome || Instant::now() >= self.probe_at {
+            self.probe().await;
+        }
+        self.report.outcome = outcome;
+        self.report.staged = crate::release::staged(&installation.layout);
+        for unit in installation.all_units() {
+            let version = releases::active(&installation.layout, unit)?.parse()?;
+            self.report.units.insert(unit.name().to_owned(), version);
+        }
+        let is_current = |(report, at): &(Report, Instant)| {
+            *report == self.report && at.elapsed() < REPUBLISH_INTERVAL
+        };
+        if !self.published.as_ref().is_some_and(is_current) {
+            // A request that fails may still have been applied.
+            self.published = None;
+            let client = self.context.client.clone().with_timeout(API_TIMEOUT);
+            objects::publish(&client, &installation.host.name, &self.report).await?;
+            self.published = Some((self.report.clone(), Instant::now()));
+        }
+        Ok(())
+    }
+
+    /// Keeps the executor going; returns the latest outcome.
+    fn drive(&mut self, step: Option<&Step>) -> Option<Outcome> {
+        self.rejected
+            .take_if(|outcome| step.is_none_or(|step| step.id != outcome.step));
+        if self.rejected.is_none() {
+            match executor::drive(&self.context.installation.layout, step) {
+                Ok(outcome) => return outcome.or_else(|| self.report.outcome.clone()),
+                Err(error) => {
+                    self.rejected = step.map(|step| Outcome {
+                        step: step.id.clone(),
+                        error: Some(format!("{error:#}")),
+                    })
+                }
+            }
+        }
+        self.rejected.clone()
+    }
+
+    async fn probe(&mut self) {
+        let installation = &self.context.installation;
+        self.report.unready.clear();
+        for role in installation.roles() {
+            if probe::get(installation, (*role).into(), "/readyz")
+                .await
+                .is_err()
+            {
+                self.report.unready.insert(role.name().to_owned());
+            }
+        }
+        if installation.is_server() {
+            self.probe_leaders().await;
+        }
+        let healthy = self.report.unready.is_empty();
+        self.probe_at = Instant::now()
+            + if healthy {
+                PROBE_INTERVAL
+            } else {
+                IDLE_INTERVAL
+            };
+    }
+
+    async fn probe_leaders(&mut self) {
+        self.report.leading.clear();
+        if let Ok(store) = gates::store_facts(&self.context.installation).await {
+            self.report.store_level = Some(store.level);
+            if store.is_leader {
+                self.report.leading.insert(Role::Store.name().to_owned());
+            }
+        }
+        // Lease holders are named `<hostname>_<random>`.
+        let prefix = format!("{}_", rustix::system::uname().nodename().to_string_lossy());
+        let client = self.context.client.clone().with_timeout(IDLE_INTERVAL);
+        for (role, name) in LEASES {
+            let lease = client.get::<Lease>(NAMESPACE, name).await.ok();
+            let holder = lease.and_then(|lease| lease.spec?.holder_identity);
+            if holder.is_some_and(|holder| holder.starts_with(&prefix)) {
+                self.report.leading.insert(role.name().to_owned());
+            }
+        }
+    }
+}

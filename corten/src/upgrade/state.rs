@@ -1,0 +1,194 @@
+//! The data of an upgrade: what the operator requests, how far it is, and what each host reports.
+//!
+//! These types are a wire format between two neighbouring releases. Invariant: fields are only added, with defaults.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::host::units::Unit;
+use crate::release::Version;
+use crate::roles::Role;
+
+/// The order of an upgrade; a rollback reverses it. No role is ever newer than the one that it is a client of.
+pub const ORDER: [Unit; 7] = [
+    Unit::Host,
+    Unit::Role(Role::Store),
+    Unit::Role(Role::Apiserver),
+    Unit::Role(Role::Controllers),
+    Unit::Role(Role::Scheduler),
+    Unit::Role(Role::NodeAgent),
+    Unit::Role(Role::Proxy),
+];
+
+/// What the operator asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// The release that all hosts are to run.
+    pub version: Version,
+    /// No further step starts, and the soak does not expire.
+    pub paused: bool,
+    /// What follows a failed step.
+    pub on_failure: OnFailure,
+    /// How long a rollback stays possible after the last step.
+    pub soak: Duration,
+    /// How long a restarted unit must stay healthy; `None` for each unit's default.
+    pub min_ready: Option<Duration>,
+    /// How long a restarted unit may take to become healthy.
+    pub ready_timeout: Duration,
+    /// Share of the hosts whose agent or proxy restarts at once, after the first; 1 to 100.
+    pub batch_percent: usize,
+}
+
+impl Request {
+    /// A request with the default settings.
+    pub fn new(version: Version) -> Self {
+        Self {
+            version,
+            paused: false,
+            on_failure: OnFailure::Rollback,
+            soak: Duration::from_secs(24 * 3600),
+            min_ready: None,
+            ready_timeout: Duration::from_secs(45),
+            batch_percent: 10,
+        }
+    }
+}
+
+/// What follows a failed step. The unit that failed is put back in either case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnFailure {
+    /// Everything goes back, in reverse order.
+    Rollback,
+    /// The upgrade halts until the operator resumes it or rolls it back.
+    Pause,
+}
+
+/// Where an upgrade stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// Units are moving to the new release.
+    Upgrading,
+    /// A step failed under [`OnFailure::Pause`].
+    Halted,
+    /// All units run the new release, and a rollback is still possible.
+    Soaking,
+    /// The store's level is being raised: there is no way back.
+    Finalizing,
+    /// The upgrade is final.
+    Complete,
+    /// Units are moving to the previous release.
+    RollingBack,
+    /// A step of the rollback failed.
+    RollbackHalted,
+    /// All units run the previous release.
+    RolledBack,
+}
+
+/// The progress of the latest upgrade.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// The [`Request::version`] last acted on, so that a release that was rolled back is not tried again by itself.
+    pub requested: Version,
+    /// The previous release.
+    pub from: Version,
+    /// The new release.
+    pub to: Version,
+    /// Where it stands.
+    pub phase: Phase,
+    /// The step in flight.
+    pub step: Option<Step>,
+    /// A step with the hosts that did not pass it. Their reports may be stale, so they come first in either direction.
+    pub failed_step: Option<Step>,
+    /// Why it halted or was rolled back automatically.
+    pub failure: Option<String>,
+    /// Set while the phase is [`Phase::Soaking`].
+    pub soak_started: Option<Timestamp>,
+}
+
+impl Status {
+    /// Whether another upgrade may start.
+    pub fn is_finished(&self) -> bool {
+        matches!(self.phase, Phase::Complete | Phase::RolledBack)
+    }
+}
+
+/// One unit that moves to a release on some hosts at once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Step {
+    /// Unique among all steps of all upgrades.
+    pub id: String,
+    /// The unit's name.
+    pub unit: String,
+    /// The hosts' names.
+    pub hosts: Vec<String>,
+    /// The release to run.
+    pub version: Version,
+    /// Whether to take a backup first.
+    pub backup: bool,
+    /// See [`Request::min_ready`].
+    pub min_ready: Duration,
+    /// See [`Request::ready_timeout`].
+    pub ready_timeout: Duration,
+}
+
+/// How a step finished on one host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The [`Step::id`].
+    pub step: String,
+    /// `None` if it passed.
+    pub error: Option<String>,
+}
+
+/// What a host publishes about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Report {
+    /// The releases on its disk.
+    pub staged: Vec<Version>,
+    /// The release that each unit starts from, by the unit's name.
+    pub units: BTreeMap<String, Version>,
+    /// Roles that fail their readiness check.
+    pub unready: BTreeSet<String>,
+    /// Roles that are the leader among their replicas.
+    pub leading: BTreeSet<String>,
+    /// The store's cluster level; servers only.
+    pub store_level: Option<u32>,
+    /// Its latest finished step.
+    pub outcome: Option<Outcome>,
+}
+
+/// A host as the plan sees it.
+#[derive(Clone, Debug)]
+pub struct Host {
+    /// The name of its Node.
+    pub name: String,
+    /// Whether its Node is Ready.
+    pub ready: bool,
+    /// Its latest report.
+    pub report: Report,
+}
+
+impl Host {
+    /// The release of `unit`; `None` if the host does not run it.
+    pub fn version_of(&self, unit: Unit) -> Option<Version> {
+        self.report.units.get(unit.name()).copied()
+    }
+
+    /// What is wrong with it, as a sentence.
+    pub fn problem(&self) -> Option<String> {
+        if !self.ready {
+            return Some(format!("node {} is not Ready", self.name));
+        }
+        if self.report.units.is_empty() {
+            return Some(format!("the host daemon on {} has not reported", self.name));
+        }
+        let unit = self.report.unready.first()?;
+        Some(format!("{unit} on {} is not ready", self.name))
+    }
+}

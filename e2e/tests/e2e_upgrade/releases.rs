@@ -1,0 +1,95 @@
+//! Two releases made of the one built executable by patching its version stamp, and defective variants of the newer.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use corten_base::version;
+use corten_e2e::cluster::{Cluster, binary};
+
+/// The store level of the older release; the newer one has the build's, which is higher.
+pub(crate) const OLD_LEVEL: u32 = 1;
+
+pub(crate) struct Release {
+    pub(crate) version: String,
+    pub(crate) executable: PathBuf,
+}
+
+impl Release {
+    /// N-1, which has the build's version, and N.
+    pub(crate) fn pair(dir: &Path) -> Result<(Self, Self)> {
+        let old = version::version();
+        let (major, rest) = old.split_once('.').context("no major version")?;
+        let minor: u32 = rest.split('.').next().unwrap_or_default().parse()?;
+        let offset = stamp_offset()?;
+        let patched = |version: &str, level| -> Result<Self> {
+            let executable = dir.join(format!("corten-{version}"));
+            fs::copy(binary()?, &executable)?;
+            let stamp = version::stamp_for(version, level).context("the version is too long")?;
+            let file = File::options().write(true).open(&executable)?;
+            file.write_all_at(&stamp, offset)?;
+            // Written back later, it would delay the store's fsyncs while they are measured.
+            file.sync_all()?;
+            Ok(Self {
+                version: version.to_owned(),
+                executable,
+            })
+        };
+        Ok((
+            patched(old, Some(OLD_LEVEL))?,
+            patched(&format!("{major}.{}.0", minor + 1), None)?,
+        ))
+    }
+
+    /// Lays it down as a package would, by hard links: a debug build is too large to copy for each host.
+    pub(crate) fn install(&self, cluster: &Cluster, hosts: &[&str]) -> Result<()> {
+        for host in hosts {
+            let bin = cluster.layout(host)?.release_dir(&self.version).join("bin");
+            fs::create_dir_all(&bin)?;
+            fs::hard_link(&self.executable, bin.join("corten"))?;
+        }
+        Ok(())
+    }
+
+    /// Stages a variant that runs the shell command `defect` when its arguments match the shell pattern `arguments`.
+    pub(crate) fn stage_defective(
+        &self,
+        cluster: &Cluster,
+        hosts: &[&str],
+        arguments: &str,
+        defect: &str,
+    ) -> Result<()> {
+        let (file, real) = (cluster.dir().join("defective"), self.executable.display());
+        fs::write(
+            &file,
+            format!("#!/bin/sh\ncase \"$*\" in {arguments}) {defect};; esac\nexec {real} \"$@\"\n"),
+        )?;
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o755))?;
+        for host in hosts {
+            cluster.corten(host, &["stage", &file.to_string_lossy()])?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self, cluster: &Cluster, hosts: &[&str]) -> Result<()> {
+        for host in hosts {
+            cluster.corten(host, &["release", "remove", &self.version])?;
+        }
+        Ok(())
+    }
+}
+
+/// By grep, since an unoptimized search of the executable takes many seconds.
+fn stamp_offset() -> Result<u64> {
+    let found = Command::new("grep")
+        .env("LC_ALL", "C")
+        .arg("-aboF")
+        .arg(std::str::from_utf8(version::stamp())?)
+        .arg(binary()?)
+        .output()?;
+    let found = String::from_utf8(found.stdout)?;
+    ensure!(found.lines().count() == 1, "not exactly one stamp: {found}");
+    Ok(found.split(':').next().unwrap_or_default().parse()?)
+}
