@@ -1,6 +1,8 @@
 //! The daemon's task that backs up the store. Each server has its own slot in the period: three servers that each take a
 //! backup every six hours take them two hours apart.
 
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -46,11 +48,11 @@ pub fn job(installation: &Installation) -> Result<Job> {
 fn destination(installation: &Installation) -> Result<Location> {
     let config = &installation.cluster.backup;
     let Some(to) = &config.to else {
-        return Ok(Location::Directory(installation.layout.backup_dir()));
+        return Ok(directory(installation.layout.backup_dir()));
     };
     let to = format!("{}/{}", to.trim_end_matches('/'), installation.host.name);
     if !to.starts_with("s3://") {
-        return Ok(Location::Directory(to.into()));
+        return Ok(directory(to.into()));
     }
     let options = S3Options {
         endpoint: config.s3_endpoint.clone(),
@@ -66,6 +68,13 @@ fn destination(installation: &Installation) -> Result<Location> {
         None => Credentials::from_env()?,
     };
     Ok(Location::S3(S3::new(&to, &options, credentials)?))
+}
+
+/// Creates the host's directory but not its parent, which may be on a disk that is not mounted.
+fn directory(path: PathBuf) -> Location {
+    // It usually exists. After any other error, each backup fails and names the path.
+    let _ = std::fs::DirBuilder::new().mode(0o700).create(&path);
+    Location::Directory(path)
 }
 
 pub(super) async fn run(context: Context) {
