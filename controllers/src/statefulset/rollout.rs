@@ -322,21 +322,24 @@ impl<'a> Rollout<'a> {
         let allowed = allowed.map_or(1, |allowed| scaled(allowed, total, false).max(1));
         let missing = |pod: &Option<&Arc<Pod>>| pod.is_none_or(|pod| self.is_unavailable(pod));
         let missing = self.replicas.values().filter(|pod| missing(pod)).count();
-        let left = usize::try_from(allowed)
-            .unwrap_or(0)
-            .saturating_sub(missing);
+        let allowed = usize::try_from(allowed).unwrap_or(0);
         let first = identity::start(self.set).saturating_add(partition);
         let outdated = self
             .replicas
             .range(first..)
             .rev()
             .filter_map(|(_, pod)| *pod);
-        let outdated: Vec<&Arc<Pod>> = outdated
+        let mut outdated: Vec<&Arc<Pod>> = outdated
             .filter(|pod| identity::revision(pod) != self.update.name)
             // A finished one is replaced already.
             .filter(|pod| !is_deleting(pod) && !rules::pod::is_terminal(pod))
-            .take(left)
             .collect();
+        // Replacing an unavailable pod costs nothing. Otherwise the pod that a bad update broke would block the rollback.
+        let next_is_unavailable = outdated.first().is_some_and(|pod| self.is_unavailable(pod));
+        outdated.truncate(match allowed.checked_sub(missing) {
+            Some(0) if next_is_unavailable => 1,
+            left => left.unwrap_or(0),
+        });
         for pod in &outdated {
             if !self.ordered {
                 plan.begin_group();

@@ -86,6 +86,13 @@ fn a_parallel_set_counts_what_is_missing() {
             of(&["r1", "r1", "r2:starting"]),
             vec!["delete pods d/web-1", "delete pods d/web-0"],
         ),
+        // The rollback of an update that broke the first pod, unless more are down than allowed.
+        (
+            1,
+            of(&["r2", "r2", "r1:starting"]),
+            vec!["delete pods d/web-2"],
+        ),
+        (1, of(&["r2:starting", "r2", "r1:starting"]), vec![]),
         // A failed one is replaced once, not twice.
         (
             3,
