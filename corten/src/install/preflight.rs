@@ -10,7 +10,8 @@ use crate::host::render::render;
 
 /// Room for a release, the store's 256 MiB reserve, and a first image.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-const NODE_PORTS: [u16; 4] = [
+const NODE_PORTS: [u16; 5] = [
+    ports::METRICS,
     ports::HOST,
     ports::NODE_AGENT,
     ports::NODE_AGENT_HEALTH,

@@ -114,7 +114,7 @@ fn run_web(cluster: &Cluster, node: &str) -> Result<()> {
         cluster.apply(&format!("---\n{manifest}"))
     })?;
     // This needs the agent's serving certificate, cluster DNS and the proxy.
-    kubectl(cluster, "exec web -- wget -T 3 -qO- http://web:8080/").map(drop)
+    kubectl(cluster, "exec web -- timeout 5 wget -qO- http://web:8080/").map(drop)
 }
 
 fn restart_units(cluster: &Cluster) -> Result<()> {
