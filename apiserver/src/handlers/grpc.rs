@@ -24,7 +24,7 @@ use crate::access::authz::{self, Attributes};
 use crate::access::user::Caller;
 use crate::fairness::seats::{RequestPermit, WorkEstimate};
 use crate::handlers::rest::body::{self, MediaType};
-use crate::http::request::RequestInfo;
+use crate::http::request::{RequestInfo, pinned_name};
 use crate::registry::{
     Content, Context, DeleteOptions, FieldValidation, ListOptions, PatchKind, Registry, Reply,
     RevisionMatch, Target,
@@ -341,6 +341,11 @@ fn info_of(target: &pb::Target, verb: &str, selectors: (&str, &str)) -> RequestI
     } else {
         target.namespace.clone()
     };
+    let name = match verb {
+        // As over REST, so that a rule with `resourceNames` can allow watching one object.
+        "list" | "watch" if target.name.is_empty() => pinned_name(selectors.1).unwrap_or_default(),
+        _ => target.name.clone(),
+    };
     RequestInfo {
         is_resource_request: true,
         verb: verb.to_owned(),
@@ -355,7 +360,7 @@ fn info_of(target: &pb::Target, verb: &str, selectors: (&str, &str)) -> RequestI
         namespace,
         resource: target.resource.clone(),
         subresource: target.subresource.clone(),
-        name: target.name.clone(),
+        name,
         label_selector: some(selectors.0),
         field_selector: some(selectors.1),
         ..RequestInfo::default()

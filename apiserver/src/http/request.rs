@@ -191,7 +191,7 @@ fn verb_of(method: &Method) -> &'static str {
 }
 
 /// The single name that a field selector requires, so that a rule with `resourceNames` can allow the list.
-fn pinned_name(selector: &str) -> Option<String> {
+pub(crate) fn pinned_name(selector: &str) -> Option<String> {
     // Use the registry's parser: an escaped comma is part of a value.
     let selector = FieldSelector::parse(selector).ok()?;
     let value = selector.required_value("metadata.name")?;
