@@ -189,7 +189,7 @@ fn advance(view: &View<'_>, status: &Status) -> Result<Option<Status>> {
     };
     match status.phase {
         Phase::Upgrading => {
-            // Catches a role that fails after its gate. A worker that is down does not count against the release.
+            // Catches a role that fails after its gate. A worker that is down has until its own step to return.
             let relevant = view
                 .hosts
                 .iter()

@@ -14,6 +14,7 @@ use super::objects::{self, NAME, NAMESPACE, Record};
 use super::state::{Outcome, Report, Step};
 use super::{executor, gates};
 use crate::host::daemon::Context;
+use crate::host::units::Unit;
 use crate::host::{probe, releases};
 use crate::roles::Role;
 
@@ -33,6 +34,7 @@ const LEASES: [(Role, &str); 2] = [
 
 struct Reporter<'a> {
     context: &'a Context,
+    upgrades: &'a Cache<ConfigMap>,
     report: Report,
     probe_at: Instant,
     published: Option<(Report, Instant)>,
@@ -43,6 +45,7 @@ struct Reporter<'a> {
 pub(super) async fn run(context: &Context, upgrades: &Cache<ConfigMap>) {
     let mut reporter = Reporter {
         context,
+        upgrades,
         report: Report::default(),
         probe_at: Instant::now(),
         published: None,
@@ -122,6 +125,14 @@ impl Reporter<'_> {
     async fn probe(&mut self) {
         let installation = &self.context.installation;
         self.report.unready.clear();
+        // A daemon that cannot read the upgrade would let its first step time out.
+        if !self
+            .upgrades
+            .wait_until(IDLE_INTERVAL, Cache::is_synced)
+            .await
+        {
+            self.report.unready.insert(Unit::Host.name().to_owned());
+        }
         for role in installation.roles() {
             if probe::get(installation, (*role).into(), "/readyz")
                 .await

@@ -153,7 +153,7 @@ pub struct Report {
     pub staged: Vec<Version>,
     /// The release that each unit starts from, by the unit's name.
     pub units: BTreeMap<String, Version>,
-    /// Roles that fail their readiness check.
+    /// Roles that fail their readiness check, and `host` while the daemon cannot read the upgrade.
     pub unready: BTreeSet<String>,
     /// Roles that are the leader among their replicas.
     pub leading: BTreeSet<String>,

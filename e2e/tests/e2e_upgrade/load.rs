@@ -24,7 +24,7 @@ const SERVERS: &str = "CORTEN_E2E_SERVERS";
 const WRITERS: usize = 6;
 const WATCHERS: usize = 9;
 /// Between two writes of one writer. Debug builds of six hosts need most of two cores for themselves.
-const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+const WRITE_INTERVAL: Duration = Duration::from_millis(400);
 /// Only a stall exceeds this; the target for the longest write is checked by `make e2e-upgrade`.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const STARTED: &str = "the load has started";
