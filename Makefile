@@ -9,7 +9,7 @@ export CORTEN_BEGAN := $(or $(CORTEN_BEGAN),$(shell date +%s))
 # Where the benchmarks write their TSV results and SVG plots.
 OUT := docs/plots
 
-.PHONY: help setup-build setup-run setup-test build dist package up down lab test unit fuzz sim check fix tidy e2e e2e-certificates e2e-chart e2e-upgrade e2e-upstream conformance bench bench-store bench-api bench-node bench-volume plots ci
+.PHONY: help setup-build setup-run setup-test build dist package up down lab test unit fuzz sim check fix tidy e2e e2e-certificates e2e-chart e2e-upgrade e2e-runbooks e2e-upstream conformance bench bench-store bench-api bench-node bench-volume plots ci
 
 help: ## Show the verbs
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-12s %s\n", $$1, $$2 }'
@@ -69,6 +69,9 @@ e2e-upgrade: setup-test ## Upgrade, roll back and upgrade six hosts with the def
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_upgrade -- --ignored --nocapture time_targets
 
 # SEED= and COUNT= vary the random cases. The servers' logs stay in debug/upstream-logs/ of the target directory.
+e2e-runbooks: setup-test ## Cause the faults that the runbooks describe, and run their commands
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_runbooks -- --ignored
+
 e2e-upstream: setup-test ## Compare responses, validation and apply with upstream's; run its kube-apiserver on the store
 	@xtask/setup/oracle.sh
 	@xtask/setup/kube-apiserver.sh

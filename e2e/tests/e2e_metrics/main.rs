@@ -59,6 +59,8 @@ fn an_installed_host_can_be_monitored_and_diagnosed() -> Result<()> {
     cluster.init("h1", &["--no-taint"])?;
     let prometheus = Prometheus::start(&cluster)?;
     let secrets = bundle::plant_secrets(&cluster)?;
+    // The components only watch, so nothing else lists at cluster scope.
+    cluster.kubectl(&["get", "nodes"])?;
 
     step("the series that the mixins, the alerts and the dashboard read exist");
     let expected = fs::read_to_string(source("e2e/tests/e2e_metrics/series.txt"))?;
