@@ -120,7 +120,7 @@ pub struct ServicePort {
     pub internal_local: bool,
     /// `spec.loadBalancerSourceRanges`; empty allows all.
     pub source_ranges: Vec<Ipv4Net>,
-    /// Endpoints that are ready, or still serve while they terminate. Sorted. Which of them count is said below.
+    /// Endpoints that are ready, or still serve while they terminate. Sorted. `select` picks those to use.
     pub endpoints: Vec<Endpoint>,
     /// Where established UDP flows may stay; empty for other protocols. These are all endpoints of the cluster that serve,
     /// whether terminating or not and whatever the traffic policies say: as with TCP, only new flows follow those. While none
@@ -210,7 +210,7 @@ pub fn service_ports(
             node_port: given(port.node_port),
             health_port: given(spec.health_check_node_port),
             affinity_seconds: affinity,
-            preferred: None, // hints are read apart, as they need to know the node's zone
+            preferred: None, // set later from `hints`, which needs the node's zone
             external_local: local(&spec.external_traffic_policy),
             internal_local: local(&spec.internal_traffic_policy),
             source_ranges: spec

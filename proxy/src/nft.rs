@@ -1,4 +1,4 @@
-//! Running nft: one process per transaction, the script on its standard input. The only thing here that touches the kernel.
+//! Runs nft: one process per transaction, with the script on its standard input.
 
 use corten_base::command::{CommandError, run};
 

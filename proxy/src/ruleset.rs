@@ -153,7 +153,7 @@ fn local_only(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope) 
         rules.chains.insert(chain.clone(), body);
         chain
     } else {
-        format!("svc-{id}") // the cluster has endpoints, so it is there
+        format!("svc-{id}") // `add_cluster` created it, since the port has endpoints
     };
     let within = vec![
         format!("ip saddr {} goto {everywhere}", scope.pod_cidr),
@@ -167,7 +167,7 @@ fn local_only(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope) 
     balance(rules, id, port, &here, within)
 }
 
-/// Load-balancer addresses may be limited to source ranges.
+/// Enforces `loadBalancerSourceRanges`. Other sources get no DNAT and the mark 0x8000, which `filter-forward` drops.
 fn guard(rules: &mut Ruleset, id: &str, port: &ServicePort, chain: String) -> String {
     if port.source_ranges.is_empty() {
         return chain;

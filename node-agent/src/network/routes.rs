@@ -211,7 +211,7 @@ impl RouteReconciler {
     }
 }
 
-/// A locally administered address that every host can compute forevery other.
+/// The MAC address of a host's VXLAN link: locally administered, and derived from its IP so that peers can compute it.
 fn mac(host: Ipv4Addr) -> String {
     let [a, b, c, d] = host.octets();
     format!("02:c0:{a:02x}:{b:02x}:{c:02x}:{d:02x}")

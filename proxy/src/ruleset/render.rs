@@ -1,4 +1,4 @@
-//! nft scripts: one that builds a whole table in place of whatever stands, and one that turns an applied rule set into
+//! nft scripts: one that replaces the whole table, and one that turns an applied rule set into
 //! another. Either is one transaction: all of it or nothing.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -41,7 +41,7 @@ impl Options {
     }
 }
 
-/// The best node for a pod, as its slot; or why there is none.
+/// Returns the best node's slot (its index in the cluster's node list), or each node's reason for not fitting.
 pub fn place(
     cluster: &mut Cluster,
     pod: &Arc<PodInfo>,
