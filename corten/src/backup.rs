@@ -1,7 +1,7 @@
-//! Backups on a schedule: when the next one is due, what is told about each, and what an alert can be built on.
+//! Scheduled backups: timing, logging and metrics. `corten_store_backup` takes and stores them.
 //!
-//! Not how one is taken or kept (`corten_store_backup`). Invariant: a failed backup is tried again soon and shows as
-//! failed until one succeeds; nothing is removed unless a good one was just made.
+//! Invariant: a failed backup is retried soon and reported as failed until one succeeds; old backups are deleted only
+//! after a successful one.
 
 use std::time::Duration;
 
@@ -17,47 +17,47 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, sleep};
 
-/// After a failure the next try comes within this.
+/// Longest delay before a failed backup is retried.
 const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
-/// And not before this.
+/// Shortest delay before a failed backup is retried.
 const RETRY_MIN: Duration = Duration::from_secs(20);
 /// Name of the readiness check that fails after a failed backup.
 const CHECK: &str = "last-backup";
 
-/// What to back up, to where, and how much of it to keep.
+/// Source, destination and retention of backups.
 #[derive(Debug, Clone)]
 pub struct Job {
     /// Members to take it from.
     pub source: Source,
-    /// Where to.
+    /// The destination.
     pub location: Location,
-    /// How.
+    /// Encryption, scratch directory and the version to record.
     pub options: TakeOptions,
-    /// How many good backups of the cluster stay; none: all.
+    /// Number of valid backups of the cluster to retain; `None` retains all.
     pub keep: Option<usize>,
 }
 
-/// What one run has made.
+/// The result of a successful run.
 #[derive(Debug)]
 pub struct Made {
     /// The backup.
     pub manifest: Manifest,
-    /// What became of older ones.
+    /// The outcome of pruning older backups.
     pub retained: Retained,
 }
 
-/// Why a run has not done all that it should.
+/// Why a run failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// There is no new backup.
     #[error("no backup was made")]
     NotMade(#[from] TakeError),
-    /// There is one, and too many others.
+    /// The backup was taken, but older ones could not be pruned.
     #[error("the backup {} was made and is good, but older ones could not be removed", .0.file)]
     NotRetained(Box<Manifest>, #[source] LocationError),
 }
 
-/// What is told about runs.
+/// Backup metrics.
 #[derive(Debug, Clone, Default)]
 pub struct Figures {
     succeeded: Counter,
@@ -71,7 +71,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Makes them visible.
+    /// Registers the metrics with the admin server.
     pub fn register(&self, admin: &AdminServer) {
         let gauges = [
             (
@@ -113,7 +113,7 @@ impl Figures {
     }
 }
 
-/// Takes one backup, checks it, and then removes what is too many.
+/// Takes and verifies one backup, then prunes those beyond the retention count.
 pub async fn once(job: &Job, figures: &Figures) -> Result<Made, Failure> {
     let began = Instant::now();
     let taken = match Box::pin(corten_store_backup::take(
@@ -179,7 +179,7 @@ pub async fn scheduled(
         }
         let outcome = tokio::select! {
             biased;
-            // Dropped in the middle: what it has written is removed, here or by a later run.
+            // Cancels the backup; its partial output is removed now or by a later run.
             () = shutdown.wait() => return,
             outcome = Box::pin(once(job, figures)) => outcome,
         };
@@ -203,7 +203,7 @@ pub async fn scheduled(
     }
 }
 
-/// How long the newest good backup is good enough. A place that cannot be asked is asked by taking one.
+/// Time until the next backup is due, by the age of the newest valid one. Zero if the destination cannot be listed.
 async fn until_due(job: &Job, period: Duration, figures: &Figures) -> Duration {
     let Ok(found) = corten_store_backup::list(&job.location).await else {
         return Duration::ZERO;
@@ -219,12 +219,12 @@ async fn until_due(job: &Job, period: Duration, figures: &Figures) -> Duration {
 fn rest_of(period: Duration, taken_at: Timestamp, now: Timestamp) -> Duration {
     match Duration::try_from(now.duration_since(taken_at)) {
         Ok(age) => period.saturating_sub(age),
-        // From the future: the clock stepped back, and how old it is nobody knows.
+        // The timestamp is in the future: the clock stepped back, so the age is unknown.
         Err(_) => Duration::ZERO,
     }
 }
 
-/// A time as in `90s`, `30m`, `6h`, `7d` or `1h30m`.
+/// Parses a duration such as `90s`, `30m`, `6h`, `7d` or `1h30m`.
 pub fn parse_period(text: &str) -> Result<Duration> {
     let mut seconds: u64 = 0;
     let mut number = String::new();

@@ -1,5 +1,5 @@
-//! `corten bench`: latencies of a running cluster as a client sees them: creating objects, and a pod from bind to Running.
-//! It measures; it judges nothing.
+//! `corten bench`: client-side latencies of a running cluster, for creating objects and for a pod from binding to
+//! Running. It applies no thresholds.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use corten_client::{Client, ClientConfig};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use serde_json::json;
 
-/// What a bench does.
+/// The benchmark's workload.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// ConfigMaps to create, one after another.
@@ -26,11 +26,11 @@ pub struct Options {
     pub image: String,
 }
 
-/// One pod's start must not take longer; else something is wrong and the figures mean nothing.
+/// Time limit of one pod's start; exceeding it fails the benchmark.
 const POD_TIMEOUT: Duration = Duration::from_secs(60);
 const LABEL: &str = "corten.dev/bench";
 
-/// Runs it; returns lines of figures.
+/// Runs the benchmark and returns its report.
 pub async fn run(config: &ClientConfig, options: &Options) -> Result<Vec<String>> {
     let client = Client::connect(config)?;
     let creates = creates(&client, options.creates).await?;

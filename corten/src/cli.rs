@@ -1,4 +1,4 @@
-//! The command line: what can be asked, and where each answer comes from.
+//! The command line: defines the subcommands and dispatches them.
 
 mod debug;
 mod hosts;
@@ -21,7 +21,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 use corten_client::ClientConfig;
 
-/// A Kubernetes-compatible cluster in one binary: start it, look at it, break it, mend it.
+/// Install, run and operate a Kubernetes-compatible cluster with one binary.
 #[derive(Debug, Parser)]
 #[command(name = "corten", version = corten_base::version::long(), arg_required_else_help = true)]
 struct Cli {
@@ -37,10 +37,10 @@ enum Verb {
     Up {
         #[command(flatten)]
         paths: Paths,
-        /// Return when the cluster is ready; it goes on in the background.
+        /// Run in the background, and return when the cluster is ready.
         #[arg(long)]
         detach: bool,
-        /// Address of this machine; found by default.
+        /// IP address of this machine; detected by default.
         #[arg(long)]
         node_ip: Option<Ipv4Addr>,
     },
@@ -52,7 +52,7 @@ enum Verb {
         #[arg(long)]
         keep_containers: bool,
     },
-    /// Show how the one-machine cluster is.
+    /// Show the status of the one-machine cluster.
     Status {
         #[command(flatten)]
         paths: Paths,
@@ -66,11 +66,11 @@ enum Verb {
     Apply {
         #[command(flatten)]
         paths: Paths,
-        /// The file.
+        /// YAML file with the objects.
         #[arg(short, long)]
         filename: PathBuf,
     },
-    /// Images of this machine.
+    /// Manage the container images on this machine.
     Image {
         #[command(flatten)]
         paths: Paths,
@@ -99,9 +99,9 @@ enum Verb {
     Lab(lab::Lab),
     /// Take a backup of the store: checksummed, compressed, encrypted when asked, verified; once or on a schedule.
     Backup(Box<store::Backup>),
-    /// Make a member's data folder, in a new cluster, from a backup.
+    /// Restore a backup into a member's data directory, as a new cluster.
     Restore(Box<store::Restore>),
-    /// Make a one-member cluster of a surviving member when a majority is lost for good.
+    /// Turn a surviving member into a one-member cluster after a permanent loss of quorum.
     RecoverQuorum(Box<store::RecoverQuorum>),
     /// Run a role in a pod of the Helm chart.
     Hosted(Box<corten::hosted::Hosted>),
@@ -109,7 +109,7 @@ enum Verb {
     Keeper(Box<corten::keeper::Options>),
     /// Run one role with a configuration file, as its own binary does.
     Role {
-        /// Which.
+        /// The role to run.
         role: Role,
         /// Its settings (TOML).
         #[arg(long)]
@@ -119,7 +119,7 @@ enum Verb {
 
 #[derive(Debug, Subcommand)]
 enum ImageVerb {
-    /// Import a docker or OCI archive. The hosts of a lab have what is in the default data folder.
+    /// Import a Docker or OCI archive. Lab hosts share the images in the default data directory.
     Import {
         /// The archive.
         file: PathBuf,
@@ -134,7 +134,7 @@ pub(crate) fn main() -> ExitCode {
     };
     let run = || -> Result<()> {
         match cli.command {
-            // Before a runtime exists: these only start and signal processes.
+            // These only start and signal processes, so they need no async runtime.
             Verb::Up {
                 paths,
                 detach: true,
@@ -160,7 +160,7 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-/// A backup that was made is not a failed backup; scripts are told so.
+/// Exit code when the backup succeeded but pruning failed.
 const NOT_RETAINED: u8 = 3;
 
 fn exit_code(error: &anyhow::Error) -> ExitCode {
@@ -175,7 +175,7 @@ async fn run_async(
     telemetry: &TelemetryConfig,
     given: &clap::ArgMatches,
 ) -> Result<()> {
-    // What was given to the verb, as opposed to what it has by default.
+    // The subcommand's matches distinguish explicit flags from defaults.
     let given = given.subcommand().map_or(given, |(_, given)| given);
     match verb {
         Verb::Debug(verb) => Box::pin(verb.run()).await,
@@ -243,7 +243,7 @@ async fn run_async(
     }
 }
 
-/// A first start makes keys and waits for the node; beyond this something is wrong.
+/// Startup time limit, including key generation and node registration.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The environment that makes a process and its children log and export as this one does.
@@ -318,7 +318,7 @@ fn kubeconfig(paths: &Paths) -> Result<()> {
     Ok(())
 }
 
-/// The administrator's way into the cluster of this machine.
+/// The administrator's client configuration for the one-machine cluster.
 fn admin(paths: &Paths) -> ClientConfig {
     let pki = paths.config_dir.join("pki");
     ClientConfig {

@@ -1,5 +1,5 @@
-//! The settings of every role on a host, out of the host's address, its folders and the cluster's members. One place, so
-//! that `up` and `lab` differ in nothing that matters.
+//! Derives each role's configuration from the host's address, its directories and the store's members. Shared, so that
+//! `up` and `lab` configure roles alike.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -9,13 +9,13 @@ use ipnet::Ipv4Net;
 
 use crate::pki::{Pki, STORE_MEMBER};
 
-/// The ports of the ecosystem, so that people's habits and tools keep working.
+/// Port numbers; those of Kubernetes and etcd where they have one, so that existing tools work.
 pub mod ports {
     /// Kubernetes API, REST and gRPC.
     pub const API: u16 = 6443;
     /// Store, clients.
     pub const STORE_CLIENT: u16 = 2379;
-    /// Store, members.
+    /// Store, peers.
     pub const STORE_PEER: u16 = 2380;
     /// Node agent.
     pub const NODE_AGENT: u16 = 10250;
@@ -40,9 +40,8 @@ pub fn url(host: impl std::fmt::Display, port: u16) -> String {
     format!("https://{host}:{port}")
 }
 
-/// Unused images go when this much of the disk is used, and pods are kept off the node when only that much is left. The
-/// disk of a developer's machine, which all hosts of a lab share, is not the node's own: upstream's 85 and 10 percent are
-/// tens of gigabytes of other people's files, and would close a cluster that has all the room it needs.
+/// Thresholds of image garbage collection and disk pressure. A developer's disk is shared with other files, so
+/// upstream's 85 and 10 percent would taint nodes that still have tens of gigabytes free.
 pub(crate) const DISK_USED_PERCENT: u8 = 97;
 pub(crate) const DISK_LEFT_PERCENT: i64 = 1;
 
@@ -84,7 +83,7 @@ impl Networks {
     }
 }
 
-/// A store member and where its host is.
+/// A store member's name and address.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Member {
     /// The member's name.
@@ -93,16 +92,16 @@ pub struct Member {
     pub ip: Ipv4Addr,
 }
 
-/// One host with all that roles on it need to know.
+/// The inputs to the configuration of one host's roles.
 #[derive(Clone, Debug)]
 pub struct HostSettings {
     /// The node's name.
     pub name: String,
     /// The node's address.
     pub ip: Ipv4Addr,
-    /// What survives a reboot.
+    /// State that survives a reboot.
     pub data_dir: PathBuf,
-    /// What does not.
+    /// State that does not survive a reboot.
     pub run_dir: PathBuf,
     /// Container logs.
     pub pod_log_dir: PathBuf,
@@ -110,13 +109,13 @@ pub struct HostSettings {
     pub pki: Pki,
     /// Parent of the pods' cgroups.
     pub cgroup_prefix: String,
-    /// Another image store on this machine, whose images pods here have too.
+    /// Another image store on this machine, whose images are also available to pods.
     pub additional_image_store: Option<PathBuf>,
-    /// Folder with `<registry>/hosts.toml`.
+    /// Directory with `<registry>/hosts.toml`.
     pub registries: Option<PathBuf>,
     /// Addresses that the cluster shares.
     pub networks: Networks,
-    /// Where the API servers are; any of them will do.
+    /// URLs of the API servers.
     pub servers: Vec<String>,
     /// The live list of API servers, on hosts whose daemon keeps one.
     pub servers_file: Option<PathBuf>,
@@ -136,7 +135,7 @@ impl HostSettings {
         }
     }
 
-    /// A member of several, on its own host.
+    /// A store member that runs as its own process.
     pub fn store(&self) -> corten_store::Config {
         let files = self.pki.store_tls(&format!("store-{}", self.name));
         let cluster: Vec<String> = self
@@ -163,7 +162,7 @@ impl HostSettings {
         }
     }
 
-    /// The only member, within the launcher's process; tools reach it through a socket that only root may open.
+    /// A single member embedded in the launcher; tools reach it through a Unix socket that only root may open.
     pub fn embedded_store(&self) -> corten_store::Config {
         corten_store::Config {
             name: self.name.clone(),
@@ -211,7 +210,7 @@ impl HostSettings {
         }
     }
 
-    /// The scheduler; alone it needs no election.
+    /// The scheduler; `alone` disables leader election.
     pub fn scheduler(&self, alone: bool) -> corten_scheduler::Config {
         corten_scheduler::Config {
             client: self.client("scheduler"),
@@ -221,7 +220,7 @@ impl HostSettings {
         }
     }
 
-    /// The controllers; alone they need no election.
+    /// The controllers; `alone` disables leader election.
     pub fn controllers(&self, alone: bool) -> corten_controllers::Config {
         corten_controllers::Config {
             client: self.client("controllers"),

@@ -1,5 +1,5 @@
-//! Background processes of this machine: starting one that outlives the terminal, waiting until it is ready, stopping it,
-//! and taking away what containers and rules it left.
+//! Background processes: starting them detached, waiting for readiness, stopping them, and cleaning up their containers
+//! and nftables rules.
 
 use std::fs::{File, OpenOptions};
 use std::net::Ipv4Addr;
@@ -18,10 +18,10 @@ use crate::cluster::Networks;
 use crate::host::Paths;
 
 const POLL: Duration = Duration::from_millis(20);
-/// The launcher gives its roles about as long.
+/// About the sum of the launcher's stop timeouts for its roles.
 const STOP_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Starts `command` in a session of its own with its output in `log`; returns its pid.
+/// Starts `command` in its own process group with its output in `log`; returns its PID.
 pub fn spawn(mut command: Command, log: &Path) -> Result<i32> {
     if let Some(dir) = log.parent() {
         std::fs::create_dir_all(dir)?;
@@ -43,12 +43,12 @@ pub fn spawn(mut command: Command, log: &Path) -> Result<i32> {
     i32::try_from(child.id()).context("pid")
 }
 
-/// Whether a process exists: any of its threads, so that what it held (ports, locks) is free once this says no.
+/// Whether any thread of the process is alive. Once this is false, its ports and locks are released.
 pub fn is_alive(pid: i32) -> bool {
     if kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH) {
         return false;
     }
-    // A child of ours that ended is reaped here, or it would look alive.
+    // Reap an exited child, or it would look alive.
     let _ = nix::sys::wait::waitpid(
         Pid::from_raw(pid),
         Some(nix::sys::wait::WaitPidFlag::WNOHANG),
@@ -56,7 +56,7 @@ pub fn is_alive(pid: i32) -> bool {
     any_thread_runs(&PathBuf::from(format!("/proc/{pid}/task")))
 }
 
-/// Whether a thread listed in `tasks` (as in `/proc/PID/task`) is no zombie. The first one may be long before the others.
+/// Whether any thread in `tasks` (`/proc/PID/task`) is not a zombie. The main thread may exit long before the others.
 fn any_thread_runs(tasks: &Path) -> bool {
     let threads = std::fs::read_dir(tasks).into_iter().flatten().flatten();
     threads
@@ -99,7 +99,7 @@ pub fn running(paths: &Paths) -> Option<i32> {
     (is_alive(pid) && String::from_utf8_lossy(&command).contains("corten")).then_some(pid)
 }
 
-/// Waits until the cluster says that it is ready; shows the end of the log when it fails.
+/// Waits for the cluster's ready file. The error includes the last lines of the log.
 pub fn wait_ready(paths: &Paths, pid: i32, timeout: Duration) -> Result<String> {
     let begin = Instant::now();
     loop {
@@ -139,7 +139,7 @@ pub fn down(paths: &Paths, containers: bool) -> Result<bool> {
 pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: Ipv4Addr) -> Result<()> {
     stop_containers(&paths.cgroup_prefix())?;
     let quiet = |program: &str, args: &[&str]| {
-        // Absent is the wanted state.
+        // Deleting fails when the object is already gone.
         let _ = Command::new(program)
             .args(args)
             .stdout(Stdio::null())
@@ -153,7 +153,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: Ipv4Addr) -> Result<()
         "ip",
         &["address", "delete", &format!("{dns}/32"), "dev", "lo"],
     );
-    // Namespaces live as mounts: with the mounts go the pods' ends of the wires.
+    // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.
     unmount_below(&[&paths.run_dir.join("node"), &paths.data_dir.join("node")])?;
     for link in links(paths, node) {
         quiet("ip", &["link", "delete", &link]);
@@ -165,13 +165,13 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: Ipv4Addr) -> Result<()
     Ok(())
 }
 
-/// The node agent's own links, by the names that it gives them.
+/// Names of the node agent's bridge and VXLAN interfaces.
 fn links(paths: &Paths, node: &str) -> Vec<String> {
     let link = |kind: &str| corten_node_agent::link_name(kind, node, &paths.cgroup_prefix());
     vec![link("br"), "corten-vxlan".to_owned()]
 }
 
-/// Unmounts everything below some folders, the latest mount first.
+/// Unmounts everything below the directories, the latest mount first.
 fn unmount_below(folders: &[&Path]) -> Result<()> {
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
     let points = mounts
@@ -187,12 +187,12 @@ fn unmount_below(folders: &[&Path]) -> Result<()> {
     Ok(())
 }
 
-/// A path as the kernel lists it, with blanks as `\040`.
+/// Decodes spaces and tabs in a path from `/proc/self/mounts`.
 fn unescape(text: &str) -> PathBuf {
     PathBuf::from(text.replace("\\040", " ").replace("\\011", "\t"))
 }
 
-/// What containers that are gone have left; the node agent makes it anew.
+/// Removes the runtime state of dead containers; the node agent recreates the directory.
 fn remove_node_state(dir: &Path) -> Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -202,14 +202,14 @@ fn remove_node_state(dir: &Path) -> Result<()> {
     }
 }
 
-/// Removes a tree of empty groups; what is still in use stays.
+/// Removes a tree of empty cgroups; those in use stay.
 fn remove_cgroups(dir: &Path) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.path().is_dir() {
             remove_cgroups(&entry.path());
         }
     }
-    // Absent, or in use for another moment by a process that was just killed: empty groups cost nothing.
+    // The cgroup may be absent, or briefly busy after the kill. An empty leftover is harmless.
     let _ = std::fs::remove_dir(dir);
 }
 
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_killed_process_counted_as_gone_while_its_threads_still_held_its_ports() {
+    fn a_process_is_alive_until_its_last_thread_exits() {
         let tasks = tempfile::tempdir().expect("temp dir");
         let thread = |id: u32, state: char| {
             let dir = tasks.path().join(id.to_string());

@@ -28,13 +28,13 @@ use crate::pki::{Pki, ServerNames};
 
 const DATA_DIR: &str = "/var/lib/corten";
 
-/// Where things are; the defaults are the system's usual places.
+/// The directories of a one-machine cluster.
 #[derive(Clone, Debug, Args)]
 pub struct Paths {
     /// State that survives a reboot.
     #[arg(long, default_value = DATA_DIR, env = "CORTEN_DATA_DIR")]
     pub data_dir: PathBuf,
-    /// State that does not.
+    /// State that does not survive a reboot.
     #[arg(long, default_value = "/run/corten", env = "CORTEN_RUN_DIR")]
     pub run_dir: PathBuf,
     /// Keys, certificates, kubeconfig, registries.
@@ -66,7 +66,8 @@ impl Paths {
         self.run_dir.join("ready")
     }
 
-    /// Parent of the pods' cgroups: clusters in other folders must not touch each other's containers.
+    /// Parent of the pods' cgroups. It depends on the data directory, so that clusters do not touch each other's
+    /// containers.
     pub fn cgroup_prefix(&self) -> String {
         if self.data_dir == Path::new(DATA_DIR) {
             return "/corten".to_owned();
@@ -93,7 +94,7 @@ fn image_store(data_dir: &Path) -> PathBuf {
     data_dir.join("node").join("images")
 }
 
-/// The image store of this machine, where its files are in the usual places.
+/// The image store in the default data directory.
 pub fn usual_image_store() -> PathBuf {
     image_store(Path::new(DATA_DIR))
 }
@@ -106,7 +107,7 @@ pub fn require_root() -> Result<()> {
     Ok(())
 }
 
-/// Settings for this machine alone, with its PKI made where it is missing.
+/// Settings of a one-machine cluster. Creates missing keys and certificates.
 pub fn settings(paths: &Paths, node_ip: Option<Ipv4Addr>) -> Result<HostSettings> {
     paths.refuse_installed()?;
     let name = name()?;
@@ -140,7 +141,7 @@ pub fn settings(paths: &Paths, node_ip: Option<Ipv4Addr>) -> Result<HostSettings
     })
 }
 
-/// The address that this machine talks to others from. Nothing is sent: connecting a UDP socket only picks a route.
+/// The source address of the default route. Nothing is sent: connecting a UDP socket only picks a route.
 pub(crate) fn address() -> Result<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     // An address for documentation, RFC 5737.

@@ -1,6 +1,5 @@
-//! A multi-host cluster on one machine: each host is a network namespace with its own folders, certificates and processes,
-//! joined to the others by a bridge in a namespace of its own. For trying things out, for breaking them, and for e2e tests,
-//! which use this very code.
+//! A multi-host cluster on one machine: each host is a network namespace with its own directories, certificates and
+//! processes, connected by a bridge in a separate namespace. Used for experiments, fault injection and e2e tests.
 //!
 //! ```text
 //!  <lab>-net: br0 (x.y.z.254) ──┬── v1 ═ u0 in <lab>-h1 (x.y.z.1): store apiserver scheduler controllers node-agent proxy
@@ -8,10 +7,10 @@
 //!                               └── table bridge cut: ports that are cut off
 //! ```
 //!
-//! With several segments there is a bridge for each (br0, br1, ...), and <lab>-net routes between them: hosts reach each
-//! other, pods only through what the agents set up.
+//! Each segment has a bridge (br0, br1, ...), and `<lab>-net` routes host traffic between them; pod traffic needs the
+//! agents' overlay.
 //!
-//! Everything that a lab made is found again through its folder; `delete` removes all of it.
+//! The lab's directory records everything that it created; `delete` removes all of it.
 
 mod installed;
 mod net;
@@ -32,10 +31,10 @@ use crate::roles::Role;
 
 pub use plan::{Host, Plan, Setup, Shape};
 
-/// How long a role may take to end after SIGTERM.
+/// How long a role may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A lab by its folder.
+/// A handle to a lab, identified by its directory.
 #[derive(Clone, Debug)]
 pub struct Lab {
     plan: Plan,
@@ -44,7 +43,8 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Makes the folders, certificates and network of a new lab; starts nothing. `binary` is the `corten` executable.
+    /// Creates the directories, certificates and network of a new lab; starts nothing. `binary` is the `corten`
+    /// executable.
     pub fn create(
         dir: &Path,
         name: &str,
@@ -96,7 +96,7 @@ impl Lab {
         self
     }
 
-    /// What the lab consists of.
+    /// The lab's topology.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
@@ -143,7 +143,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Lets every host pull `registry`'s images from `endpoint`, as containerd's hosts.toml says it.
+    /// Lets every host pull `registry`'s images from `endpoint`, through a containerd-style hosts.toml.
     pub fn add_registry(&self, registry: &str, endpoint: &str) -> Result<()> {
         self.add_mirrors(registry, endpoint, &[endpoint])
     }
@@ -299,12 +299,12 @@ impl Lab {
         })
     }
 
-    /// Cuts a host off from all others, in both directions; its own processes go on.
+    /// Partitions a host from all others, in both directions; its processes keep running.
     pub fn cut(&self, host: &str) -> Result<()> {
         net::cut(&self.plan, self.host(host)?)
     }
 
-    /// Joins a host to the others again.
+    /// Reconnects a partitioned host.
     pub fn heal(&self, host: &str) -> Result<()> {
         net::heal(&self.plan, self.host(host)?)
     }
@@ -314,12 +314,12 @@ impl Lab {
         Ok(net::on_host(&self.plan, self.host(host)?, program))
     }
 
-    /// A command that runs beside the hosts, where it reaches all of them.
+    /// A command that runs in the bridge namespace, from which all hosts are reachable.
     pub fn beside(&self, program: &str) -> Command {
         net::beside(&self.plan, program)
     }
 
-    /// kubectl as the administrator, with its caches inside the lab's folder.
+    /// kubectl as the administrator, with its caches in the lab's directory.
     pub fn kubectl(&self) -> Command {
         let program = std::env::var("CORTEN_KUBECTL").unwrap_or_else(|_| "kubectl".to_owned());
         let mut command = self.beside(&program);
@@ -390,7 +390,8 @@ impl Lab {
         out
     }
 
-    /// Ends all processes and containers and removes network and folder. Goes on past faults and tells the last.
+    /// Kills all processes and containers and removes the network and directory. Continues after errors and returns the
+    /// last.
     pub fn delete(self) -> Result<()> {
         let mut last = Ok(());
         let mut keep = |done: Result<()>| {

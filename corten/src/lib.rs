@@ -1,8 +1,7 @@
-//! The launcher: puts the roles together on one machine (`up`), or as separate processes on hosts made of network namespaces
-//! (`lab`), makes their PKI, and is the operator's tool. It holds no logic of any role.
+//! The launcher and operator's tool: runs the roles in one process (`up`), in network namespaces (`lab`), on installed
+//! hosts (`init`, `join`) or in pods (`hosted`), and creates their PKI. It holds no logic of any role.
 //!
-//! Invariant: every role is started from a configuration file's worth of settings that `cluster` computed; nothing else
-//! decides about ports, paths or identities.
+//! Invariant: roles get their ports, paths and identities only from the configuration that this crate computes.
 
 pub mod apply;
 pub mod backup;

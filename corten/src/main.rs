@@ -9,7 +9,8 @@ mod cli;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Before any argument parser or runtime: there is one of them for each container, where their small binary cannot be used.
+    // Checked before argument parsing and the runtime, to save memory: one such process runs per container when the
+    // small dedicated binary is unavailable.
     let mut args = std::env::args_os().skip(1).peekable();
     match args.peek().and_then(|word| word.to_str()) {
         Some("supervise") => return corten_node_agent::supervise_main(args.skip(1)),

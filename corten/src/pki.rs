@@ -1,5 +1,5 @@
-//! The cluster's keys and certificates, as files: made once, renewed when they near their end, never overwritten otherwise.
-//! It decides names and usages; the making itself is `corten_base::pki`.
+//! The cluster's key and certificate files. CAs and shared keys are created once; leaf certificates are reissued when
+//! due or different. This module chooses names and usages, and `corten_base::pki` signs.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use rand::RngCore;
 
 use crate::certificates::renewal_reason;
 
-/// File name of the authority, without ending.
+/// File name of the cluster CA, without extension.
 pub(crate) const CA: &str = "ca";
-/// File name of the authority of the store alone: whoever has a certificate of the other one, as each node has, must not get
-/// at the store behind the API's back.
+/// File name of the store's CA. It is separate so that a certificate from the cluster CA, which every node has, gives
+/// no direct access to the store.
 const STORE_CA: &str = "store-ca";
 /// File name of the CA that signs only what node agents serve with. Only API servers trust it, so a node that claims the
 /// API's address cannot pose as the API.
@@ -36,11 +36,11 @@ pub(crate) const SHARED_FILES: [&str; 9] = [
     "service-account.key",
     "encryption.key",
 ];
-/// A name in the certificates of the store's members alone: its authority signs for the API server too, which must not speak
-/// as a member.
+/// A DNS name that only members' certificates have. The store's CA also signs the API server's client certificate,
+/// which must not authenticate as a peer.
 pub(crate) const STORE_MEMBER: &str = "member.store.corten.internal";
 
-/// The folder that holds a cluster's PKI.
+/// The directory that holds a cluster's PKI.
 #[derive(Clone, Debug)]
 pub struct Pki {
     dir: PathBuf,
@@ -60,7 +60,8 @@ pub struct ServerNames {
 }
 
 impl Pki {
-    /// Opens the folder, making the authority, the service-account key pair and the encryption key where they are missing.
+    /// Opens the directory, and creates the CAs, the service-account key pair and the encryption key if they are
+    /// missing.
     pub fn ensure(dir: &Path) -> Result<Self> {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let pki = Self {
@@ -96,17 +97,17 @@ impl Pki {
         }
     }
 
-    /// A file of this folder.
+    /// The path of a file in this directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
-    /// The three files of the certificate `name`.
+    /// The CA, certificate and key paths of `name`, under the cluster CA.
     pub fn tls(&self, name: &str) -> TlsFiles {
         self.files(CA, name)
     }
 
-    /// The three files of the certificate `name` that is good for the store: a member's, or a client's of the store.
+    /// The CA, certificate and key paths of `name`, under the store's CA.
     pub fn store_tls(&self, name: &str) -> TlsFiles {
         self.files(STORE_CA, name)
     }
@@ -124,7 +125,7 @@ impl Pki {
         }
     }
 
-    /// The API server's certificates: its own, its identity towards the store, its identity towards node agents.
+    /// Issues the API server's serving certificate, and its client certificates for the store and node agents.
     pub fn apiserver(&self, names: &ServerNames, service_ip: IpAddr) -> Result<()> {
         let mut dns: Vec<String> = [
             "localhost",
@@ -248,7 +249,7 @@ fn request(
     }
 }
 
-/// A kubeconfig that carries its credentials inside, so that one file is all a person needs.
+/// A self-contained kubeconfig with embedded credentials.
 pub fn kubeconfig(pki: &Pki, server: &str, cluster: &str, user: &str) -> Result<String> {
     let read = |path: &Path| {
         std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
@@ -291,7 +292,7 @@ pub(crate) fn kubeconfig_of(
 mod tests {
     use super::*;
 
-    /// The authority that signed a certificate: its name comes before any other in there.
+    /// The CA that signed a certificate; the issuer is the first name in the encoding.
     fn issuer(files: &TlsFiles) -> &'static str {
         let text = std::fs::read_to_string(&files.cert).expect("a certificate");
         let pem: String = text.lines().filter(|line| !line.starts_with('-')).collect();

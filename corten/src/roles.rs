@@ -1,5 +1,5 @@
-//! Running one role out of a configuration file, as the lab does for each of its processes. The role's own binary does the
-//! same; this saves five of them where disk or link time matters.
+//! Runs one role from a configuration file, as the role's own binary does. Using the launcher instead saves disk space
+//! and link time.
 
 use std::path::Path;
 

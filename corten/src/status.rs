@@ -1,4 +1,4 @@
-//! What a person wants to see of a cluster at a glance: readiness checks of the API server, nodes, pods that are not well.
+//! `corten status`: the API server's readiness checks, the nodes, and unhealthy pods.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::up::is_ready;
 
-/// A short report over the API.
+/// A short report, read from the API.
 pub async fn report(config: &ClientConfig) -> Result<String> {
     let client = Client::connect(config)?;
     let mut out = String::new();
@@ -72,7 +72,7 @@ pub async fn report(config: &ClientConfig) -> Result<String> {
     Ok(out)
 }
 
-/// Why the first waiting container of a pod waits, or why the pod is not placed.
+/// The reason of the pod's first waiting container, or why the pod is not scheduled.
 fn reason(pod: &Pod) -> String {
     let status = pod.status.clone().unwrap_or_default();
     let waiting = status

@@ -1,5 +1,5 @@
-//! A one-machine cluster in one process: every role on an embedded one-member store, talking through in-process channels.
-//! Roles start in order and stop in reverse; containers are not touched by either.
+//! A one-machine cluster in one process: all roles and an embedded one-member store, connected by in-process channels.
+//! Roles start in order and stop in reverse; neither affects containers.
 
 use std::time::{Duration, Instant};
 
@@ -15,12 +15,12 @@ use crate::cluster::HostSettings;
 use crate::host::Paths;
 use crate::pki::kubeconfig;
 
-/// A first start makes keys and tables; anything beyond this is a fault to be seen in the log.
+/// Startup time limit, including the initialization at a first start.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long one role may take to stop before the next is asked.
+/// How long one role may take to stop before the next is stopped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A started role with its own stop.
+/// A running role and its shutdown signal.
 struct Running {
     name: &'static str,
     stop: Shutdown,
@@ -117,7 +117,7 @@ async fn start(
     Ok(admin)
 }
 
-/// A role that ends by itself takes the others down: half a cluster is worse than a restart.
+/// Starts a role. If it exits unexpectedly, all others are stopped: a restart is better than a partial cluster.
 fn launch<F, R>(running: &mut Vec<Running>, name: &'static str, all: &Shutdown, role: R)
 where
     F: Future<Output = Result<()>> + Send + 'static,

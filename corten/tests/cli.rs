@@ -1,5 +1,5 @@
-//! The command line as a person meets it: what it explains, what it prints, and how it says no. Nothing here needs root; what
-//! the verbs do is shown by the end-to-end tests.
+//! The command line's help, output and error messages. Nothing here needs root; the e2e tests cover what the
+//! subcommands do.
 
 use std::process::{Command, Output};
 
@@ -60,7 +60,7 @@ fn a_role_with_an_unknown_setting_is_refused_with_the_setting_named() {
 }
 
 #[test]
-fn without_a_cluster_there_is_no_kubeconfig_and_it_says_what_makes_one() {
+fn kubeconfig_without_a_cluster_fails_and_names_the_next_step() {
     let dir = tempfile::tempdir().expect("a folder");
     let out = corten(&["kubeconfig", "--config-dir", &dir.path().to_string_lossy()]);
     assert!(!out.status.success());

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use corten_proto::etcd::etcdserverpb::kv_client::KvClient;
 use corten_proto::etcd::etcdserverpb::{PutRequest, RangeRequest};
 
-/// Far beyond what anything here takes.
+/// A timeout that only a hang reaches.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn free_port() -> u16 {
@@ -37,14 +37,14 @@ fn ok(args: &[&str]) -> String {
     said(&out)
 }
 
-/// Fails with this code, and says this.
+/// Asserts that the command fails with this exit code and message.
 fn fails(args: &[&str], code: i32, words: &str) {
     let out = run(args);
     assert_eq!(out.status.code(), Some(code), "{args:?}: {}", said(&out));
     assert!(said(&out).contains(words), "{args:?}: {}", said(&out));
 }
 
-/// A process that ends with the test.
+/// A process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -214,7 +214,7 @@ async fn restore_whole(root: &Path, to: &str, key: &str) {
 }
 
 fn restore_bare(root: &Path, to: &str, key: &str) {
-    // Without its manifest a backup is none, unless somebody insists.
+    // A backup without a manifest is refused unless --without-manifest is given.
     let file = std::fs::read_dir(to)
         .expect("listed")
         .map(|item| item.expect("an item").path())
@@ -235,7 +235,7 @@ fn restore_bare(root: &Path, to: &str, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scheduled_backups_are_counted_and_old_ones_go() {
+async fn scheduled_backups_are_counted_and_old_ones_pruned() {
     let root = tempfile::tempdir().expect("temp dir");
     let store = Store::new(root.path(), "m");
     let mut running = store.start();
@@ -290,7 +290,7 @@ async fn scheduled_backups_are_counted_and_old_ones_go() {
         metrics.contains("corten_backup_last_success_timestamp_seconds 1"),
         "{metrics}"
     );
-    // One may be on its way.
+    // One backup may be in progress.
     assert!((2..=3).contains(&backups(&to)), "{}", backups(&to));
     assert!(
         get("/readyz")

@@ -1,4 +1,4 @@
-//! `corten lab`: a cluster of several hosts on one machine, and the ways to break and mend it.
+//! `corten lab`: a multi-host cluster on one machine, with fault injection.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -10,22 +10,22 @@ use corten::lab::{Lab as Cluster, Setup, Shape};
 use corten::roles::Role;
 use corten_base::telemetry::TelemetryConfig;
 
-/// Without a verb: make the lab if it is not there, and start what does not run.
+/// Without a subcommand: create the lab if needed, and start all stopped roles.
 #[derive(Debug, Args)]
 pub(crate) struct Lab {
     #[command(flatten)]
     size: Size,
-    /// Name of the lab; several can stand side by side.
+    /// Name of the lab; several can run at once.
     #[arg(long, default_value = "lab", global = true)]
     name: String,
-    /// Folder of all labs.
+    /// Parent directory of all labs.
     #[arg(long, default_value = "/var/lib/corten-lab", global = true)]
     dir: PathBuf,
     #[command(subcommand)]
     verb: Option<Verb>,
 }
 
-/// What may be said of a lab's size, before or behind `start`.
+/// Size flags, accepted before or after `start`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
 struct Size {
     /// Store members (1, 3 or 5), each with an API server, a scheduler and controllers beside it [default: 3]
@@ -34,8 +34,8 @@ struct Size {
     /// Hosts that run pods [default: 3]
     #[arg(long)]
     nodes: Option<u8>,
-    /// Network segments (1 to 4) that the hosts are dealt out to in turn; a router joins them, and pods cross it by VXLAN
-    /// [default: 1]
+    /// Routed network segments (1 to 4), assigned to hosts round-robin; pod traffic between them uses VXLAN [default:
+    /// 1]
     #[arg(long)]
     segments: Option<u8>,
 }
@@ -67,7 +67,7 @@ struct Which {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Start what does not run, of one host or of all.
+    /// Start the stopped roles of one host or of all.
     Start {
         /// The host; all by default.
         host: Option<String>,
@@ -80,12 +80,12 @@ enum Verb {
     Stop(Which),
     /// Kill roles with SIGKILL.
     Kill(Which),
-    /// Cut a host off from the others.
+    /// Partition a host from the others.
     Cut {
         /// The host.
         host: String,
     },
-    /// Join it again.
+    /// Reconnect a partitioned host.
     Heal {
         /// The host.
         host: String,
@@ -97,7 +97,7 @@ enum Verb {
         /// The role; the API server by default.
         #[arg(default_value = "apiserver")]
         role: Role,
-        /// Go on as it grows.
+        /// Keep printing new lines.
         #[arg(short, long)]
         follow: bool,
     },
@@ -117,15 +117,15 @@ enum Verb {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         command: Vec<String>,
     },
-    /// End everything and remove it.
+    /// Stop all processes and delete the lab.
     Delete,
 }
 
-/// Elections, registrations and images: a lab on two cores takes a few seconds, a loaded one more.
+/// Time limit for elections, node registration and images, with a margin for loaded machines.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Lab {
-    /// The size of a lab that is to be started whole; `None` when the verb is another.
+    /// The requested size when the whole lab is started; `None` for other subcommands.
     fn size(&self) -> Result<Option<Size>> {
         let before = self.size;
         let (behind, is_whole) = match &self.verb {
@@ -187,7 +187,7 @@ pub(crate) fn run(args: Lab, telemetry: &TelemetryConfig) -> Result<()> {
     }
 }
 
-/// A lab keeps the size that it was made with.
+/// Refuses a size that differs from the existing lab's.
 fn check_size(has: Shape, size: Size) -> Result<()> {
     if size.or(has) != has {
         bail!(
@@ -214,7 +214,7 @@ fn start(lab: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command in our place and ends as it does.
+/// Runs a command and exits with its status.
 fn pass(command: &mut std::process::Command) -> Result<()> {
     let status = command.status()?;
     if !status.success() {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_counts_before_and_behind_the_verb() {
+    fn size_flags_apply_before_and_after_the_subcommand() {
         let two = Size {
             members: Some(1),
             nodes: Some(2),
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(size("start"), Some(Size::default()));
         let status = Line::try_parse_from(["lab", "status"]).expect("a verb");
         assert_eq!(status.lab.size().expect("no size"), None);
-        // Where there is nothing to make it is refused.
+        // Subcommands that create no lab refuse size flags.
         for line in [
             "--nodes 1 status",
             "--nodes 1 start h1",

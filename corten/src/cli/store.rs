@@ -1,6 +1,6 @@
-//! The verbs about the store's data: backup, restore, recover-quorum.
+//! Flags and output of `backup`, `restore` and `recover-quorum`.
 //!
-//! Flags, and printing. Invariant: what a verb refuses it says in words, and its exit code tells scripts what happened.
+//! Invariant: every refusal has an error message, and the exit code identifies the outcome.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,10 +18,10 @@ use corten_store_backup::{
     TakeOptions,
 };
 
-/// What the name of a backup ends with.
+/// File name suffix of backups.
 const SUFFIX: &str = ".corten";
 
-/// What a backup is encrypted with.
+/// Encryption flags.
 #[derive(Debug, Args)]
 struct SecretArgs {
     /// Encrypt, or decrypt, with the 32 bytes in this file (or 64 hexadecimal digits). Without the file a backup is lost.
@@ -48,7 +48,7 @@ impl SecretArgs {
     }
 }
 
-/// How to reach a bucket.
+/// S3 connection flags.
 #[derive(Debug, Args)]
 struct BucketArgs {
     /// Server of s3:// addresses, as in https://minio:9000. Default: Amazon's.
@@ -57,7 +57,7 @@ struct BucketArgs {
     /// Region of the bucket.
     #[arg(long, default_value = "us-east-1", env = "AWS_REGION")]
     s3_region: String,
-    /// Authorities of the server's certificate (PEM). Default: the system's.
+    /// CA certificates for the S3 server (PEM). Default: the system's.
     #[arg(long, value_name = "FILE")]
     s3_ca_file: Option<PathBuf>,
     /// File with aws_access_key_id and aws_secret_access_key. Default: the environment variables AWS_ACCESS_KEY_ID,
@@ -92,26 +92,26 @@ backups could not be removed.\n\nA backup is two files, NAME.corten and NAME.cor
 only after the first was read back, decrypted, and its keys hashed to what the member says of that revision."
 )]
 pub(super) struct Backup {
-    /// Folder, or s3://bucket/prefix.
+    /// Directory, or s3://bucket/prefix.
     #[arg(long, value_name = "PLACE")]
     to: String,
-    /// Members to take it from: the first that answers. http://, https:// or unix://.
+    /// Store endpoints (http://, https:// or unix://); the first that responds is used.
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "unix:///run/corten/store.sock"
     )]
     endpoints: Vec<String>,
-    /// Authority of the members' certificates.
+    /// CA certificate that verifies the members.
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Certificate to show to the member.
+    /// Client certificate.
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the client certificate.
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// User to log in as, with the role root, on a cluster with users whose certificates do not say who they are.
+    /// User with the root role, if authentication is enabled and the client certificate names no user.
     #[arg(long, value_name = "NAME", requires = "password_file")]
     user: Option<String>,
     /// Its password: the first line of this file.
@@ -121,22 +121,22 @@ pub(super) struct Backup {
     secret: SecretArgs,
     #[command(flatten)]
     bucket: BucketArgs,
-    /// Go on for ever and take one each time this has passed, as in 6h. A failed one is tried again within 15 minutes.
+    /// Keep running and take a backup at this interval, as in 6h. A failed one is retried within 15 minutes.
     #[arg(long, value_name = "TIME", value_parser = backup::parse_period)]
     every: Option<Duration>,
-    /// Keep this many good backups of the cluster, by when they were taken, and remove older ones after each good one.
+    /// Retain this many of the cluster's newest valid backups; older ones are deleted after each successful backup.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     keep: Option<u64>,
     /// With --every: serve /metrics and /readyz (which fails after a failed backup) at this address.
     #[arg(long, value_name = "ADDRESS", requires = "every")]
     listen_metrics: Option<SocketAddr>,
-    /// Folder with room for one compressed backup on its way to a bucket.
+    /// Directory with room for one compressed backup before its upload to S3.
     #[arg(long, value_name = "FOLDER", default_value = "/var/tmp")]
     scratch: PathBuf,
-    /// Take none: list those that are there, newest first.
+    /// Only list the existing backups, newest first.
     #[arg(long, conflicts_with_all = ["every", "keep", "verify"])]
     list: bool,
-    /// Take none: read this one from its first byte to its last and check it; `newest` for the newest good one.
+    /// Only read and verify this backup in full; `newest` selects the newest valid one.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["every", "keep"])]
     verify: Option<String>,
 }
@@ -251,13 +251,13 @@ async fn verify(location: &Location, name: &str, secret: &Secret) -> Result<()> 
     Ok(())
 }
 
-/// How a new cluster begins.
+/// Revision flags of the restored cluster.
 #[derive(Debug, Args)]
 struct BeginArgs {
-    /// Add this to the revision, so that clients do not take new changes for ones that they have seen.
+    /// Add this to the revision, so that revisions which clients have seen are not reused.
     #[arg(long, value_name = "COUNT")]
     bump_revision: Option<u64>,
-    /// Put the past out of reach, so that clients' watches and caches start over.
+    /// Mark all earlier revisions as compacted, so that watching clients list again.
     #[arg(long)]
     mark_compacted: bool,
 }
@@ -270,19 +270,19 @@ struct BeginArgs {
 same flags. Clients that remember revisions from after the backup need --bump-revision with --mark-compacted."
 )]
 pub(super) struct Restore {
-    /// The backup: a file, a folder or s3://bucket/prefix/ (its newest good one), s3://bucket/prefix/NAME, or what
-    /// `etcdctl snapshot save` stored.
+    /// The backup: a file, a directory or s3://bucket/prefix/ (its newest valid one), s3://bucket/prefix/NAME, or a
+    /// file from `etcdctl snapshot save`.
     backup: String,
     #[command(flatten)]
     begin: BeginArgs,
-    /// Restore a backup whose manifest is lost, on the strength of the checksum within it.
+    /// Restore a backup whose manifest is lost, relying on its embedded checksum.
     #[arg(long)]
     without_manifest: bool,
     #[command(flatten)]
     secret: SecretArgs,
     #[command(flatten)]
     bucket: BucketArgs,
-    /// TOML file of the member with the same names as the flags; flags win over it.
+    /// The member's TOML configuration, with keys named like the flags; flags take precedence.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten, next_help_heading = "The member, as it will be started")]
@@ -292,7 +292,7 @@ pub(super) struct Restore {
 impl Restore {
     pub(super) async fn run(self, given: &clap::ArgMatches) -> Result<()> {
         let config = member_config(self.config.as_deref(), self.member.clone(), given)?;
-        // Before anything is fetched.
+        // Fail before the download.
         corten_store::check_empty(&config.data_dir)?;
         let secret = self.secret.secret()?;
         let how = Refounding {
@@ -336,7 +336,7 @@ impl Restore {
         Ok(())
     }
 
-    /// The place and the name in it.
+    /// Resolves the argument to a location and a backup name.
     async fn find(&self) -> Result<(Location, String)> {
         let text = self.backup.as_str();
         let whole = if text.starts_with("s3://") {
@@ -372,7 +372,7 @@ impl Fetched {
 impl Drop for Fetched {
     fn drop(&mut self) {
         if let Self::Temporary(path) = self {
-            // It may not have been made.
+            // The file may not exist.
             let _ = std::fs::remove_file(path);
         }
     }
@@ -383,7 +383,7 @@ fn member_config(file: Option<&Path>, flags: Config, given: &clap::ArgMatches) -
     Ok(Config::merge(file, flags, given)?)
 }
 
-/// What is added to the revision by default: more than any cluster does in the time of an outage.
+/// Default revision bump, meant to exceed the writes that the survivor has missed.
 const BUMP: u64 = 1_000_000;
 
 /// `corten recover-quorum`.
@@ -394,20 +394,20 @@ const BUMP: u64 = 1_000_000;
 new one; keep clients away from them."
 )]
 pub(super) struct RecoverQuorum {
-    /// Members that are gone for good, by name or id. Every voting member that does not answer must be named: one that is
-    /// only cut off would go on beside the new cluster.
+    /// Permanently lost members, by name or ID. Every unreachable voter must be named: one that is only partitioned
+    /// would keep running beside the new cluster.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     lost: Vec<String>,
-    /// Go on although another survivor has more, or this member is a learner or known to be corrupt.
+    /// Proceed although another survivor has newer data, or this member is a learner or known to be corrupt.
     #[arg(long)]
     accept_data_loss: bool,
-    /// Added to the revision: what the others had acknowledged and this member lacks must not be taken for what comes next.
+    /// Add this to the revision, so that the revisions of lost writes are not reused.
     #[arg(long, value_name = "COUNT", default_value_t = BUMP)]
     bump_revision: u64,
-    /// Leave the past in reach. Without it clients' watches and caches start over, so that they forget what was lost.
+    /// Keep earlier revisions readable. By default they are compacted, so that clients list again and drop lost writes.
     #[arg(long)]
     keep_history: bool,
-    /// TOML file of the member with the same names as the flags; flags win over it.
+    /// The member's TOML configuration, with keys named like the flags; flags take precedence.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten, next_help_heading = "The member, as it was started")]

@@ -1,5 +1,5 @@
-//! The network of a lab: namespaces, a bridge per segment, the router between segments, and the table that cuts hosts off.
-//! All of it inside namespaces of the lab. Each host has its own name too, in a UTS namespace that is kept in its folder.
+//! A lab's network: namespaces, a bridge per segment, the router, and the nftables table for partitions, all within the
+//! lab's namespaces. Each host also has a UTS namespace, mounted in its directory.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -40,7 +40,7 @@ pub(super) fn on_host(plan: &Plan, host: &Host, program: &str) -> Command {
     command
 }
 
-/// A command beside the hosts, where it reaches all of them.
+/// A command in the bridge namespace, from which all hosts are reachable.
 pub(super) fn beside(plan: &Plan, program: &str) -> Command {
     let mut command = enter(&underlay_namespace(plan));
     command.arg(program);
@@ -59,7 +59,7 @@ pub(super) fn create(plan: &Plan) -> Result<()> {
     }
     inside(&underlay, &["ip", "-batch", "-"], &bridges)?;
     if plan.segments > 1 {
-        // A router as strict as real networks: it knows hosts, and drops what comes from or goes to a pod.
+        // Like a real network, the router forwards host addresses and drops pod addresses.
         let strict = ["net.ipv4.ip_forward=1", "net.ipv4.conf.all.rp_filter=1"];
         inside(&underlay, &[&["sysctl", "-qw"][..], &strict].concat(), "")?;
     }
@@ -72,7 +72,7 @@ pub(super) fn create(plan: &Plan) -> Result<()> {
             host.segment
         );
         inside(&underlay, &["ip", "-batch", "-"], &link)?;
-        // A default route, as hosts have one; behind it are the other segments, if any.
+        // The default route, which leads to the other segments, if any.
         let within = format!(
             "link set lo up\naddress add {}/{} dev u0\nlink set u0 up\nroute add default via {}\n",
             host.ip,
@@ -86,7 +86,7 @@ pub(super) fn create(plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// Makes the namespace in which the machine's name is the host's.
+/// Creates the host's UTS namespace and sets its host name.
 fn name_host(plan: &Plan, host: &Host) -> Result<()> {
     let uts = host_uts(plan, host);
     std::fs::create_dir_all(plan.host_dir(host))?;
@@ -183,7 +183,7 @@ fn run(program: &str, args: &[&str], input: &str) -> Result<String> {
         .spawn()
         .with_context(|| format!("cannot run {program}; is it installed?"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that ends early says why below.
+        // If the program exits early, its error is reported below.
         let _ = stdin.write_all(input.as_bytes());
     }
     let out = child.wait_with_output()?;

@@ -1,4 +1,4 @@
-//! What a lab consists of: its hosts, their addresses, and which roles run where. Written once, read by every later command.
+//! A lab's topology: hosts, addresses and role placement. Written once, read by every later command.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub struct Shape {
     pub members: u8,
     /// Hosts that run pods.
     pub nodes: u8,
-    /// Network segments (1 to 4) that the hosts are dealt out to in turn; a router joins them, and pods cross it by VXLAN.
+    /// Routed network segments (1 to 4), assigned to hosts round-robin; pod traffic between them uses VXLAN.
     pub segments: u8,
 }
 
@@ -56,12 +56,12 @@ pub struct Host {
     pub roles: Vec<Role>,
 }
 
-/// A lab.
+/// A lab's topology.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
     /// The lab's name; prefix of its namespaces.
     pub name: String,
-    /// The lab's folder.
+    /// The lab's directory.
     pub dir: PathBuf,
     /// First three bytes of the hosts' addresses.
     pub subnet: [u8; 3],
@@ -97,7 +97,7 @@ impl Plan {
         if name.is_empty() || name.len() > NAME_BYTES_MAX || !plain {
             bail!("a lab's name is 1 to {NAME_BYTES_MAX} lower-case letters and digits");
         }
-        // Labs beside each other get networks of their own; 192.168.100 to .227.
+        // The name selects a subnet from 192.168.100 to 192.168.227.
         let hash = name
             .bytes()
             .fold(7_u8, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte));
@@ -147,17 +147,17 @@ impl Plan {
         }
     }
 
-    /// A host's folder.
+    /// A host's directory.
     pub fn host_dir(&self, host: &Host) -> PathBuf {
         self.dir.join(&host.name)
     }
 
-    /// The address beside the hosts: bridge, registry, kubectl.
+    /// The address of the bridge namespace, where the registry and kubectl run.
     pub fn beside(&self) -> Ipv4Addr {
         self.gateway(0)
     }
 
-    /// The address beside the hosts of a segment, which is also their way to the other segments.
+    /// The bridge's address in a segment: its hosts' default gateway.
     pub(super) fn gateway(&self, segment: u8) -> Ipv4Addr {
         let last = if self.segments == 1 {
             254
@@ -210,7 +210,7 @@ impl Plan {
     pub fn settings(&self, host: &Host) -> Result<HostSettings> {
         let dir = self.host_dir(host);
         let with = |role: Role| self.hosts.iter().filter(move |h| h.roles.contains(&role));
-        // The API server on the same host first: a host that is cut off keeps talking to its own.
+        // The local API server comes first, so that a partitioned host keeps using it.
         let own = with(Role::Apiserver).filter(|h| h.name == host.name);
         let others = with(Role::Apiserver).filter(|h| h.name != host.name);
         let servers = own
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_shared_with_others_closed_the_cluster() {
+    fn disk_thresholds_allow_a_mostly_full_shared_disk() {
         let dir = tempfile::tempdir().expect("temp dir");
         let shape = Shape {
             members: 1,
@@ -305,7 +305,7 @@ mod tests {
         let plan = Plan::new(dir.path(), "lab", shape).expect("fits");
         let settings = plan.settings(&plan.hosts[0]).expect("settings");
         let node = settings.node_agent();
-        // A machine of 250 GB with 20 left has room for all that a lab does.
+        // 20 GB free out of 250 GB is enough for a lab.
         assert!(node.pressure_disk_percent < 8, "nodes are tainted");
         assert!(node.image_gc_high_threshold > 92, "images are removed");
         assert!(node.image_gc_low_threshold < node.image_gc_high_threshold);

@@ -1,4 +1,4 @@
-//! How a role of a lab's host is started, and how mounts that it left are taken away.
+//! Starts the roles of a lab's hosts, and removes their leftover mounts.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use super::net::on_host;
 use super::plan::{Host, Plan};
 use crate::roles::Role;
 
-/// The role's own binary where it stands beside `binary`, else the launcher playing the role.
+/// Uses the role's own binary if it is next to `binary`, and otherwise `corten role`.
 pub(super) fn command(plan: &Plan, host: &Host, binary: &Path, role: Role) -> Command {
     let config = plan
         .host_dir(host)
@@ -26,7 +26,7 @@ pub(super) fn command(plan: &Plan, host: &Host, binary: &Path, role: Role) -> Co
     command
 }
 
-/// Unmounts everything below a folder, deepest first.
+/// Unmounts everything below a directory, deepest first.
 pub(super) fn unmount_below(dir: &Path) -> Result<()> {
     let text = std::fs::read_to_string("/proc/self/mounts")?;
     let mut points: Vec<&str> = text
