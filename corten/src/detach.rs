@@ -172,19 +172,29 @@ fn links(paths: &Paths, node: &str) -> Vec<String> {
 }
 
 /// Unmounts everything below the directories, the latest mount first.
-fn unmount_below(folders: &[&Path]) -> Result<()> {
+fn unmount_below(dirs: &[&Path]) -> Result<()> {
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
-    let points = mounts
-        .lines()
-        .rev()
-        .filter_map(|line| line.split(' ').nth(1));
-    for point in points.map(unescape) {
-        if folders.iter().any(|folder| point.starts_with(folder)) {
-            nix::mount::umount2(&point, MntFlags::MNT_DETACH)
-                .with_context(|| format!("cannot unmount {}", point.display()))?;
-        }
+    for point in mounts_below(&mounts, dirs) {
+        nix::mount::umount2(&point, MntFlags::MNT_DETACH)
+            .with_context(|| format!("cannot unmount {}", point.display()))?;
     }
     Ok(())
+}
+
+/// The mount points at or below `dirs` in the text of `/proc/self/mounts`, the latest first.
+fn mounts_below(mounts: &str, dirs: &[&Path]) -> Vec<PathBuf> {
+    // The kernel lists resolved paths. A volume that is missed here would be deleted through its mount.
+    let dirs: Vec<PathBuf> = dirs
+        .iter()
+        .filter_map(|dir| dir.canonicalize().ok())
+        .collect();
+    mounts
+        .lines()
+        .rev()
+        .filter_map(|line| line.split(' ').nth(1))
+        .map(unescape)
+        .filter(|point| dirs.iter().any(|dir| point.starts_with(dir)))
+        .collect()
 }
 
 /// Decodes spaces and tabs in a path from `/proc/self/mounts`.
@@ -279,6 +289,20 @@ pub fn tail(path: &Path, follow: bool, mut out: impl std::io::Write) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mounts_are_found_below_a_symlinked_directory() {
+        let temp = tempfile::tempdir().expect("temp dir");
+        let root = temp.path().canonicalize().expect("resolved");
+        let (disk, link) = (root.join("disk"), root.join("link"));
+        std::fs::create_dir(&disk).expect("created");
+        std::os::unix::fs::symlink(&disk, &link).expect("linked");
+        let mounts = format!("a {0}/volume ext4\nb {0}2 ext4\n", disk.display());
+        assert_eq!(
+            mounts_below(&mounts, &[link.as_path()]),
+            [disk.join("volume")]
+        );
+    }
 
     #[test]
     fn a_process_is_alive_until_its_last_thread_exits() {

@@ -3,6 +3,7 @@
 //! Releases, backups, the units' logs, role overrides and registry settings stay. Invariant: without `--force`, store data is
 //! deleted only after the other members have committed the removal of this one.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -50,6 +51,7 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
         cluster: cluster.unwrap_or_default(),
         host,
     };
+    refuse_to_delete_backups(&installation)?;
     // Until it is enrolled, the host's name may be another node's.
     let mut may_have_node = !matches!(installation.host.stage, Stage::Founding | Stage::Enrolling);
     if installation.is_server()
@@ -87,6 +89,28 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
         .context("reset is incomplete (run it again)")?;
     progress("host", "reset; releases, logs and backups were kept");
     Ok(())
+}
+
+/// Fails if `[backup]` puts the backups or their encryption key into a directory that a reset empties.
+fn refuse_to_delete_backups(installation: &Installation) -> Result<()> {
+    let backup = &installation.cluster.backup;
+    let paths = [
+        backup.to.as_deref().map(Path::new),
+        backup.encryption_key_file.as_deref(),
+    ];
+    for path in paths.into_iter().flatten() {
+        ensure!(
+            !(path.exists() && is_deleted(&installation.layout, path)),
+            "a reset would delete {}, which backups need; move it away and correct [backup] in cluster.toml",
+            path.display()
+        );
+    }
+    Ok(())
+}
+
+fn is_deleted(layout: &Layout, path: &Path) -> bool {
+    let emptied = [layout.data_dir(), layout.pki_dir()];
+    emptied.iter().any(|dir| path.starts_with(dir)) && !path.starts_with(layout.backup_dir())
 }
 
 /// Removes this host's member, if it is one; returns what the remaining members tolerate.
@@ -231,4 +255,22 @@ fn remove_state(layout: &Layout) -> Result<()> {
         remove_path(&path).with_context(|| format!("cannot remove {}", path.display()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_paths_in_emptied_directories_are_detected() {
+        let layout = Layout { root: "/".into() };
+        for (path, deleted) in [
+            ("/var/lib/corten/nfs", true),
+            ("/etc/corten/pki/backup.key", true),
+            ("/var/lib/corten/backups/nfs", false),
+            ("/etc/corten/backup.key", false),
+        ] {
+            assert_eq!(is_deleted(&layout, Path::new(path)), deleted, "{path}");
+        }
+    }
 }

@@ -6,6 +6,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
@@ -235,6 +236,8 @@ fn lock_file(layout: &Layout) -> Result<File> {
         .create(true)
         .read(true)
         .append(true)
+        // Whoever can open the file can lock it, and so block upgrades.
+        .mode(0o600)
         .open(&path);
     file.with_context(|| format!("cannot open {}", path.display()))
 }
