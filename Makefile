@@ -79,8 +79,8 @@ e2e-upstream: setup-test ## Compare responses, validation and apply with upstrea
 	  CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --test upstream -- --ignored --nocapture --test-threads 1
 	@$(ENV); cargo test --workspace --locked --test cluster -- --ignored upstream
 
-e2e-chart: setup-test ## The Helm chart's tests, with every procedure of its runbook
-	@$(ENV); cargo test --workspace --locked --test cli --test e2e_chart -- --include-ignored
+e2e-chart: setup-test ## The Helm chart's tests, with Helm 3 and the procedures of its runbook
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_chart -- --include-ignored --test-threads=1
 
 conformance: setup-test ## Upstream's own suite against a lab: FOCUS=, SKIP=, CONTENT=json, PROCS=, LOOK=1
 	@xtask/setup/packages.sh conformance

@@ -9,6 +9,7 @@ use corten_e2e::cluster::step;
 use crate::release::{Release, eventually};
 
 #[test]
+#[ignore = "a second lab doubles the time on two cores: make e2e-chart"]
 fn data_and_containers_survive_upgrade_and_rollback_with_helm_3() {
     Release::test("chart3", "helm-3", lifecycle);
 }

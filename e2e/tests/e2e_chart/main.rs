@@ -3,7 +3,7 @@
 //! | what | file |
 //! |---|---|
 //! | rendering and refused values, without a cluster | `values` |
-//! | install, join, test, upgrade, rollback, uninstall | `lifecycle` |
+//! | install, join, test, upgrade, rollback, uninstall (with Helm 3: `make e2e-chart`) | `lifecycle` |
 //! | the runbook: scaling, a bad image, a new address, reinstalling, restoring (`make e2e-chart`) | `runbook` |
 
 mod lifecycle;
