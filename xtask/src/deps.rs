@@ -31,9 +31,9 @@ const LICENCES: &[&str] = &[
 /// Never linked: one TLS stack and one crypto provider is enough, and these are not it.
 const BANNED: &[&str] = &["openssl-sys", "openssl", "native-tls", "ring", "serde_yaml"];
 /// Limit on third-party packages in normal and build dependencies on Linux.
-const PACKAGES_MAX: usize = 399;
-/// Limit on packages that only tests use, such as kube-rs for client compatibility.
-const TEST_PACKAGES_MAX: usize = 55;
+const PACKAGES_MAX: usize = 412;
+/// Limit on packages that only tests use, such as kube-runtime for client compatibility.
+const TEST_PACKAGES_MAX: usize = 42;
 /// Limit on crates that occur in more than one version.
 const DUPLICATES_MAX: usize = 25;
 
