@@ -35,7 +35,8 @@ pub(super) fn check(file: &str, text: &str, faults: &mut Vec<String>) {
     if !checked || EXEMPT.contains(&file) || file.contains("/generated/") {
         return;
     }
-    let words = split_words(file) + &split_words(text);
+    // ENHANCE_YOUR_CALM is an HTTP/2 error code (RFC 9113).
+    let words = (split_words(file) + &split_words(text)).replace("enhance your calm", "");
     for (retired, term) in RETIRED {
         for word in *retired {
             if words.contains(&format!(" {word} ")) {
