@@ -44,8 +44,16 @@ impl Node {
         for sub in ["etc", "tmp", "proc", "sys", "dev"] {
             std::fs::create_dir_all(root.join(sub)).expect("a directory");
         }
-        std::fs::copy("/bin/busybox", root.join("bin/busybox"))
-            .expect("busybox-static must be installed (apt-get install busybox-static)");
+        // Copied by another process: a child that a parallel test forks would inherit our open file, and executing
+        // the copy would fail with ETXTBSY.
+        let copied = Command::new("cp")
+            .arg("/bin/busybox")
+            .arg(root.join("bin"))
+            .status();
+        assert!(
+            copied.expect("cp").success(),
+            "busybox-static must be installed"
+        );
         let status = Command::new("chroot")
             .arg(&root)
             .args(["/bin/busybox", "--install", "-s", "/bin"])
