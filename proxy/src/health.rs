@@ -196,7 +196,7 @@ mod tests {
                 preferred: None,
                 external_local: true,
                 internal_local: false,
-                source_ranges: Vec::new(),
+                source_ranges: None,
                 endpoints: endpoints.clone(),
                 flow_targets: BTreeSet::new(),
             };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use corten_api::kinds::addresses::meant_ipv4;
+use corten_api::kinds::addresses::{meant_ipv4, meant_ipv4_range};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort};
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
@@ -118,8 +118,8 @@ pub struct ServicePort {
     pub external_local: bool,
     /// `internalTrafficPolicy: Local`.
     pub internal_local: bool,
-    /// `spec.loadBalancerSourceRanges`; empty allows all.
-    pub source_ranges: Vec<Ipv4Net>,
+    /// The IPv4 ranges of `spec.loadBalancerSourceRanges`. `None` allows every source, an empty list none.
+    pub source_ranges: Option<Vec<Ipv4Net>>,
     /// Endpoints that are ready, or still serve while they terminate. Sorted. `select` picks those to use.
     pub endpoints: Vec<Endpoint>,
     /// Where established UDP flows may stay; empty for other protocols. These are all endpoints of the cluster that serve,
@@ -213,12 +213,7 @@ pub fn service_ports(
             preferred: None, // set later from `hints`, which needs the node's zone
             external_local: local(&spec.external_traffic_policy),
             internal_local: local(&spec.internal_traffic_policy),
-            source_ranges: spec
-                .load_balancer_source_ranges
-                .iter()
-                .flatten()
-                .filter_map(|r| r.parse().ok())
-                .collect(),
+            source_ranges: source_ranges(spec.load_balancer_source_ranges.as_deref()),
             flow_targets: match protocol {
                 Protocol::Udp => flow_targets(&listed),
                 Protocol::Tcp | Protocol::Sctp => BTreeSet::new(),
@@ -232,6 +227,16 @@ pub fn service_ports(
 
 /// Upstream's default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_DEFAULT_SECONDS: u32 = 10_800;
+
+/// Validation accepts padded ranges and ranges of either family, so neither may turn the restriction off.
+fn source_ranges(listed: Option<&[String]>) -> Option<Vec<Ipv4Net>> {
+    let listed = listed.filter(|listed| !listed.is_empty())?;
+    let ranges: Vec<Ipv4Net> = listed
+        .iter()
+        .filter_map(|range| meant_ipv4_range(range.trim()))
+        .collect();
+    Some(Ipv4Net::aggregate(&ranges))
+}
 
 fn external_ips(service: &Service) -> Vec<Ipv4Addr> {
     let listed = service

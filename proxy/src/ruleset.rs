@@ -167,17 +167,16 @@ fn local_only(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope) 
     balance(rules, id, port, &here, within)
 }
 
-/// Enforces `loadBalancerSourceRanges`. Other sources get no DNAT and the mark 0x8000, which `filter-forward` drops.
+/// Enforces `loadBalancerSourceRanges`. Other sources are dropped before routing, so also when the address is local.
 fn guard(rules: &mut Ruleset, id: &str, port: &ServicePort, chain: String) -> String {
-    if port.source_ranges.is_empty() {
+    let Some(ranges) = &port.source_ranges else {
         return chain;
-    }
-    let ranges: Vec<String> = port.source_ranges.iter().map(ToString::to_string).collect();
+    };
     let guarded = format!("lb-{id}");
-    let body = vec![
-        format!("ip saddr {{ {} }} goto {chain}", ranges.join(", ")),
-        "meta mark set meta mark or 0x8000".to_owned(),
-    ];
+    let allowed = ranges
+        .iter()
+        .map(|range| format!("ip saddr {range} goto {chain}"));
+    let body = allowed.chain(["drop".to_owned()]).collect();
     rules.chains.insert(guarded.clone(), body);
     guarded
 }

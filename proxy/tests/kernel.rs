@@ -255,3 +255,30 @@ fn a_port_that_a_service_does_not_have_is_refused_and_an_address_without_a_servi
         );
     });
 }
+
+#[test]
+fn only_clients_in_the_source_ranges_reach_a_load_balancer_address() {
+    on_a_node(|| async {
+        let _pod = TcpListener::bind("10.244.0.1:8080").await.expect("bind");
+        let mut rules = None;
+        for (ranges, expected) in [
+            (json!([]), "served"),
+            (json!([" 192.168.77.9/24 "]), "served"),
+            (json!(["192.0.2.0/24"]), "waits"),
+            (json!([" 192.0.2.0/24"]), "waits"),
+            (json!(["2001:db8::/32"]), "waits"),
+        ] {
+            let spec = json!({"clusterIP": "10.96.0.3", "ports": [{"port": 80}], "loadBalancerSourceRanges": ranges});
+            let mut now = model(
+                &spec,
+                &json!([{"addresses": ["10.244.0.1"]}]),
+                &json!([{"port": 8080}]),
+            );
+            for port in now.values_mut() {
+                port.external_ips = vec![NODE];
+            }
+            rules = Some(apply(rules.as_ref(), &now).await);
+            assert_eq!(meets(&format!("{NODE}:80")).await, expected, "{ranges}");
+        }
+    });
+}

@@ -64,7 +64,6 @@ fn skeleton(table: &str, scope: &Scope) -> String {
   }}
   chain filter-forward {{
     type filter hook forward priority -5; policy accept;
-    ct state new meta mark and 0x8000 == 0x8000 drop
     ct state new jump closed-ports
     ct state new jump unused
   }}

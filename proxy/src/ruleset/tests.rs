@@ -33,7 +33,7 @@ fn port(last: u8, endpoints: &[u8]) -> ServicePort {
         preferred: None,
         external_local: false,
         internal_local: false,
-        source_ranges: Vec::new(),
+        source_ranges: None,
         flow_targets: BTreeSet::new(),
         endpoints: endpoints
             .iter()
