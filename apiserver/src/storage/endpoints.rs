@@ -207,10 +207,12 @@ impl Endpoints {
 
 /// Whether a retry may succeed.
 pub(super) fn is_transient(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Aborted
-    ) || (status.code() == Code::Unknown && std::error::Error::source(status).is_some())
+    match status.code() {
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Aborted => true,
+        // Only transport errors have a source. A request that meets a stopping member's GOAWAY is reported as Internal.
+        Code::Unknown | Code::Internal => std::error::Error::source(status).is_some(),
+        _ => false,
+    }
 }
 
 fn member(endpoint: &str, tls: Option<&TlsFiles>) -> Result<Member, ConnectError> {
@@ -304,6 +306,14 @@ impl tower::Service<Uri> for TlsConnector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_internal_error_is_retried_only_if_the_transport_caused_it() {
+        let mut status = Status::internal("h2 protocol error");
+        assert!(!is_transient(&status));
+        status.set_source(Arc::new(std::io::Error::other("GOAWAY")));
+        assert!(is_transient(&status));
+    }
 
     #[test]
     fn watches_reach_a_healthy_member() {
