@@ -65,8 +65,8 @@ e2e: setup-test ## Black-box tests over real processes, containers and kubectl
 e2e-certificates: setup-test ## Four hosts with certificates of 60 seconds, for ten minutes
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_install -- --ignored --nocapture ten_minutes
 
-e2e-upgrade: setup-test ## Upgrade, roll back and upgrade six hosts with the default gates, against the time targets
-	@$(ENV); cargo test --workspace --locked --test cli --test e2e_upgrade -- --ignored --nocapture time_targets
+e2e-upgrade: setup-test ## Upgrade, roll back and upgrade six hosts under load, with short and with default gates
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_upgrade -- --ignored --nocapture --test-threads 1 its_rollback time_targets
 
 # SEED= and COUNT= vary the random cases. The servers' logs stay in debug/upstream-logs/ of the target directory.
 e2e-runbooks: setup-test ## Cause the faults that the runbooks describe, and run their commands

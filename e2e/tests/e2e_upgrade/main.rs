@@ -1,7 +1,7 @@
 //! Rolling upgrades of installed hosts: N-1 → N → N-1 → N under load, and releases that must go back by themselves.
 //!
-//! The commands are those of docs/runbooks/upgrade.md. Time targets are asserted only by the ignored test (`make e2e-upgrade`),
-//! which needs an otherwise idle machine.
+//! The commands are those of docs/runbooks/upgrade.md. The tests on six hosts are ignored: `make e2e-upgrade` runs them,
+//! and needs an otherwise idle machine.
 
 mod load;
 mod releases;
@@ -27,6 +27,7 @@ const HALTED: &str = "corten_upgrade_halted";
 const SOAK_STARTED: &str = "corten_upgrade_soak_started_timestamp_seconds";
 
 #[test]
+#[ignore = "six hosts for several minutes: make e2e-upgrade"]
 fn an_upgrade_and_its_rollback_fail_no_request_and_restart_no_container() {
     let cluster = Cluster::bare("upgrade", 6).expect("hosts");
     there_and_back(&cluster, &QUICK).unwrap_or_else(|error| panic!("{error:#}"));
