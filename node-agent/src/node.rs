@@ -109,6 +109,8 @@ impl NodeReporter {
                 .as_ref()
                 .and_then(|node| node.status.clone())
                 .unwrap_or_default();
+            // Read before the status is built: a network that turns ready during the write must not cost a whole CHECK.
+            let network_ready = self.network.ready().is_ok();
             let status = object::status(self, &old, &images, now);
             let due = object::is_contradicted(&old, &status)
                 || object::resources_differ(&old, &status)
@@ -130,7 +132,7 @@ impl NodeReporter {
                     Err(error) => tracing::warn!(%error, "the node's status was not written"),
                 }
             }
-            let ready = self.network.ready().is_ok() && written.is_some();
+            let ready = network_ready && written.is_some();
             let pause = if ready {
                 CHECK
             } else {
