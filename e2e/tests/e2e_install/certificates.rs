@@ -13,6 +13,7 @@ const LIFETIME: &str = "--certificate-lifetime=60s";
 
 #[test]
 fn a_cluster_outlives_its_first_certificates() {
+    let _alone = super::ONE_LAB.blocking_lock();
     let cluster = Cluster::install("renew", 1, 2, &[LIFETIME]).expect("cluster");
     cluster.lab().stop_host("h3", None).expect("stopped");
     cluster.kubectl(&["cordon", "h3"]).expect("cordoned");
@@ -25,6 +26,7 @@ fn a_cluster_outlives_its_first_certificates() {
 #[test]
 #[ignore = "takes 11 minutes: make e2e-certificates"]
 fn nothing_notices_ten_minutes_of_renewals() {
+    let _alone = super::ONE_LAB.blocking_lock();
     let cluster = Cluster::install("renew10", 3, 1, &[LIFETIME]).expect("cluster");
     outlive(
         &cluster,

@@ -18,9 +18,12 @@ use corten_e2e::{Cluster, image};
 /// No wait takes this long unless something is broken.
 const LIMIT: Duration = Duration::from_secs(120);
 const JOIN: [&str; 3] = ["join", "--token-file", "-"];
+/// Held by each test: two labs at once overload two cores.
+static ONE_LAB: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[test]
 fn hosts_are_founded_joined_replaced_and_reset() {
+    let _alone = ONE_LAB.blocking_lock();
     let cluster = Cluster::bare("install", 6).expect("hosts");
     found(&cluster).expect("init");
     refusals::of_tokens(&cluster).expect("bad tokens");
