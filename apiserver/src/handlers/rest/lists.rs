@@ -127,11 +127,17 @@ impl ItemEncoder {
         self.view == View::Object && !self.converts
     }
 
-    fn tree(&self, item: &Item) -> Value {
+    /// The whole object in the requested version.
+    fn object(&self, item: &Item) -> Value {
         let mut object = item.value();
         if self.converts {
             self.descriptor.present(&mut object);
         }
+        object
+    }
+
+    fn tree(&self, item: &Item) -> Value {
+        let mut object = self.object(item);
         match self.view {
             View::Object => {
                 if let Some(fields) = object.as_object_mut() {
@@ -162,6 +168,8 @@ impl ItemEncoder {
         match self.view {
             _ if self.is_plain() => binary::item_message(item, self.descriptor),
             View::Metadata if !self.converts => binary::partial_message(item.metadata()).into(),
+            // The encoder finds the schema by `apiVersion` and `kind`, which `tree` removes.
+            View::Object => binary::message(&self.object(item)).into(),
             _ => binary::message(&self.tree(item)).into(),
         }
     }

@@ -65,6 +65,21 @@ async fn objects_and_lists_are_the_same_in_both_encodings() {
 }
 
 #[tokio::test]
+async fn a_protobuf_list_has_its_items_in_every_served_version() {
+    let api = TestApi::start().await;
+    let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "a"},
+        "involvedObject": {"namespace": "default"}, "message": "text"});
+    api.create("", "events", "default", event).await;
+    for (path, field) in [
+        ("/api/v1/events", "message"),
+        ("/apis/events.k8s.io/v1/events", "note"),
+    ] {
+        let (_, bytes) = get(&api, path, ACCEPT).await;
+        assert_eq!(read(&bytes)["items"][0][field], "text", "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_watch_sends_frames() {
     let api = TestApi::start().await;
     api.create("", "configmaps", "default", config_map("a", json!({})))
