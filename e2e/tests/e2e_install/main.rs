@@ -224,7 +224,10 @@ fn leftovers(cluster: &Cluster, host: &str) -> Result<Vec<&'static str>> {
         ("listeners", finds("ss -Hltn | grep .")),
         (
             "containers",
-            finds(&format!("grep -qs {cgroup}/ /proc/[0-9]*/cgroup")),
+            // A zombie keeps its cgroup until init reaps it, but has no command line.
+            finds(&format!(
+                "grep -ls {cgroup}/ /proc/[0-9]*/cgroup | sed s/cgroup/cmdline/ | xargs -r cat | grep -q ."
+            )),
         ),
         (
             "mounts",
