@@ -27,8 +27,13 @@ pub(crate) const TABLE: &[Edges] = &[
         dev: &[],
     },
     Edges {
-        name: "corten-api",
+        name: "corten-cel",
         normal: &[],
+        dev: &[],
+    },
+    Edges {
+        name: "corten-api",
+        normal: &["corten-cel"],
         dev: &[],
     },
     Edges {
@@ -74,12 +79,12 @@ pub(crate) const TABLE: &[Edges] = &[
     // The apiserver reaches the store only through its gRPC API; tests start one in process.
     Edges {
         name: "corten-apiserver",
-        normal: &["corten-base", "corten-proto", "corten-api"],
+        normal: &["corten-base", "corten-proto", "corten-cel", "corten-api"],
         dev: &["corten-store", "corten-client"],
     },
     Edges {
         name: "corten-scheduler",
-        normal: COMPONENT,
+        normal: &["corten-base", "corten-cel", "corten-api", "corten-client"],
         dev: COMPONENT_TESTS,
     },
     Edges {
