@@ -24,12 +24,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 
-use crate::cluster::ports;
 use crate::host::units::Children;
-use crate::pki::kubeconfig;
 use crate::roles::Role;
 
-pub use plan::{Host, Plan, Setup, Shape};
+pub use plan::{Host, Plan, Shape};
 
 /// How long a role may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,15 +41,9 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Creates the directories, certificates and network of a new lab; starts nothing. `binary` is the `corten`
+    /// Creates the directories and network of a new lab; installs nothing. `binary` is the `corten`
     /// executable.
-    pub fn create(
-        dir: &Path,
-        name: &str,
-        shape: Shape,
-        setup: Setup,
-        binary: &Path,
-    ) -> Result<Self> {
+    pub fn create(dir: &Path, name: &str, shape: Shape, binary: &Path) -> Result<Self> {
         crate::host::require_root()?;
         if dir.join("plan.json").exists() {
             bail!(
@@ -59,10 +51,7 @@ impl Lab {
                 dir.display()
             );
         }
-        let plan = Plan {
-            setup,
-            ..Plan::new(dir, name, shape)?
-        };
+        let plan = Plan::new(dir, name, shape)?;
         std::fs::create_dir_all(dir)?;
         std::fs::write(dir.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
         let lab = Self {
@@ -71,10 +60,7 @@ impl Lab {
             role_env: Vec::new(),
         };
         net::create(&lab.plan)?;
-        match setup {
-            Setup::Static => lab.write_files()?,
-            Setup::Installed => lab.write_overrides()?,
-        }
+        lab.write_overrides()?;
         Ok(lab)
     }
 
@@ -113,36 +99,6 @@ impl Lab {
             .unwrap_or_else(|| self.plan.dir.join("admin.kubeconfig"))
     }
 
-    /// Configuration files of every role of every host, and the kubeconfig.
-    fn write_files(&self) -> Result<()> {
-        let pki = self.plan.pki()?;
-        let server = format!("https://{}:{}", self.plan.hosts[0].ip, ports::API);
-        let config = kubeconfig(&pki, &server, &self.plan.name, "admin")?;
-        corten_base::pki::write_private(&self.kubeconfig(), &config)?;
-        for host in &self.plan.hosts {
-            let settings = self.plan.settings(host)?;
-            let dir = self.plan.host_dir(host);
-            for sub in ["config", "log", "run", "registries"] {
-                std::fs::create_dir_all(dir.join(sub))?;
-            }
-            for role in &host.roles {
-                let text = match role {
-                    Role::Store => toml::to_string(&settings.store())?,
-                    Role::Apiserver => toml::to_string(&settings.apiserver())?,
-                    Role::Scheduler => toml::to_string(&settings.scheduler(false))?,
-                    Role::Controllers => toml::to_string(&settings.controllers(false))?,
-                    Role::NodeAgent => toml::to_string(&settings.node_agent())?,
-                    Role::Proxy => toml::to_string(&settings.proxy())?,
-                };
-                std::fs::write(
-                    dir.join("config").join(format!("{}.toml", role.name())),
-                    text,
-                )?;
-            }
-        }
-        Ok(())
-    }
-
     /// Lets every host pull `registry`'s images from `endpoint`, through a containerd-style hosts.toml.
     pub fn add_registry(&self, registry: &str, endpoint: &str) -> Result<()> {
         self.add_mirrors(registry, endpoint, &[endpoint])
@@ -164,86 +120,20 @@ impl Lab {
         Ok(())
     }
 
-    /// Starts every role that does not run, stores first.
-    pub fn start(&self) -> Result<()> {
-        if self.plan.setup == Setup::Installed {
-            return self.install();
-        }
-        for role in Role::ALL {
-            for host in self
-                .plan
-                .hosts
-                .iter()
-                .filter(|host| host.roles.contains(&role))
-            {
-                self.start_role(host, role)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Starts one role (or all) of a host, where it does not run.
     pub fn start_host(&self, host: &str, role: Option<Role>) -> Result<()> {
-        if self.plan.setup == Setup::Installed {
-            let args = [&["host", "start"], role.map(Role::name).as_slice()].concat();
-            return self.corten(host, &args, "").map(drop);
-        }
-        let host = self.host(host)?;
-        for found in host
-            .roles
-            .iter()
-            .filter(|found| role.is_none_or(|role| role == **found))
-        {
-            self.start_role(host, *found)?;
-        }
-        Ok(())
-    }
-
-    fn start_role(&self, host: &Host, role: Role) -> Result<()> {
-        if self.pid(host, role).is_some() {
-            return Ok(());
-        }
-        let dir = self.plan.host_dir(host);
-        let mut command = process::command(&self.plan, host, &self.binary, role);
-        command.envs(self.role_env.clone()).current_dir("/");
-        let log = dir.join("log").join(format!("{}.log", role.name()));
-        let pid = crate::detach::spawn(command, &log)?;
-        std::fs::write(self.pid_file(host, role), pid.to_string())?;
-        Ok(())
+        let args = [&["host", "start"], role.map(Role::name).as_slice()].concat();
+        self.corten(host, &args, "").map(drop)
     }
 
     /// Stops roles of a host with SIGTERM, last first.
     pub fn stop_host(&self, host: &str, role: Option<Role>) -> Result<()> {
-        self.end(host, role, Signal::SIGTERM)
+        self.signal_units(self.host(host)?, role, Signal::SIGTERM)
     }
 
     /// Kills roles of a host with SIGKILL.
     pub fn kill_host(&self, host: &str, role: Option<Role>) -> Result<()> {
-        self.end(host, role, Signal::SIGKILL)
-    }
-
-    fn end(&self, host: &str, role: Option<Role>, signal: Signal) -> Result<()> {
-        let host = self.host(host)?;
-        if self.plan.setup == Setup::Installed {
-            return self.signal_units(host, role, signal);
-        }
-        let mut pids = Vec::new();
-        for found in host
-            .roles
-            .iter()
-            .rev()
-            .filter(|found| role.is_none_or(|role| role == **found))
-        {
-            if let Some(pid) = self.pid(host, *found) {
-                crate::detach::signal(pid, signal)?;
-                pids.push((*found, pid));
-            }
-        }
-        for (found, pid) in pids {
-            crate::detach::wait_gone(pid, STOP_TIMEOUT)?;
-            let _ = std::fs::remove_file(self.pid_file(host, found));
-        }
-        Ok(())
+        self.signal_units(self.host(host)?, role, Signal::SIGKILL)
     }
 
     /// The pid of a running role.
@@ -252,35 +142,12 @@ impl Lab {
     }
 
     fn pid(&self, host: &Host, role: Role) -> Option<i32> {
-        if self.plan.setup == Setup::Installed {
-            return Children::new(&self.plan.layout(host)).running(role.into());
-        }
-        let pid = std::fs::read_to_string(self.pid_file(host, role))
-            .ok()?
-            .trim()
-            .parse()
-            .ok()?;
-        crate::detach::is_alive(pid).then_some(pid)
-    }
-
-    fn pid_file(&self, host: &Host, role: Role) -> PathBuf {
-        self.plan
-            .host_dir(host)
-            .join("run")
-            .join(format!("{}.pid", role.name()))
+        Children::new(&self.plan.layout(host)).running(role.into())
     }
 
     /// Where a role logs.
     pub fn log_file(&self, host: &str, role: Role) -> Result<PathBuf> {
-        let host = self.host(host)?;
-        if self.plan.setup == Setup::Installed {
-            return Ok(self.plan.layout(host).log_file(role.into()));
-        }
-        Ok(self
-            .plan
-            .host_dir(host)
-            .join("log")
-            .join(format!("{}.log", role.name())))
+        Ok(self.layout(host)?.log_file(role.into()))
     }
 
     fn host(&self, name: &str) -> Result<&Host> {

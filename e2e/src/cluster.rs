@@ -8,7 +8,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use corten::lab::{Lab, Setup, Shape};
+use corten::lab::{Lab, Shape};
 use corten::roles::Role;
 use serde_json::Value;
 
@@ -45,16 +45,12 @@ impl Cluster {
 
     /// Makes a lab and its registry but starts no role yet: a test may change the roles' settings first.
     pub fn prepare(name: &str, shape: Shape) -> Result<Self> {
-        Self::prepare_with(name, shape, Setup::Static)
-    }
-
-    fn prepare_with(name: &str, shape: Shape, setup: Setup) -> Result<Self> {
         let dir = Path::new(ROOT).join(name);
         let binary = binary()?;
         if let Ok(old) = Lab::open(&dir, &binary) {
             old.delete()?;
         }
-        let lab = Lab::create(&dir, name, shape, setup, &binary)?;
+        let lab = Lab::create(&dir, name, shape, &binary)?;
         let beside_lab = lab.clone();
         let ip = lab.plan().beside().to_string();
         let at = (ip.as_str(), crate::registry::PORT);
@@ -67,7 +63,7 @@ impl Cluster {
         })
     }
 
-    /// Starts every role and waits until all nodes are ready.
+    /// Installs the hosts with `init` and `join`, and waits until all nodes are ready.
     pub fn run(self) -> Result<Self> {
         self.lab().start()?;
         let took = self.lab().wait_ready(READY)?;

@@ -18,10 +18,8 @@ fn objects_survive_a_restore_and_a_lost_quorum() {
 }
 
 fn config_of(cluster: &Cluster, host: &str) -> Result<String> {
-    let plan = cluster.lab().plan();
-    let host = plan.hosts.iter().find(|known| known.name == host);
-    let dir = plan.host_dir(host.context("a host of the lab")?);
-    let file = dir.join("config").join("store.toml");
+    let file = cluster.dir().join(format!("{host}-store.toml"));
+    std::fs::write(&file, cluster.corten(host, &["host", "config", "store"])?)?;
     Ok(file.to_string_lossy().into_owned())
 }
 
@@ -83,7 +81,7 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
     let to = cluster.dir().join("backups");
     std::fs::create_dir(&to)?;
     let to = to.to_string_lossy().into_owned();
-    let pki = cluster.lab().plan().dir.join("pki");
+    let pki = cluster.layout("h1")?.pki_dir();
     let file = |name: &str| pki.join(name).to_string_lossy().into_owned();
     let endpoint = format!("https://{}:2379", cluster.lab().plan().hosts[1].ip);
     let said = corten(
@@ -97,16 +95,24 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
             "--cacert",
             &file("store-ca.crt"),
             "--cert",
-            &file("apiserver-store-client.crt"),
+            &file("apiserver-store-client.pem"),
             "--key",
-            &file("apiserver-store-client.key"),
+            &file("apiserver-store-client.pem"),
         ],
     )?;
     ensure!(said.contains("verified"), "{said}");
     create(cluster, "b-after")?;
     shows(cluster, &["a-before", "b-after"])?;
 
+    restore(cluster, &to)
+}
+
+fn restore(cluster: &Cluster, backups: &str) -> Result<()> {
     step("all members lost, and restored");
+    let hosts = cluster.lab().plan().hosts.iter();
+    let peers: Vec<_> = hosts
+        .map(|host| format!("{}=https://{}:2380", host.name, host.ip))
+        .collect();
     for host in MEMBERS {
         cluster.lab().kill_host(host, Some(Role::Store))?;
     }
@@ -117,7 +123,10 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
             cluster,
             &[
                 "restore",
-                &to,
+                backups,
+                "--initial-cluster-token=restored",
+                "--initial-cluster",
+                &peers.join(","),
                 "--config",
                 &config,
                 "--bump-revision=1000000",

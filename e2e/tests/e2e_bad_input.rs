@@ -22,7 +22,7 @@ fn ask(
     path: &str,
     body: &[u8],
 ) -> Result<(u16, String)> {
-    let pki = cluster.lab().plan().dir.join("pki");
+    let pki = cluster.layout("h1")?.pki_dir();
     let file = |name: &str| pki.join(name).display().to_string();
     let mut command = cluster.lab().beside("curl");
     command.args([
@@ -35,7 +35,7 @@ fn ask(
         &file("ca.crt"),
     ]);
     if with_certificate {
-        command.args(["--cert", &file("admin.crt"), "--key", &file("admin.key")]);
+        command.args(["--cert", &file("admin.pem"), "--key", &file("admin.pem")]);
     }
     if !body.is_empty() {
         command.args(["--data-binary", "@-"]);

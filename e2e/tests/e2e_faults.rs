@@ -42,12 +42,12 @@ fn leader(cluster: &Cluster) -> Result<String> {
 /// Creates ConfigMaps in sequence with curl and the admin certificate, and logs the resourceVersion of each
 /// acknowledged one.
 fn writer(cluster: &Cluster, server: &str) -> Result<(std::process::Child, std::path::PathBuf)> {
-    let pki = cluster.lab().plan().dir.join("pki");
+    let pki = cluster.layout("h1")?.pki_dir();
     let out = cluster.dir().join("acknowledged");
     let script = format!(
         "i=0; while [ $i -lt 4000 ]; do i=$((i+1)); \
          body='{{\"apiVersion\":\"v1\",\"kind\":\"ConfigMap\",\"metadata\":{{\"name\":\"w'$i'\"}}}}'; \
-         answer=$(curl -sS -m 5 -w ' %{{http_code}}' --cacert {pki}/ca.crt --cert {pki}/admin.crt --key {pki}/admin.key \
+         answer=$(curl -sS -m 5 -w ' %{{http_code}}' --cacert {pki}/ca.crt --cert {pki}/admin.pem --key {pki}/admin.pem \
            -H 'Content-Type: application/json' -d \"$body\" https://{server}:6443/api/v1/namespaces/default/configmaps 2>&1); \
          now=$(date +%s%N); \
          case \"$answer\" in *' 201') rv=$(echo \"$answer\" | sed 's/.*\"resourceVersion\": *\"\\([0-9]*\\)\".*/\\1/' | tr -d '\\n '); \

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use corten::lab::Shape;
+use corten::roles::Role;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::web;
 use corten_e2e::wait::until;
@@ -63,8 +64,6 @@ fn a_node_short_of_memory_evicts_and_recovers() {
 
 /// Leaves little memory to the pods of h2, and lets its conditions follow quickly.
 fn limit_memory(cluster: &Cluster) -> Result<()> {
-    let file = cluster.dir().join("h2/config/node-agent.toml");
-    let text = std::fs::read_to_string(&file)?;
     let total = std::fs::read_to_string("/proc/meminfo")?
         .lines()
         .find_map(|line| {
@@ -77,17 +76,10 @@ fn limit_memory(cluster: &Cluster) -> Result<()> {
         })
         .context("MemTotal")?;
     let reserved = total * 1024 - (ALLOCATABLE_MIB << 20);
-    let changed = text
-        .replace(
-            "reserved_memory_bytes = 0",
-            &format!("reserved_memory_bytes = {reserved}"),
-        )
-        .replace("pressure_hold_seconds = 300", "pressure_hold_seconds = 15");
-    ensure!(
-        changed.matches(&reserved.to_string()).count() == 1,
-        "{text}"
-    );
-    Ok(std::fs::write(&file, changed)?)
+    let settings = format!("reserved_memory_bytes = {reserved}\npressure_hold_seconds = 15");
+    cluster
+        .lab()
+        .override_setting("h2", Role::NodeAgent, &settings)
 }
 
 fn condition(cluster: &Cluster) -> Result<String> {

@@ -82,7 +82,7 @@ fn containers(cluster: &Cluster) -> Result<Vec<String>> {
 
 /// Pids of the processes in the lab's containers, from the kernel.
 fn pids(cluster: &Cluster) -> Vec<String> {
-    let name = cluster.lab().plan().name.clone();
+    let plan = cluster.lab().plan();
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let pid = entry.file_name().to_string_lossy().into_owned();
@@ -92,7 +92,12 @@ fn pids(cluster: &Cluster) -> Vec<String> {
         let cgroup = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
         let command = std::fs::read_to_string(entry.path().join("cmdline")).unwrap_or_default();
         let main = command.contains("/bin/web") || command.contains("/bin/serve");
-        if main && cgroup.contains(&format!("/corten-lab/{name}/")) {
+        if main
+            && plan
+                .hosts
+                .iter()
+                .any(|host| cgroup.contains(&plan.cgroup_prefix(host)))
+        {
             found.push(pid);
         }
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use corten::detach;
-use corten::lab::{Lab as Cluster, Setup, Shape};
+use corten::lab::{Lab as Cluster, Shape};
 use corten::roles::Role;
 use corten_base::telemetry::TelemetryConfig;
 
@@ -156,8 +156,7 @@ pub(crate) fn run(args: Lab, telemetry: &TelemetryConfig) -> Result<()> {
             check_size(lab.plan().shape(), size)?;
             lab
         } else {
-            Cluster::create(&dir, &args.name, size.or(USUAL), Setup::Installed, &binary)?
-                .with_role_env(env)
+            Cluster::create(&dir, &args.name, size.or(USUAL), &binary)?.with_role_env(env)
         };
         return start(&lab);
     }

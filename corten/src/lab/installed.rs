@@ -56,6 +56,14 @@ impl Lab {
         Ok(stdout.into_owned())
     }
 
+    /// Adds lines of TOML to a role's settings on a host. They apply from the role's next start.
+    pub fn override_setting(&self, host: &str, role: Role, settings: &str) -> Result<()> {
+        let path = self.layout(host)?.role_overrides(role);
+        let mut table: toml::Table = std::fs::read_to_string(&path).unwrap_or_default().parse()?;
+        table.extend(settings.parse::<toml::Table>()?);
+        Ok(write_public(&path, &toml::to_string(&table)?)?)
+    }
+
     /// Overrides for hosts that share this machine's disk and images.
     pub(super) fn write_overrides(&self) -> Result<()> {
         for host in &self.plan.hosts {
@@ -75,7 +83,7 @@ impl Lab {
     }
 
     /// Starts the hosts that are installed, then installs the others.
-    pub(super) fn install(&self) -> Result<()> {
+    pub fn start(&self) -> Result<()> {
         let mut missing = Vec::new();
         for host in &self.plan.hosts {
             match HostConfig::load(&self.plan.layout(host))? {

@@ -1,14 +1,12 @@
 //! A lab's topology: hosts, addresses and role placement. Written once, read by every later command.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{HostSettings, Member, Networks, ports};
 use crate::host::layout::Layout;
-use crate::pki::{Pki, ServerNames};
 use crate::roles::Role;
 
 /// Hosts of one lab; more would not fit one machine's memory anyway.
@@ -28,16 +26,6 @@ pub struct Shape {
     pub nodes: u8,
     /// Routed network segments (1 to 4), assigned to hosts round-robin; pod traffic between them uses VXLAN.
     pub segments: u8,
-}
-
-/// How a lab's hosts get their keys, settings and processes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Setup {
-    /// The lab writes all files beforehand and starts each role itself, so a test can edit anything before the first start.
-    #[default]
-    Static,
-    /// By `corten init` and `corten join`, as real hosts do.
-    Installed,
 }
 
 /// One host.
@@ -68,9 +56,6 @@ pub struct Plan {
     /// How many segments the hosts are on.
     #[serde(default = "one")]
     pub segments: u8,
-    /// How the hosts are set up.
-    #[serde(default)]
-    pub setup: Setup,
     /// The hosts.
     pub hosts: Vec<Host>,
 }
@@ -131,7 +116,6 @@ impl Plan {
             dir,
             subnet,
             segments: shape.segments,
-            setup: Setup::Static,
             hosts: (1..=count).map(host).collect(),
         })
     }
@@ -174,10 +158,7 @@ impl Plan {
 
     /// Parent of the cgroups of a host's pods.
     pub fn cgroup_prefix(&self, host: &Host) -> String {
-        match self.setup {
-            Setup::Static => format!("/corten-lab/{}/{}", self.name, host.name),
-            Setup::Installed => self.layout(host).paths().cgroup_prefix(),
-        }
+        self.layout(host).paths().cgroup_prefix()
     }
 
     /// The directories of an installed host.
@@ -185,58 +166,6 @@ impl Plan {
         Layout {
             root: self.host_dir(host),
         }
-    }
-
-    pub(super) fn pki(&self) -> Result<Pki> {
-        let pki = Pki::ensure(&self.dir.join("pki"))?;
-        let masters = self
-            .hosts
-            .iter()
-            .filter(|host| host.roles.contains(&Role::Apiserver));
-        let names = ServerNames {
-            dns: self.hosts.iter().map(|host| host.name.clone()).collect(),
-            ips: masters.map(|host| IpAddr::V4(host.ip)).collect(),
-        };
-        pki.apiserver(&names, Networks::default().kubernetes())?;
-        pki.control_plane()?;
-        for host in &self.hosts {
-            pki.store(&host.name, &[IpAddr::V4(host.ip)])?;
-            pki.node(&host.name, &[IpAddr::V4(host.ip)])?;
-        }
-        Ok(pki)
-    }
-
-    /// The settings of a host's roles.
-    pub fn settings(&self, host: &Host) -> Result<HostSettings> {
-        let dir = self.host_dir(host);
-        let with = |role: Role| self.hosts.iter().filter(move |h| h.roles.contains(&role));
-        // The local API server comes first, so that a partitioned host keeps using it.
-        let own = with(Role::Apiserver).filter(|h| h.name == host.name);
-        let others = with(Role::Apiserver).filter(|h| h.name != host.name);
-        let servers = own
-            .chain(others)
-            .map(|h| format!("https://{}:{}", h.ip, ports::API))
-            .collect();
-        Ok(HostSettings {
-            servers_file: None,
-            name: host.name.clone(),
-            ip: host.ip,
-            data_dir: dir.join("data"),
-            run_dir: dir.join("run"),
-            pod_log_dir: dir.join("pods-log"),
-            pki: self.pki()?,
-            cgroup_prefix: self.cgroup_prefix(host),
-            additional_image_store: Some(crate::host::usual_image_store()),
-            registries: Some(dir.join("registries")),
-            networks: Networks::default(),
-            servers,
-            members: with(Role::Store)
-                .map(|h| Member {
-                    name: h.name.clone(),
-                    ip: h.ip,
-                })
-                .collect(),
-        })
     }
 }
 
@@ -292,22 +221,5 @@ mod tests {
         let gateways = [0, 1].map(|segment| plan.gateway(segment).octets()[3]);
         assert_eq!((gateways, plan.prefix()), ([62, 126], 26));
         assert_eq!(plan.beside(), plan.gateway(0));
-    }
-
-    #[test]
-    fn disk_thresholds_allow_a_mostly_full_shared_disk() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let shape = Shape {
-            members: 1,
-            nodes: 1,
-            segments: 1,
-        };
-        let plan = Plan::new(dir.path(), "lab", shape).expect("fits");
-        let settings = plan.settings(&plan.hosts[0]).expect("settings");
-        let node = settings.node_agent();
-        // 20 GB free out of 250 GB is enough for a lab.
-        assert!(node.pressure_disk_percent < 8, "nodes are tainted");
-        assert!(node.image_gc_high_threshold > 92, "images are removed");
-        assert!(node.image_gc_low_threshold < node.image_gc_high_threshold);
     }
 }

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 use corten::host::layout::Layout;
-use corten::lab::{Setup, Shape};
+use corten::lab::Shape;
 
 use super::{Cluster, step};
 
@@ -16,7 +16,7 @@ impl Cluster {
             nodes: hosts,
             segments: 1,
         };
-        Self::prepare_with(name, shape, Setup::Installed)
+        Self::prepare(name, shape)
     }
 
     /// Runs `init` on `h1`, then joins the other servers and the workers. Servers are tainted.
@@ -26,7 +26,7 @@ impl Cluster {
             nodes: servers + workers,
             segments: 1,
         };
-        let cluster = Self::prepare_with(name, shape, Setup::Installed)?;
+        let cluster = Self::prepare(name, shape)?;
         cluster.init("h1", init_args)?;
         for index in 2..=servers + workers {
             let token = cluster.token("h1", if index <= servers { "server" } else { "node" })?;

@@ -223,7 +223,7 @@ fn may(cluster: &Cluster) -> Result<()> {
     )?;
     has(
         &cluster.kubectl(&["auth", "whoami"])?,
-        &["Username", "system:masters"],
+        &["Username", "corten:admins"],
     )
 }
 
