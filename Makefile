@@ -82,7 +82,7 @@ e2e-upstream: setup-test ## Compare responses, validation and apply with upstrea
 e2e-chart: setup-test ## The Helm chart's tests, with Helm 3 and the procedures of its runbook
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_chart -- --include-ignored --test-threads=1
 
-conformance: setup-test ## Upstream's own suite against a lab: FOCUS=, SKIP=, CONTENT=json, PROCS=, LOOK=1
+conformance: setup-test ## Upstream's own suite against a lab: LABELS=, FOCUS=, SKIP=, CONTENT=json, PROCS=, LOOK=1
 	@xtask/setup/packages.sh conformance
 	@xtask/setup/conformance.sh
 	@xtask/setup/run-conformance.sh

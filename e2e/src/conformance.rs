@@ -15,6 +15,7 @@ pub mod report;
 pub mod table;
 
 use report::Outcome;
+use table::Tests;
 
 /// The content type that the suite's clients send and accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -37,27 +38,51 @@ impl Content {
     }
 }
 
-/// Options of a conformance run.
-#[derive(Debug)]
+/// Runs upstream's Kubernetes e2e suite, unmodified, against a lab of real processes, and keeps the results.
+#[derive(Debug, clap::Parser)]
 pub struct Options {
-    /// Directory of e2e.test, ginkgo, kubectl and the images' programs.
-    pub programs: PathBuf,
-    /// The repository root.
-    pub project: PathBuf,
-    /// Regular expression of names; empty for all.
-    pub focus: String,
-    /// Regular expression of names that are left out; empty for none.
-    pub skip: String,
-    /// The clients' content type.
-    pub content: Content,
+    /// Where e2e.test, ginkgo, kubectl and the programs of the test images are.
+    #[arg(long)]
+    programs: PathBuf,
+    /// The repository root, where the results are recorded.
+    #[arg(long)]
+    project: PathBuf,
+    /// A Ginkgo label filter, such as `Feature:NetworkPolicy && !Slow`; empty for all tests.
+    #[arg(long, default_value = "Conformance")]
+    labels: String,
+    /// Only tests whose names match this regular expression.
+    #[arg(long, default_value = "")]
+    focus: String,
+    /// Skip tests whose names match this regular expression.
+    #[arg(long, default_value = "")]
+    skip: String,
+    /// The content type of the suite's clients.
+    #[arg(long, value_enum, default_value_t = Content::Protobuf)]
+    content: Content,
     /// Number of tests to run in parallel.
-    pub procs: u8,
-    /// Store members.
-    pub members: u8,
+    #[arg(long, default_value_t = 4)]
+    procs: u8,
+    /// Store members, each with an API server.
+    #[arg(long, default_value_t = 1)]
+    members: u8,
     /// Nodes.
-    pub nodes: u8,
-    /// Whether the table is written.
-    pub keep: bool,
+    #[arg(long, default_value_t = 2)]
+    nodes: u8,
+    /// The lab's name: 1 to 8 lower-case letters and digits. Runs with different names can coexist.
+    #[arg(long, default_value = "suite")]
+    lab: String,
+    /// Time limit of the parallel and of the serial tests, such as `10m`. Tests that it interrupts count as failed.
+    #[arg(long, default_value = "12h")]
+    timeout: String,
+    /// Print the names of the selected tests; run nothing.
+    #[arg(long)]
+    list: bool,
+    /// Regenerate the page from the recorded results, as after a merge; run nothing.
+    #[arg(long)]
+    render: bool,
+    /// Do not record the results.
+    #[arg(long)]
+    look: bool,
 }
 
 /// Which part of the suite.
@@ -70,11 +95,21 @@ enum Part {
 }
 
 impl Part {
-    fn labels(self) -> &'static str {
-        match self {
-            Part::Parallel => "Conformance && !Serial",
-            Part::Serial => "Conformance && Serial",
+    /// The label filter `selected`, narrowed to this part.
+    fn labels(self, selected: &str) -> String {
+        let part = match self {
+            Part::Parallel => "!Serial",
+            Part::Serial => "Serial",
+        };
+        match selected {
+            "" => part.to_owned(),
+            _ => format!("({selected}) && {part}"),
         }
+    }
+
+    /// The suite repeats a test's labels in its name.
+    fn contains(self, test: &str) -> bool {
+        test.contains("[Serial]") == (self == Part::Serial)
     }
 
     fn name(self) -> &'static str {
@@ -87,47 +122,65 @@ impl Part {
 
 /// Runs the selected tests and records their results.
 pub fn run(options: &Options) -> Result<()> {
-    let (all, commit) = (names(options)?, table::commit(&options.project)?);
-    step(&format!("the suite has {} conformance tests", all.len()));
+    if options.render {
+        return table::render(&options.project);
+    }
+    let (tests, commit) = (dry_run(options)?, table::commit(&options.project)?);
+    ensure!(
+        !tests.selected.is_empty(),
+        "no test matches the labels, the focus and the skip"
+    );
+    step(&format!("{} tests are selected", tests.selected.len()));
+    if options.list {
+        tests.selected.iter().for_each(|name| step(name));
+        return Ok(());
+    }
     let shape = Shape {
         members: options.members,
         nodes: options.nodes,
         segments: 1,
     };
-    let cluster = Cluster::prepare("suite", shape)?;
+    let cluster = Cluster::prepare(&options.lab, shape)?;
     images::push(&cluster, &options.programs)?;
     let cluster = cluster.run()?;
     let mut outcomes = Vec::new();
     for part in [Part::Parallel, Part::Serial] {
-        outcomes.extend(run_part(options, &cluster, part)?);
+        if tests.selected.iter().any(|test| part.contains(test)) {
+            outcomes.extend(run_part(options, &cluster, part)?);
+        }
     }
     let count = |state: &str| outcomes.iter().filter(|o| o.state == state).count();
     step(&format!(
-        "{} ran: {} passed, {} failed",
+        "{} ran: {} passed, {} skipped themselves, {} failed",
         outcomes.len(),
         count("passed"),
-        outcomes.len() - count("passed")
+        count("skipped"),
+        outcomes.len() - count("passed") - count("skipped")
     ));
     for outcome in outcomes.iter().filter(|o| o.state != "passed") {
         step(&format!("{}: {}", outcome.state, outcome.name));
         step(&format!("    {}", outcome.reason));
     }
-    if options.keep {
-        table::update(&options.project, &commit, &all, &outcomes, options.content)?;
+    if !options.look {
+        table::update(
+            &options.project,
+            &commit,
+            &tests,
+            &outcomes,
+            options.content,
+        )?;
     }
     Ok(())
 }
 
-/// The names of all tests, from the suite itself.
-fn names(options: &Options) -> Result<Vec<String>> {
-    let dir = tempdir("names")?;
+/// Asks the suite which tests it has, and which of them the options select.
+fn dry_run(options: &Options) -> Result<Tests> {
+    let dir = tempdir(options, "names")?;
     let report = dir.join("report.json");
     let out = Command::new(options.programs.join("e2e.test"))
-        .args([
-            "--ginkgo.dry-run",
-            "--ginkgo.label-filter=Conformance",
-            "--ginkgo.silence-skips",
-        ])
+        .args(["--ginkgo.dry-run", "--ginkgo.silence-skips"])
+        .arg(format!("--ginkgo.label-filter={}", options.labels))
+        .args(name_filters(options, "--ginkgo."))
         .arg(format!("--ginkgo.json-report={}", report.display()))
         .current_dir(&dir)
         .output()
@@ -137,20 +190,34 @@ fn names(options: &Options) -> Result<Vec<String>> {
         "e2e.test --ginkgo.dry-run: {}",
         String::from_utf8_lossy(&out.stderr)
     );
-    let all = report::read(&report)?.into_iter();
-    let chosen = all.filter(|outcome| outcome.state != "skipped");
-    Ok(chosen.map(|outcome| outcome.name).collect())
+    let mut tests = Tests::default();
+    for outcome in report::read(&report)? {
+        if outcome.ran() {
+            tests.selected.push(outcome.name.clone());
+        }
+        tests.all.insert(outcome.name);
+    }
+    Ok(tests)
 }
 
-fn tempdir(name: &str) -> Result<PathBuf> {
-    let dir = std::env::temp_dir().join(format!("corten-conformance-{name}"));
+/// The runner's flags for the focus and the skip, each after `prefix`.
+fn name_filters(options: &Options, prefix: &str) -> Vec<String> {
+    [("focus", &options.focus), ("skip", &options.skip)]
+        .into_iter()
+        .filter(|(_, expression)| !expression.is_empty())
+        .map(|(flag, expression)| format!("{prefix}{flag}={expression}"))
+        .collect()
+}
+
+fn tempdir(options: &Options, name: &str) -> Result<PathBuf> {
+    let dir = std::env::temp_dir().join(format!("corten-conformance-{}-{name}", options.lab));
     std::fs::create_dir_all(&dir)?;
     Ok(dir)
 }
 
 fn run_part(options: &Options, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> {
     // This directory outlives the lab, because the log has more detail than the table.
-    let dir = tempdir(part.name())?;
+    let dir = tempdir(options, part.name())?;
     let report = dir.join("report.json");
     if report.exists() {
         std::fs::remove_file(&report)?;
@@ -162,7 +229,7 @@ fn run_part(options: &Options, cluster: &Cluster, part: Part) -> Result<Vec<Outc
         options.procs
     };
     step(&format!(
-        "{} tests; the runner's words go to {}",
+        "{} tests; the runner logs to {}",
         part.name(),
         dir.join("log").display()
     ));
@@ -170,22 +237,13 @@ fn run_part(options: &Options, cluster: &Cluster, part: Part) -> Result<Vec<Outc
     command
         .arg(search_path(&options.programs))
         .arg(options.programs.join("ginkgo"))
-        .args([
-            "--timeout=12h",
-            "--no-color",
-            "--silence-skips",
-            "--keep-going",
-        ])
+        .args(["--no-color", "--silence-skips", "--keep-going"])
+        .arg(format!("--timeout={}", options.timeout))
         .arg(format!("--procs={procs}"))
-        .arg(format!("--label-filter={}", part.labels()))
+        .arg(format!("--label-filter={}", part.labels(&options.labels)))
         .arg(format!("--output-dir={}", dir.display()))
-        .arg("--json-report=report.json");
-    for (flag, expression) in [("focus", &options.focus), ("skip", &options.skip)] {
-        if !expression.is_empty() {
-            command.arg(format!("--{flag}={expression}"));
-        }
-    }
-    command
+        .arg("--json-report=report.json")
+        .args(name_filters(options, "--"))
         .arg(options.programs.join("e2e.test"))
         .arg("--")
         .args(suite_args(options, cluster))
@@ -197,8 +255,7 @@ fn run_part(options: &Options, cluster: &Cluster, part: Part) -> Result<Vec<Outc
     // Ignore the exit status: the report lists the failed tests.
     command.status().context("ginkgo is missing")?;
     let outcomes = report::read(&report)?;
-    let ran = outcomes.into_iter().filter(|o| o.state != "skipped");
-    Ok(ran.collect())
+    Ok(outcomes.into_iter().filter(Outcome::ran).collect())
 }
 
 fn suite_args(options: &Options, cluster: &Cluster) -> Vec<String> {

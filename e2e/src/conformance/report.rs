@@ -18,6 +18,13 @@ pub struct Outcome {
     pub reason: String,
 }
 
+impl Outcome {
+    /// False if the runner left the test out. A test that skips itself has run, and gives a reason.
+    pub fn ran(&self) -> bool {
+        self.state != "pending" && (self.state != "skipped" || !self.reason.is_empty())
+    }
+}
+
 /// Reads the outcomes of all tests in a report.
 pub fn read(path: &Path) -> Result<Vec<Outcome>> {
     let bytes = std::fs::read(path).with_context(|| {

@@ -3,7 +3,7 @@
 //! docs/conformance.md is generated from `e2e/conformance/results.tsv`. Invariant: a row changes only when its test
 //! ran.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::Command;
@@ -24,40 +24,81 @@ type Row = [Run; Content::ALL.len()];
 /// The latest run with one content type.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Run {
-    /// `passed`, `failed`, or empty when it has not run.
+    /// `passed`, `failed`, `skipped`, or empty when it has not run.
     result: String,
     seconds: String,
     /// The commit that was tested.
     commit: String,
 }
 
+/// Names of the suite's tests.
+#[derive(Debug, Default)]
+pub struct Tests {
+    /// All that the suite has.
+    pub all: BTreeSet<String>,
+    /// Those that this run is for.
+    pub selected: Vec<String>,
+}
+
 /// Records the results of a commit and regenerates the page.
 pub fn update(
     project: &Path,
     commit: &str,
-    all: &[String],
+    tests: &Tests,
     outcomes: &[Outcome],
     content: Content,
 ) -> Result<()> {
-    let record = project.join(RECORD);
-    let mut rows = parse(&std::fs::read_to_string(&record).unwrap_or_default());
-    rows.retain(|name, _| all.contains(name));
-    for name in all {
+    // Other runs may end at the same time.
+    let lock = std::fs::File::open(project.join(RECORD)).context(RECORD)?;
+    lock.lock()?;
+    let mut rows = parse(&std::fs::read_to_string(project.join(RECORD))?);
+    merge(&mut rows, commit, tests, outcomes, content);
+    write(project, &rows)
+}
+
+/// Sorts the record and regenerates the page from it.
+pub fn render(project: &Path) -> Result<()> {
+    let record = std::fs::read_to_string(project.join(RECORD)).context(RECORD)?;
+    write(project, &parse(&record))
+}
+
+fn write(project: &Path, rows: &BTreeMap<String, Row>) -> Result<()> {
+    std::fs::write(project.join(RECORD), print(rows))?;
+    let missing = std::fs::read_to_string(project.join(MISSING)).unwrap_or_default();
+    std::fs::write(project.join(PAGE), page(rows, &missing))?;
+    Ok(())
+}
+
+/// Every conformance test has a row; another test has one once a run has selected it.
+fn merge(
+    rows: &mut BTreeMap<String, Row>,
+    commit: &str,
+    tests: &Tests,
+    outcomes: &[Outcome],
+    content: Content,
+) {
+    rows.retain(|name, _| tests.all.contains(name));
+    let conformance = tests.all.iter().filter(|name| is_conformance(name));
+    for name in conformance.chain(&tests.selected) {
         rows.entry(name.clone()).or_default();
     }
     for outcome in outcomes {
-        let passed = outcome.state == "passed";
+        let result = match outcome.state.as_str() {
+            "passed" => "passed",
+            "skipped" if !is_conformance(&outcome.name) => "skipped",
+            _ => "failed",
+        };
         let row = rows.entry(outcome.name.clone()).or_default();
         row[content as usize] = Run {
-            result: if passed { "passed" } else { "failed" }.to_owned(),
+            result: result.to_owned(),
             seconds: format!("{:.1}", outcome.seconds),
             commit: commit.to_owned(),
         };
     }
-    std::fs::write(&record, print(&rows))?;
-    let missing = std::fs::read_to_string(project.join(MISSING)).unwrap_or_default();
-    std::fs::write(project.join(PAGE), page(&rows, &missing))?;
-    Ok(())
+}
+
+fn is_conformance(name: &str) -> bool {
+    name.contains("[Conformance]")
 }
 
 /// The checked-out commit. Read it before the run, since HEAD may move meanwhile.
@@ -107,17 +148,32 @@ fn sig(name: &str) -> &str {
 fn page(rows: &BTreeMap<String, Row>, missing: &str) -> String {
     let mut text = "# Conformance\n\nMade by `make conformance`, from what upstream's own suite (e2e.test of Kubernetes v1.35.0, unmodified) said when it ran \
                     against a lab.\nIts clients speak protobuf, or JSON with `CONTENT=json`. Each row shows the newest run of that test with either; \"not yet\" has \
-                    not run.\n`FOCUS=` runs some, and changes only their rows.\n\n\
-                    | sig | tests | protobuf: passed | failed | not yet | JSON: passed | failed | not yet |\n|---|---|---|---|---|---|---|---|\n"
+                    not run.\n`FOCUS=` runs some, and changes only their rows.\n\n"
         .to_owned();
+    let (conformance, others): (Vec<_>, Vec<_>) =
+        rows.iter().partition(|(name, _)| is_conformance(name));
+    text += &section(&conformance, &["passed", "failed", ""], missing);
+    if !others.is_empty() {
+        text += "\n# Other tests of the suite\n\nThese are not part of conformance. `LABELS=` selects them; only tests that were ever \
+                 selected are listed.\n\"skipped\" means that the test found the lab unsuitable and skipped itself.\n\n";
+        text += &section(&others, &["passed", "failed", "skipped", ""], missing);
+    }
+    text
+}
+
+/// A table that counts each of `results` by SIG, then a table of tests for each SIG.
+fn section(rows: &[(&String, &Row)], results: &[&str], missing: &str) -> String {
+    let titles: Vec<&str> = results.iter().map(|result| title(result)).collect();
+    let (titles, rule) = (titles.join(" | "), "|---".repeat(2 + 2 * results.len()));
+    let mut text = format!("| sig | tests | protobuf: {titles} | JSON: {titles} |\n{rule}|\n");
     let mut sigs: BTreeMap<&str, Vec<(&String, &Row)>> = BTreeMap::new();
-    for (name, row) in rows {
+    for &(name, row) in rows {
         sigs.entry(sig(name)).or_default().push((name, row));
     }
     let line = |text: &mut String, name: &str, of: &[(&String, &Row)]| {
         let _ = write!(text, "| {name} | {} |", of.len());
         for content in Content::ALL {
-            for result in ["passed", "failed", ""] {
+            for &result in results {
                 let is = |(_, row): &&(&String, &Row)| row[content as usize].result == result;
                 let _ = write!(text, " {} |", of.iter().filter(is).count());
             }
@@ -127,8 +183,7 @@ fn page(rows: &BTreeMap<String, Row>, missing: &str) -> String {
     for (name, of) in &sigs {
         line(&mut text, name, of);
     }
-    let all: Vec<_> = rows.iter().collect();
-    line(&mut text, "all", &all);
+    line(&mut text, "all", rows);
     for (name, of) in &sigs {
         let _ = write!(
             text,
@@ -158,14 +213,15 @@ fn row_line(name: &str, row: &Row, missing: &str) -> String {
     let short = name.split_once("] ").map_or(name, |(_, rest)| rest);
     let mut line = format!("| {} |", short.replace('|', "\\|"));
     for run in row {
-        let result = match run.result.as_str() {
-            "" => "not yet",
-            result => result,
-        };
+        let result = title(&run.result);
         let _ = write!(line, " {result} | {} | {} |", run.seconds, run.commit);
     }
     let _ = write!(line, " {why} |");
     line
+}
+
+fn title(result: &str) -> &str {
+    if result.is_empty() { "not yet" } else { result }
 }
 
 #[cfg(test)]
@@ -179,8 +235,30 @@ mod tests {
         let made = page(&parse(&read(RECORD)), &read(MISSING));
         assert!(
             made == read(PAGE),
-            "any run of `make conformance` makes {PAGE} anew"
+            "`make conformance ARGS=--render` regenerates {PAGE}"
         );
+    }
+
+    #[test]
+    fn other_tests_are_counted_apart_and_change_only_their_rows() {
+        let names =
+            ["[sig-a] old [Conformance]", "[sig-a] new", "[sig-a] never"].map(str::to_owned);
+        let mut rows = parse("[sig-a] old [Conformance]\tpassed\t2.0\tabc\n");
+        let tests = Tests {
+            selected: vec![names[1].clone()],
+            all: names.into(),
+        };
+        let outcome = Outcome {
+            name: tests.selected[0].clone(),
+            state: "skipped".to_owned(),
+            seconds: 1.0,
+            reason: "needs three nodes".to_owned(),
+        };
+        merge(&mut rows, "abd", &tests, &[outcome], Content::Protobuf);
+        let page = page(&rows, "");
+        let (conformance, others) = page.split_once("# Other").expect("two sections");
+        assert!(conformance.contains("| all | 1 | 1 | 0 | 0 |"), "{page}");
+        assert!(others.contains("| all | 1 | 0 | 0 | 1 | 0 |"), "{page}");
     }
 
     #[test]
@@ -190,7 +268,7 @@ mod tests {
         let rows = parse(text);
         assert_eq!(print(&rows), text);
         let page = page(&rows, "logs\tlogs\n");
-        let sum = "| sig-apps | 1 | 0 | 1 | 0 | 1 | 0 | 0 |";
+        let sum = "| sig-apps | 1 | 0 | 1 | 0 | 0 | 1 | 0 | 0 | 0 |";
         assert!(page.contains(sum), "{page}");
         assert!(page.contains("| Job should run | failed | 2.0 | abc | passed | 1.0 | abd |  |"));
         let early = "| Kubectl logs | not yet |  |  | passed | 3.0 | abd | ended early: logs |";
