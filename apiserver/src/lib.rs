@@ -13,6 +13,7 @@
 //! storage    etcd transactions, encryption at rest, watch cache
 //! fairness   API Priority and Fairness, throttling of lists and watches
 //! access     authentication, authorization, tokens, audit
+//! outbound   the HTTPS client for webhooks and aggregated API servers
 //! objects    the trait through which lower layers read API objects
 //! http       request parsing, responses, compression, request metrics
 //! ```
@@ -25,6 +26,7 @@ pub mod fairness;
 pub mod handlers;
 pub mod http;
 pub mod objects;
+pub mod outbound;
 pub mod registry;
 pub mod server;
 pub mod storage;

@@ -22,6 +22,7 @@ mod hub;
 mod item;
 mod mailbox;
 mod metrics;
+mod resolver;
 mod selection;
 #[cfg(test)]
 mod tests;

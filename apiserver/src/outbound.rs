@@ -1,0 +1,279 @@
+//! The HTTPS client for webhooks, identity providers and aggregated API servers.
+//!
+//! It speaks HTTP/1.1 and dials a Service's endpoints in turn, so that the load spreads over the pods. Invariant: it
+//! follows no redirect, and sends a request again only if no byte of it was sent.
+
+mod destination;
+mod pool;
+mod tls;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corten_base::tasks::{TaskKind, spawn};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use http::{HeaderValue, Method, Request, Response};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+pub use destination::{Address, Destination, Resolver, ServiceReference, Unresolved};
+pub use tls::{Identity, Trust};
+
+use crate::http::request::{Body, full};
+use crate::http::respond::JSON;
+use pool::Pool;
+
+/// Limit for TCP connect and TLS handshake together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same while another endpoint remains: the pod of a lost node stays ready for most of a minute.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Endpoints that one request tries to connect to.
+const ENDPOINTS_TRIED_MAX: usize = 3;
+
+/// Why a call failed. The texts never quote a response body, which may hold secrets.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The URL, CA bundle, client certificate or token is unusable.
+    #[error("{0}")]
+    Config(String),
+    /// No complete response arrived. `call` reads like `Post "https://host/path"`, as in Go.
+    #[error("{call}: {reason}")]
+    Transport { call: String, reason: String },
+    /// The response's status was not 2xx.
+    #[error("{call}: the server responded with status {code}")]
+    Status { call: String, code: u16 },
+}
+
+/// How a [`Client`] authenticates the server and itself.
+#[derive(Clone, Default)]
+pub struct Options {
+    pub trust: Trust,
+    pub identity: Option<Identity>,
+    pub bearer_token: Option<String>,
+    /// Required for a Service destination.
+    pub resolver: Option<Arc<dyn Resolver>>,
+}
+
+/// A client for one destination. It owns its connection pool, so keep it between calls.
+pub struct Client {
+    destination: Destination,
+    server_name: ServerName<'static>,
+    host: HeaderValue,
+    authorization: Option<HeaderValue>,
+    connector: TlsConnector,
+    resolver: Option<Arc<dyn Resolver>>,
+    pool: Pool,
+}
+
+impl Client {
+    /// Connects only at the first call. Fails with [`Error::Config`].
+    pub fn new(destination: Destination, options: Options) -> Result<Self, Error> {
+        let invalid = |what: &str| Error::Config(format!("invalid {what}"));
+        let token = options.bearer_token.map(|token| {
+            HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid("bearer token"))
+        });
+        let config = tls::config(&options.trust, options.identity.as_ref());
+        Ok(Self {
+            server_name: ServerName::try_from(destination.address.host.clone())
+                .map_err(|_| invalid("host name"))?,
+            host: HeaderValue::from_str(&destination.authority).map_err(|_| invalid("host"))?,
+            authorization: token.transpose()?,
+            connector: TlsConnector::from(Arc::new(config.map_err(Error::Config)?)),
+            resolver: options.resolver,
+            pool: Pool::default(),
+            destination,
+        })
+    }
+
+    /// A client for a `WebhookClientConfig`: `url` or `service`, and `caBundle`.
+    pub fn for_webhook(config: &Value, resolver: Arc<dyn Resolver>) -> Result<Self, Error> {
+        let destination = match config["url"].as_str() {
+            Some(url) => Destination::url(url)?,
+            None => Destination::of_reference(&config["service"]),
+        };
+        let options = Options {
+            trust: Trust::of_ca_bundle(&config["caBundle"])?,
+            resolver: Some(resolver),
+            ..Options::default()
+        };
+        Self::new(destination, options)
+    }
+
+    /// Appends `?timeout=Ns` to the destination, which tells a webhook how long the server waits.
+    pub fn with_timeout_parameter(mut self, timeout: Duration) -> Self {
+        let path = &mut self.destination.path;
+        let separator = if path.contains('?') { '&' } else { '?' };
+        *path = format!("{path}{separator}timeout={}s", timeout.as_secs());
+        self
+    }
+
+    /// GETs the destination and returns the body of a 2xx response.
+    pub async fn get(&self, timeout: Duration, limit_bytes: usize) -> Result<Bytes, Error> {
+        self.call(None, timeout, limit_bytes).await
+    }
+
+    /// POSTs JSON to the destination and returns the body of a 2xx response.
+    pub async fn post_json(
+        &self,
+        body: Bytes,
+        timeout: Duration,
+        limit_bytes: usize,
+    ) -> Result<Bytes, Error> {
+        self.call(Some(body), timeout, limit_bytes).await
+    }
+
+    async fn call(
+        &self,
+        body: Option<Bytes>,
+        timeout: Duration,
+        limit_bytes: usize,
+    ) -> Result<Bytes, Error> {
+        let path = &self.destination.path;
+        let request = match body {
+            Some(_) => Request::post(path).header(CONTENT_TYPE, JSON),
+            None => Request::get(path),
+        };
+        let request = request
+            .header(ACCEPT, "application/json, */*")
+            .header(USER_AGENT, "corten-apiserver")
+            .body(full(body.unwrap_or_default()))
+            .map_err(|error| Error::Config(format!("invalid path: {error}")))?;
+        let call = self.describe(&request);
+        let response = self.fetch(request, timeout, limit_bytes).await?;
+        if !response.status().is_success() {
+            let code = response.status().as_u16();
+            return Err(Error::Status { call, code });
+        }
+        Ok(response.into_body())
+    }
+
+    /// Like [`Client::send`], and reads the whole response within `timeout`.
+    pub async fn fetch(
+        &self,
+        request: Request<Body>,
+        timeout: Duration,
+        limit_bytes: usize,
+    ) -> Result<Response<Bytes>, Error> {
+        let call = self.describe(&request);
+        let exchange = Box::pin(async {
+            let (head, body) = self.exchange(request).await?.into_parts();
+            match Limited::new(body, limit_bytes).collect().await {
+                Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+                Err(error) if error.is::<LengthLimitError>() => {
+                    Err(format!("the response is larger than {limit_bytes} bytes"))
+                }
+                Err(error) => Err(error.to_string()),
+            }
+        });
+        let outcome = tokio::time::timeout(timeout, exchange).await;
+        let outcome = outcome.unwrap_or_else(|_| {
+            // The idle connections may lead to the same unresponsive server.
+            self.close_idle_connections();
+            Err("context deadline exceeded".to_owned())
+        });
+        outcome.map_err(|reason| Error::Transport { call, reason })
+    }
+
+    /// Sends a request, whose URI is a path and query, and returns the response's head, whatever its status. The
+    /// response can be upgraded. The caller bounds its time and size.
+    pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Error> {
+        let call = self.describe(&request);
+        let outcome = Box::pin(self.exchange(request)).await;
+        outcome.map_err(|reason| Error::Transport { call, reason })
+    }
+
+    /// Makes the next request connect anew.
+    pub fn close_idle_connections(&self) {
+        self.pool.retain(&[]);
+    }
+
+    /// The addresses that requests go to at this moment.
+    pub fn addresses(&self) -> Result<Vec<Address>, Unresolved> {
+        match (&self.destination.service, &self.resolver) {
+            (Some(service), Some(resolver)) => resolver.resolve(service),
+            (Some(service), None) => Err(Unresolved::NoService(service.name.clone())),
+            (None, _) => Ok(vec![self.destination.address.clone()]),
+        }
+    }
+
+    async fn exchange(&self, mut request: Request<Body>) -> Result<Response<Incoming>, String> {
+        request.headers_mut().insert(HOST, self.host.clone());
+        if let Some(token) = &self.authorization {
+            request.headers_mut().insert(AUTHORIZATION, token.clone());
+        }
+        let mut addresses = self.addresses().map_err(|error| error.to_string())?;
+        self.pool.retain(&addresses);
+        self.pool.rotate(&mut addresses);
+        addresses.truncate(ENDPOINTS_TRIED_MAX);
+        let mut failure = String::new();
+        for (index, address) in addresses.iter().enumerate() {
+            while let Some(mut sender) = self.pool.take(address) {
+                match sender.try_send_request(request).await {
+                    Ok(response) => {
+                        self.pool.put(address, sender);
+                        return Ok(response);
+                    }
+                    Err(mut error) => match error.take_message() {
+                        Some(unsent) => request = unsent,
+                        None => return Err(with_cause(&error.into_error())),
+                    },
+                }
+            }
+            let limit = match index + 1 == addresses.len() {
+                true => CONNECT_TIMEOUT,
+                false => FAILOVER_TIMEOUT,
+            };
+            match tokio::time::timeout(limit, self.connect(address)).await {
+                Ok(Ok(mut sender)) => {
+                    let response = sender.send_request(request).await;
+                    self.pool.put(address, sender);
+                    return response.map_err(|error| with_cause(&error));
+                }
+                Ok(Err(reason)) => failure = reason,
+                Err(_) => failure = format!("dial tcp {address}: i/o timeout"),
+            }
+        }
+        Err(failure)
+    }
+
+    async fn connect(&self, address: &Address) -> Result<SendRequest<Body>, String> {
+        let failed = |error: std::io::Error| format!("dial tcp {address}: {error}").to_lowercase();
+        let stream = TcpStream::connect((address.host.as_str(), address.port)).await;
+        let stream = stream.map_err(failed)?;
+        stream.set_nodelay(true).map_err(failed)?;
+        let handshake = self.connector.connect(self.server_name.clone(), stream);
+        let stream = handshake.await.map_err(|error| format!("tls: {error}"))?;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = handshake.map_err(|error| with_cause(&error))?;
+        spawn("outbound-connection", TaskKind::Connection, async move {
+            if let Err(error) = connection.with_upgrades().await {
+                tracing::debug!(%error, "outbound connection closed");
+            }
+        });
+        Ok(sender)
+    }
+
+    fn describe(&self, request: &Request<Body>) -> String {
+        let verb = match *request.method() {
+            Method::GET => "Get",
+            Method::POST => "Post",
+            _ => request.method().as_str(),
+        };
+        let authority = &self.destination.authority;
+        format!("{verb} \"https://{authority}{}\"", request.uri())
+    }
+}
+
+fn with_cause(error: &hyper::Error) -> String {
+    match std::error::Error::source(error) {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
+}

@@ -1,0 +1,115 @@
+//! Where an outbound request goes: a URL, or a port of a Service.
+//!
+//! Invariant: a Service's certificate is verified for `<name>.<namespace>.svc`, whichever address is dialed.
+
+use std::fmt;
+
+use http::Uri;
+use serde_json::Value;
+
+use super::Error;
+
+const HTTPS_PORT: u16 = 443;
+
+/// A host name or IP address (IPv6 without brackets), and a TCP port.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address {
+    pub host: String,
+    pub port: u16,
+}
+
+/// A port of a Service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceReference {
+    pub namespace: String,
+    pub name: String,
+    pub port: u16,
+}
+
+/// Why a Service has no address. Each variant has the Service's name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unresolved {
+    #[error("service {0:?} not found")]
+    NoService(String),
+    #[error("no service port {1} found for service {0:?}")]
+    NoPort(String, u16),
+    #[error("no endpoints available for service {0:?}")]
+    NoEndpointSlices(String),
+    #[error("no endpoints available for service {0:?}")]
+    NoReadyEndpoints(String),
+}
+
+/// Finds the addresses behind a Service. The watch cache implements it.
+pub trait Resolver: Send + Sync {
+    /// At least one address, in a stable order.
+    fn resolve(&self, service: &ServiceReference) -> Result<Vec<Address>, Unresolved>;
+}
+
+/// The server and the default path of a client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Destination {
+    /// Its host is the TLS server name. It is dialed unless there is a `service`.
+    pub(super) address: Address,
+    pub(super) service: Option<ServiceReference>,
+    /// The `Host` header.
+    pub(super) authority: String,
+    /// Path and query.
+    pub(super) path: String,
+}
+
+impl Destination {
+    /// Fails with [`Error::Config`] unless the URL is `https` and has no user information.
+    pub fn url(url: &str) -> Result<Self, Error> {
+        let invalid = |why: &str| Error::Config(format!("invalid URL: {why}"));
+        let uri = Uri::try_from(url).map_err(|error| invalid(&error.to_string()))?;
+        let (Some("https"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
+            return Err(invalid("it must start with https://"));
+        };
+        if authority.as_str().contains('@') {
+            return Err(invalid("user information is not permitted"));
+        }
+        let query = uri.query().map(|query| format!("?{query}"));
+        Ok(Self {
+            address: Address {
+                host: authority.host().trim_matches(['[', ']']).to_owned(),
+                port: authority.port_u16().unwrap_or(HTTPS_PORT),
+            },
+            service: None,
+            authority: authority.to_string(),
+            path: format!("{}{}", uri.path(), query.unwrap_or_default()),
+        })
+    }
+
+    /// A path, which may be empty, on a port of a Service.
+    pub fn service(namespace: &str, name: &str, port: u16, path: &str) -> Self {
+        let host = format!("{name}.{namespace}.svc");
+        Self {
+            authority: format!("{host}:{port}"),
+            address: Address { host, port },
+            service: Some(ServiceReference {
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+                port,
+            }),
+            path: format!("/{}", path.trim_start_matches('/')),
+        }
+    }
+
+    /// The `service` field of a webhook or an APIService.
+    pub fn of_reference(reference: &Value) -> Self {
+        let text = |field: &str| reference[field].as_str().unwrap_or_default();
+        let port = reference["port"].as_u64();
+        let port = port.and_then(|port| u16::try_from(port).ok());
+        let port = port.unwrap_or(HTTPS_PORT);
+        Self::service(text("namespace"), text("name"), port, text("path"))
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}

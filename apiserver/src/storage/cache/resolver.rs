@@ -1,0 +1,125 @@
+//! Resolves a Service to its endpoints, from the cached EndpointSlices.
+//!
+//! The cluster IP is not used, so the API server does not depend on a service proxy on its host.
+
+use serde_json::Value;
+
+use super::Caches;
+use crate::outbound::{Address, Resolver, ServiceReference, Unresolved};
+
+impl Resolver for Caches {
+    fn resolve(&self, reference: &ServiceReference) -> Result<Vec<Address>, Unresolved> {
+        let (namespace, name) = (reference.namespace.as_str(), reference.name.as_str());
+        let services = self.builtin("", "services").snapshot();
+        let service = services.get(namespace, name);
+        let service = service.ok_or_else(|| Unresolved::NoService(name.to_owned()))?;
+        let slices = self
+            .builtin("discovery.k8s.io", "endpointslices")
+            .snapshot();
+        let slices: Vec<Value> = slices
+            .range(Some(namespace), None)
+            .filter(|slice| slice.label("kubernetes.io/service-name") == Some(name))
+            .map(|slice| slice.value())
+            .collect();
+        addresses(reference, &service.value()["spec"], &slices)
+    }
+}
+
+fn addresses(
+    reference: &ServiceReference,
+    spec: &Value,
+    slices: &[Value],
+) -> Result<Vec<Address>, Unresolved> {
+    let (name, port) = (reference.name.clone(), reference.port);
+    if spec["type"] == "ExternalName" {
+        let host = spec["externalName"].as_str().unwrap_or_default().to_owned();
+        return Ok(vec![Address { host, port }]);
+    }
+    let is_wanted = |known: &&Value| known["port"] == port && known["protocol"] == "TCP";
+    let Some(service_port) = items(&spec["ports"]).find(is_wanted) else {
+        return Err(Unresolved::NoPort(name, port));
+    };
+    if slices.is_empty() {
+        return Err(Unresolved::NoEndpointSlices(name));
+    }
+    let family = spec["ipFamilies"][0].as_str().unwrap_or("IPv4");
+    let (mut ready, mut terminating) = (Vec::new(), Vec::new());
+    for slice in slices.iter().filter(|slice| slice["addressType"] == family) {
+        let target = items(&slice["ports"]).find(|port| name_of(port) == name_of(service_port));
+        let Some(port) = target.and_then(|port| u16::try_from(port["port"].as_u64()?).ok()) else {
+            continue;
+        };
+        for endpoint in items(&slice["endpoints"]) {
+            let host = endpoint["addresses"][0].as_str().map(str::to_owned);
+            let address = host.map(|host| Address { host, port });
+            if endpoint["conditions"]["ready"] != false {
+                ready.extend(address);
+            } else if endpoint["conditions"]["serving"] == true {
+                terminating.extend(address);
+            }
+        }
+    }
+    // As in the service proxy, terminating pods serve while no other does.
+    let mut found = if ready.is_empty() { terminating } else { ready };
+    found.sort();
+    found.dedup();
+    match found.is_empty() {
+        true => Err(Unresolved::NoReadyEndpoints(name)),
+        false => Ok(found),
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn name_of(port: &Value) -> &str {
+    port["name"].as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn resolve(port: u16, conditions: &[Value]) -> String {
+        let (namespace, name) = ("n".to_owned(), "s".to_owned());
+        let spec = json!({"ports": [{"name": "https", "port": 443, "protocol": "TCP"}]});
+        let slice = |(index, conditions): (usize, &Value)| {
+            json!({
+                "addressType": "IPv4",
+                "ports": [{"name": "metrics", "port": 1}, {"name": "https", "port": 8443}],
+                "endpoints": [{"addresses": [format!("10.0.0.{index}")], "conditions": conditions}],
+            })
+        };
+        let slices: Vec<Value> = conditions.iter().enumerate().map(slice).collect();
+        match addresses(
+            &ServiceReference {
+                namespace,
+                name,
+                port,
+            },
+            &spec,
+            &slices,
+        ) {
+            Ok(found) => Vec::from_iter(found.iter().map(Address::to_string)).join(" "),
+            Err(error) => format!("{error:?}"),
+        }
+    }
+
+    #[test]
+    fn terminating_endpoints_serve_only_when_none_is_ready() {
+        let all = [
+            json!({"ready": false}),
+            json!({"ready": false, "serving": true, "terminating": true}),
+            json!({"ready": true}),
+            json!({}),
+        ];
+        assert_eq!(resolve(443, &all), "10.0.0.2:8443 10.0.0.3:8443");
+        assert_eq!(resolve(443, &all[..2]), "10.0.0.1:8443");
+        assert_eq!(resolve(443, &all[..1]), r#"NoReadyEndpoints("s")"#);
+        assert_eq!(resolve(443, &[]), r#"NoEndpointSlices("s")"#);
+        assert_eq!(resolve(8443, &all), r#"NoPort("s", 8443)"#);
+    }
+}
