@@ -8,6 +8,7 @@
 
 pub mod host_port;
 pub mod int_or_percent;
+pub mod ip;
 pub mod json;
 pub mod limit_range;
 pub mod node_affinity;

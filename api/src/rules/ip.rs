@@ -1,0 +1,291 @@
+//! IP families, and the addresses and CIDRs that Nodes and Services have in each.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Deref;
+use std::str::FromStr;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{Node, Service};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::kinds::addresses::{meant_ip, sloppy_range};
+
+/// The annotation that preceded `spec.loadBalancerSourceRanges`: CIDRs separated by commas.
+pub const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
+/// An IP address family.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Family {
+    /// IPv4
+    V4,
+    /// IPv6
+    V6,
+}
+
+impl Family {
+    /// Both families.
+    pub const ALL: [Self; 2] = [Self::V4, Self::V6];
+
+    /// The family of an `IpAddr` or an `IpNet`.
+    pub fn of(value: impl Into<IpNet>) -> Self {
+        match value.into() {
+            IpNet::V4(_) => Self::V4,
+            IpNet::V6(_) => Self::V6,
+        }
+    }
+
+    /// Parses a value of `ipFamilies` or `addressType`.
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|family| family.as_str() == text)
+    }
+
+    /// The name in `ipFamilies` and `addressType`.
+    pub fn as_str(self) -> &'static str {
+        self.choose("IPv4", "IPv6")
+    }
+
+    /// The nftables table family, which is also the prefix of `saddr` and `daddr`.
+    pub fn nft(self) -> &'static str {
+        self.choose("ip", "ip6")
+    }
+
+    /// The nftables type of an address.
+    pub fn nft_type(self) -> &'static str {
+        self.choose("ipv4_addr", "ipv6_addr")
+    }
+
+    /// The CIDR of the loopback addresses.
+    pub fn loopback(self) -> &'static str {
+        self.choose("127.0.0.0/8", "::1/128")
+    }
+
+    /// The wildcard address. On Linux a socket bound to IPv6's also accepts IPv4 by default.
+    pub fn unspecified(self) -> IpAddr {
+        self.choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into())
+    }
+
+    /// The opposite family.
+    #[must_use]
+    pub fn other(self) -> Self {
+        self.choose(Self::V6, Self::V4)
+    }
+
+    /// The argument for this family.
+    pub fn choose<T>(self, v4: T, v6: T) -> T {
+        match self {
+            Self::V4 => v4,
+            Self::V6 => v6,
+        }
+    }
+}
+
+impl fmt::Display for Family {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.as_str())
+    }
+}
+
+/// One address or CIDR, or one of each family with the primary first. In flags and files: `10.96.0.0/16,fd00::/112`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PerFamily<T> {
+    /// A single value is stored twice, which keeps the type `Copy`.
+    values: [T; 2],
+    len: usize,
+}
+
+impl<T: Copy + Into<IpNet>> PerFamily<T> {
+    /// A single-stack value.
+    pub fn single(primary: T) -> Self {
+        Self {
+            values: [primary; 2],
+            len: 1,
+        }
+    }
+
+    /// Adds `secondary`, unless its family already has a value.
+    #[must_use]
+    pub fn with(self, secondary: Option<T>) -> Self {
+        match secondary.filter(|value| self.of(Family::of(*value)).is_none()) {
+            Some(secondary) => Self {
+                values: [self.primary(), secondary],
+                len: 2,
+            },
+            None => self,
+        }
+    }
+
+    /// The first value.
+    pub fn primary(&self) -> T {
+        self.values[0]
+    }
+
+    /// The second value, if there are two.
+    pub fn secondary(&self) -> Option<T> {
+        self.get(1).copied()
+    }
+
+    /// The value of one family.
+    pub fn of(&self, family: Family) -> Option<T> {
+        self.iter()
+            .copied()
+            .find(|value| Family::of(*value) == family)
+    }
+
+    /// The families, primary first.
+    pub fn families(&self) -> Vec<Family> {
+        self.iter().copied().map(Family::of).collect()
+    }
+}
+
+impl<T> Deref for PerFamily<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        &self.values[..self.len]
+    }
+}
+
+impl<T: Copy + Into<IpNet> + FromStr<Err: fmt::Display>> FromStr for PerFamily<T> {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse =
+            |part: &str| T::from_str(part.trim()).map_err(|error| format!("{part:?}: {error}"));
+        let values: Vec<T> = text.split(',').map(parse).collect::<Result<_, _>>()?;
+        match values[..] {
+            [only] => Ok(Self::single(only)),
+            [first, second] if Family::of(first) != Family::of(second) => {
+                Ok(Self::single(first).with(Some(second)))
+            }
+            _ => Err(format!("{text:?} has more than one value for an IP family")),
+        }
+    }
+}
+
+impl<T: fmt::Display> fmt::Display for PerFamily<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let texts: Vec<String> = self.iter().map(T::to_string).collect();
+        formatter.write_str(&texts.join(","))
+    }
+}
+
+impl<T: fmt::Display> Serialize for PerFamily<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de, T: Copy + Into<IpNet> + FromStr<Err: fmt::Display>> Deserialize<'de> for PerFamily<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(serde::de::Error::custom)
+    }
+}
+
+/// The address at `offset` from the network address; the last one of `cidr` if it is too small.
+pub fn nth(cidr: IpNet, offset: u64) -> IpAddr {
+    use ipnet::IpAdd;
+    let address: IpAddr = match cidr.network() {
+        IpAddr::V4(base) => base
+            .saturating_add(u32::try_from(offset).unwrap_or(u32::MAX))
+            .into(),
+        IpAddr::V6(base) => base.saturating_add(u128::from(offset)).into(),
+    };
+    address.min(cidr.broadcast())
+}
+
+/// The number of addresses in `cidr`, at most `u64::MAX`.
+pub fn size(cidr: IpNet) -> u64 {
+    let host_bits = cidr.max_prefix_len() - cidr.prefix_len();
+    1_u64.checked_shl(host_bits.into()).unwrap_or(u64::MAX)
+}
+
+/// A node's pod CIDRs, primary first; empty until they are allocated.
+pub fn pod_cidrs(node: &Node) -> Vec<IpNet> {
+    let texts = node
+        .spec
+        .iter()
+        .flat_map(|spec| plural_or(&spec.pod_cidrs, &spec.pod_cidr));
+    texts
+        .filter_map(|text| Some(sloppy_range(text)?.trunc()))
+        .collect()
+}
+
+/// A Service's cluster IPs, primary first; empty if it is headless or of type ExternalName.
+pub fn cluster_ips(service: &Service) -> Vec<IpAddr> {
+    let texts = service
+        .spec
+        .iter()
+        .flat_map(|spec| plural_or(&spec.cluster_ips, &spec.cluster_ip));
+    texts.filter_map(|text| meant_ip(text)).collect()
+}
+
+/// Objects from before dual stack have only the singular field.
+fn plural_or<'a>(plural: &'a Option<Vec<String>>, singular: &'a Option<String>) -> &'a [String] {
+    plural
+        .as_deref()
+        .filter(|list| !list.is_empty())
+        .unwrap_or(singular.as_slice())
+}
+
+/// The clients that may reach a Service's load balancer addresses of one family. `None` allows all, an empty list none.
+///
+/// The field wins over the annotation. Unreadable ranges and those of the other family never lift the restriction.
+pub fn source_ranges(service: &Service, family: Family) -> Option<Vec<IpNet>> {
+    let field = &service.spec.as_ref()?.load_balancer_source_ranges;
+    let mut texts: Vec<&str> = field.iter().flatten().map(String::as_str).collect();
+    if texts.is_empty() {
+        let annotation = service.metadata.annotations.as_ref()?.get(SOURCE_RANGES);
+        texts.extend(
+            annotation
+                .filter(|text| !text.trim().is_empty())?
+                .split(','),
+        );
+    }
+    let ranges = texts.iter().filter_map(|text| sloppy_range(text.trim()));
+    Some(IpNet::aggregate(
+        &ranges
+            .filter(|range| Family::of(*range) == family)
+            .collect(),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::rules::typed;
+
+    #[test]
+    fn a_setting_has_at_most_one_value_per_family() {
+        for text in ["10.0.0.0/8", "fd00::/64,10.0.0.0/8"] {
+            assert_eq!(json!(typed::<PerFamily<IpNet>>(&json!(text))), text);
+        }
+        for text in ["", "10.0.0.0/8,", "fd00::/64,fd01::/64", "10.0.0.1"] {
+            assert!(text.parse::<PerFamily<IpNet>>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_source_range_field_wins_over_the_annotation() {
+        for (field, annotation, expected) in [
+            (json!([]), " ", json!(null)),
+            (json!([]), "fd00::/8, 10.1.2.3/8", json!(["10.0.0.0/8"])),
+            (
+                json!(["192.0.2.0/24"]),
+                "10.0.0.0/8",
+                json!(["192.0.2.0/24"]),
+            ),
+            (json!(["fd00::/8"]), "10.0.0.0/8", json!([])),
+        ] {
+            let service = typed(&json!({
+                "metadata": {"annotations": {SOURCE_RANGES: annotation}},
+                "spec": {"loadBalancerSourceRanges": field},
+            }));
+            assert_eq!(json!(source_ranges(&service, Family::V4)), expected);
+        }
+    }
+}
