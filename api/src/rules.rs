@@ -11,6 +11,8 @@ pub mod int_or_percent;
 pub mod ip;
 pub mod json;
 pub mod limit_range;
+pub mod load_balancer;
+pub mod network_policy;
 pub mod node_affinity;
 pub mod pod;
 pub mod qos;

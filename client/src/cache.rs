@@ -149,7 +149,8 @@ impl MetaCache {
 }
 
 impl<T: Cached> Cache<T> {
-    fn start_target(
+    /// Starts watching `target` until `shutdown`, and decodes its objects as `T`.
+    pub fn start_target(
         client: &Client,
         target: Target,
         options: CacheOptions<T>,

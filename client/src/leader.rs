@@ -278,7 +278,7 @@ impl LeaderElector {
 }
 
 /// Whether we may write the lease: it is ours, or nobody's, or was not seen to change for its duration.
-fn is_free(config: &LeaderConfig, lease: &Lease, unchanged: Duration) -> bool {
+pub fn is_free(config: &LeaderConfig, lease: &Lease, unchanged: Duration) -> bool {
     let spec = lease.spec.as_ref();
     let holder = spec
         .and_then(|spec| spec.holder_identity.as_deref())
@@ -291,7 +291,7 @@ fn is_free(config: &LeaderConfig, lease: &Lease, unchanged: Duration) -> bool {
 }
 
 /// The lease as we hold it from `now`.
-fn claim(config: &LeaderConfig, mut lease: Lease, now: Timestamp) -> Lease {
+pub fn claim(config: &LeaderConfig, mut lease: Lease, now: Timestamp) -> Lease {
     lease.metadata.namespace = Some(config.namespace.clone());
     lease.metadata.name = Some(config.name.clone());
     let before = lease.spec.take().unwrap_or_default();
