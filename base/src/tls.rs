@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-pub use reload::check_pair;
+pub use reload::{ClientCa, check_pair};
 pub use server::{TlsListener, accept};
 pub use unverified::unverified_client_config;
 
@@ -119,6 +119,25 @@ pub fn server_config_for(
     auth: ClientAuth,
     admitted: Admitted,
 ) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    build_server_config(files, auth, admitted, None)
+}
+
+/// Like [`server_config`] with optional client certificates, which `second` may also have signed. The caller must ask
+/// [`ClientCa::signed`] which CA vouches for a client.
+pub fn server_config_with_second_ca(
+    files: &TlsFiles,
+    second: &ClientCa,
+) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    let second = Some(second.clone());
+    build_server_config(files, ClientAuth::Optional, Admitted::default(), second)
+}
+
+fn build_server_config(
+    files: &TlsFiles,
+    auth: ClientAuth,
+    admitted: Admitted,
+    second: Option<ClientCa>,
+) -> Result<Arc<rustls::ServerConfig>, TlsError> {
     install_provider();
     let material = Arc::new(reload::Material::load(files, auth != ClientAuth::None)?);
     let builder = rustls::ServerConfig::builder();
@@ -129,6 +148,7 @@ pub fn server_config_for(
                 material: Arc::clone(&material),
                 mandatory: auth == ClientAuth::Required,
                 admitted,
+                second,
             }))
             .with_cert_resolver(material),
     };

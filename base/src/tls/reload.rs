@@ -190,11 +190,31 @@ impl ResolvesClientCert for Material {
 
 const NO_CA: rustls::Error = rustls::Error::General(String::new());
 
+/// A CA bundle for client certificates, reloaded when its file changes.
+#[derive(Clone, Debug)]
+pub struct ClientCa(Arc<Material>);
+
+impl ClientCa {
+    /// The bundle `files.ca`. The other two files must be a valid pair, such as the server's own.
+    pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
+        super::install_provider();
+        Ok(Self(Arc::new(Material::load(files, true)?)))
+    }
+
+    /// Whether `leaf` is a valid client certificate under this CA at this moment.
+    pub fn signed(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> bool {
+        let verifier = self.0.current().clients.clone();
+        let now = UnixTime::now();
+        verifier.is_some_and(|ca| ca.verify_client_cert(leaf, intermediates, now).is_ok())
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub(super) material: Arc<Material>,
     pub(super) mandatory: bool,
     pub(super) admitted: Admitted,
+    pub(super) second: Option<ClientCa>,
 }
 
 impl ClientVerifier {
@@ -219,9 +239,12 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self
-            .inner()?
-            .verify_client_cert(end_entity, intermediates, now)?;
+        let verified = match &self.second {
+            Some(ca) if ca.signed(end_entity, intermediates) => ClientCertVerified::assertion(),
+            _ => self
+                .inner()?
+                .verify_client_cert(end_entity, intermediates, now)?,
+        };
         // An unparsable certificate has no names, so it matches no entry of the allow list.
         let identity = peer_identity(end_entity).unwrap_or_default();
         if !self.admitted.admits(&identity) {
