@@ -79,6 +79,33 @@ pub mod grpc {
     }
 }
 
+/// The protocols of Kubernetes plugins.
+#[allow(
+    missing_docs,
+    clippy::all,
+    clippy::pedantic,
+    rustdoc::all,
+    reason = "generated code"
+)]
+pub mod plugins {
+    /// The Container Storage Interface.
+    pub mod csi {
+        include!("generated/csi.v1.rs");
+    }
+    /// Dynamic resource allocation on nodes, v1.
+    pub mod dra {
+        include!("generated/k8s.io.kubelet.pkg.apis.dra.v1.rs");
+    }
+    /// Key management services, v2.
+    pub mod kms {
+        include!("generated/v2.rs");
+    }
+    /// Registration of plugins with a node.
+    pub mod registration {
+        include!("generated/pluginregistration.rs");
+    }
+}
+
 /// Corten's own protocols.
 pub mod corten {
     /// The API that components speak to the API server.

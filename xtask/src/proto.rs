@@ -1,6 +1,6 @@
 //! Generates Rust and descriptors from `proto/**/*.proto` into `proto/src/generated/`, without protoc.
 //! Not run by the build: the result is committed, and `--check` proves that it is fresh.
-//! Invariant: every `.proto` below `proto/etcd`, `proto/grpc` and `proto/corten` is compiled; there is no list to keep.
+//! Invariant: every `.proto` below `proto/etcd`, `proto/grpc`, `proto/plugins` and `proto/corten` is compiled; there is no list to keep.
 
 use std::{
     fs,
@@ -42,6 +42,7 @@ fn generate(proto: &Path, out: &Path) -> Result<()> {
     let own = sources(&proto.join("corten"))?;
     compile(proto, &etcd, out, &[])?;
     compile(proto, &sources(&proto.join("grpc"))?, out, &[])?;
+    compile(proto, &sources(&proto.join("plugins"))?, out, &[])?;
     let descriptors = protox::Compiler::new([proto])
         .and_then(|mut compiler| {
             compiler.include_imports(true).open_files(&etcd)?;
