@@ -3,11 +3,11 @@
 //! The caller supplies the time. Syntax, error messages and semantics match upstream's cron library: if both day of
 //! month and day of week are set, either may match. Time zones come from the bundled database, not from the host.
 
-mod duration;
 mod field;
 
 use std::sync::LazyLock;
 
+use corten_cel::syntax::duration;
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp, Zoned};

@@ -12,14 +12,13 @@ mod fuzz;
 pub mod kinds;
 pub mod managed;
 pub mod meta;
-pub mod names;
 pub mod openapi;
 pub mod patch;
 pub mod protobuf;
-pub mod quantity;
-pub mod quote;
 pub mod references;
 pub mod rules;
 pub mod schema;
 pub mod selector;
 pub mod status;
+
+pub use corten_cel::syntax::{names, quantity, quote};

@@ -1,1 +1,36 @@
-//! The Common Expression Language as Kubernetes uses it. Pure: no IO, no clock.
+//! The Common Expression Language as Kubernetes 1.35 uses it: cel-go v0.26 with the libraries and the two cost models
+//! of `k8s.io/apiserver`. Pure: no IO, no clock. Invariant: time, memory and stack are bounded for every input.
+//!
+//! ```text
+//! source -> parser -> checker -> cost::estimate -> optimize -> Program
+//! Program + Bindings (borrowed JSON) + Budget -> eval -> Value
+//! ```
+
+mod ast;
+mod checker;
+mod cost;
+mod decl;
+mod env;
+mod error;
+mod eval;
+mod library;
+mod optimize;
+mod parser;
+mod pattern;
+pub mod syntax;
+#[cfg(test)]
+mod tests;
+mod types;
+mod value;
+
+pub use cost::{Budget, MATCH_CONDITIONS_BUDGET, PER_CALL_LIMIT, RUNTIME_BUDGET};
+pub use decl::{Decl, ListType};
+pub use env::{Env, Program};
+pub use error::{CompileError, EvalError};
+pub use eval::bindings::Bindings;
+pub use library::authorizer::{AccessCheck, Authorizer, Decision};
+pub use library::time::parse_duration;
+pub use parser::is_identifier;
+pub use pattern::{Pattern, PatternError};
+pub use types::Type;
+pub use value::Value;

@@ -2,10 +2,10 @@
 
 use jiff::SignedDuration;
 
-use crate::quote::quote;
+use super::quote::quote;
 
 /// Parses a duration. Error messages match Go's.
-pub(super) fn parse(text: &str) -> Result<SignedDuration, String> {
+pub fn parse(text: &str) -> Result<SignedDuration, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
     if rest == "0" {

@@ -1,0 +1,160 @@
+//! Type variables and their bindings. Unlike in textbook unification, `dyn` fits everything, and a bound variable
+//! widens when it meets a more general type. Invariant: one operation visits at most [`STEPS_MAX`] type nodes.
+
+use crate::types::Type;
+
+/// Far more than any real type has nodes. It bounds both time and recursion.
+const STEPS_MAX: usize = 500;
+
+#[derive(Default)]
+pub(super) struct Unifier {
+    bindings: Vec<Option<Type>>,
+    /// What the running unification overwrote, to restore it on failure.
+    undo: Vec<(usize, Option<Type>)>,
+    steps: usize,
+    /// Set once a type was too large. Results after that are meaningless.
+    pub(super) overflowed: bool,
+}
+
+impl Unifier {
+    pub(super) fn fresh(&mut self) -> Type {
+        self.bindings.push(None);
+        Type::Variable(self.bindings.len() - 1)
+    }
+
+    /// Unifies all pairs, or changes nothing.
+    pub(super) fn unify<'t>(
+        &mut self,
+        pairs: impl IntoIterator<Item = (&'t Type, &'t Type)>,
+    ) -> bool {
+        self.steps = 0;
+        self.undo.clear();
+        let fits = pairs
+            .into_iter()
+            .all(|(left, right)| self.fits(left, right));
+        if !fits {
+            for (variable, before) in self.undo.drain(..).rev() {
+                self.bindings[variable] = before;
+            }
+        }
+        fits
+    }
+
+    /// Replaces bound variables.
+    pub(super) fn resolve(&mut self, ty: &Type) -> Type {
+        self.steps = 0;
+        self.substitute(ty)
+    }
+
+    /// Replaces bound variables, and the others by `dyn`.
+    pub(super) fn finish(&mut self, ty: &Type) -> Type {
+        instantiate(&self.resolve(ty), &[])
+    }
+
+    fn step(&mut self) -> bool {
+        self.steps += 1;
+        self.overflowed |= self.steps > STEPS_MAX;
+        !self.overflowed
+    }
+
+    fn substitute(&mut self, ty: &Type) -> Type {
+        if !self.step() {
+            return Type::Dyn;
+        }
+        match ty {
+            Type::Variable(variable) => match self.bindings[*variable].clone() {
+                Some(bound) => self.substitute(&bound),
+                None => ty.clone(),
+            },
+            _ => ty.map_parameters(|parameter| self.substitute(parameter)),
+        }
+    }
+
+    fn fits(&mut self, left: &Type, right: &Type) -> bool {
+        if !self.step() {
+            return false;
+        }
+        match (left, right) {
+            _ if left == right => true,
+            (Type::Variable(first), Type::Variable(second)) if self.bindings[*second].is_none() => {
+                self.bind(*second, left) || self.assign(*first, right)
+            }
+            (other, Type::Variable(variable)) | (Type::Variable(variable), other) => {
+                self.assign(*variable, other)
+            }
+            _ if left.is_dynamic() || right.is_dynamic() => true,
+            (Type::Null, other) | (other, Type::Null) => matches!(
+                other,
+                Type::Object(_)
+                    | Type::Opaque(_)
+                    | Type::Optional(_)
+                    | Type::Duration
+                    | Type::Timestamp
+            ),
+            (Type::Meta(_), Type::Meta(_)) => true,
+            _ => {
+                left.name() == right.name()
+                    && left
+                        .parameters()
+                        .zip(right.parameters())
+                        .all(|(a, b)| self.fits(a, b))
+            }
+        }
+    }
+
+    fn assign(&mut self, variable: usize, ty: &Type) -> bool {
+        let Some(bound) = self.bindings[variable].clone() else {
+            return self.bind(variable, ty);
+        };
+        let fits = self.fits(ty, &bound);
+        if fits && generalizes(ty, &bound) {
+            self.bind(variable, ty);
+        }
+        fits
+    }
+
+    /// Refuses a binding that would make a cycle.
+    fn bind(&mut self, variable: usize, ty: &Type) -> bool {
+        let acyclic = !self.occurs(variable, ty);
+        if acyclic {
+            self.undo
+                .push((variable, self.bindings[variable].replace(ty.clone())));
+        }
+        acyclic
+    }
+
+    fn occurs(&mut self, variable: usize, ty: &Type) -> bool {
+        match ty {
+            _ if !self.step() => true,
+            Type::Variable(other) if *other == variable => true,
+            Type::Variable(other) => self.bindings[*other]
+                .clone()
+                .is_some_and(|bound| self.occurs(variable, &bound)),
+            _ => ty
+                .parameters()
+                .any(|parameter| self.occurs(variable, parameter)),
+        }
+    }
+}
+
+/// Replaces variable `n` by `arguments[n]`, or by `dyn` where there is none.
+pub(super) fn instantiate(ty: &Type, arguments: &[Type]) -> Type {
+    match ty {
+        Type::Variable(index) => arguments.get(*index).cloned().unwrap_or(Type::Dyn),
+        _ => ty.map_parameters(|parameter| instantiate(parameter, arguments)),
+    }
+}
+
+/// Whether `wide` says no more about a value than `narrow` does.
+pub(super) fn generalizes(wide: &Type, narrow: &Type) -> bool {
+    match (wide, narrow) {
+        (Type::Dyn | Type::Any | Type::Variable(_), _) | (Type::Meta(_), Type::Meta(_)) => true,
+        _ => {
+            wide.name() == narrow.name()
+                && wide
+                    .parameters()
+                    .zip(narrow.parameters())
+                    .all(|(a, b)| generalizes(a, b))
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! What evaluation may use. *Cost* is upstream's measure and part of the API: `estimate` bounds it at compile time and
+//! `actual` counts it at run time. *Work* is ours: it counts the bytes allocated and the values visited.
+
+pub(crate) mod actual;
+mod calls;
+pub(crate) mod estimate;
+
+use crate::error::{EvalError, Result};
+
+/// The cost limit of one evaluation.
+pub const PER_CALL_LIMIT: u64 = 1_000_000;
+/// The cost budget of one custom object, or of one binding and parameter of a policy.
+pub const RUNTIME_BUDGET: u64 = 10_000_000;
+/// The cost budget of the match conditions of one webhook or policy.
+pub const MATCH_CONDITIONS_BUDGET: u64 = 2_500_000;
+
+pub(crate) const LIST_COST: u64 = 10;
+pub(crate) const MAP_COST: u64 = 30;
+pub(crate) const OBJECT_COST: u64 = 40;
+/// Allows two authorization checks in an expression.
+const CHECK_COST: u64 = 350_000;
+/// The cost of reading one character of a string.
+const PER_CHARACTER: f64 = 0.1;
+
+/// The work of one evaluation. An allocated byte counts 1, so this is also its memory limit.
+pub(crate) const WORK_MAX: usize = 128 << 20;
+/// The work of all evaluations that share a [`Budget`].
+const BUDGET_WORK_MAX: usize = 4 * WORK_MAX;
+/// The work of visiting one node or value: 16 million of them fit an evaluation.
+const VISIT_WORK: usize = 8;
+/// Reading this many bytes of a string is one unit of work.
+const BYTES_READ_PER_WORK: usize = 16;
+
+/// The cost that several evaluations may use together.
+#[derive(Debug, Clone)]
+pub struct Budget {
+    cost: u64,
+    work: usize,
+}
+
+/// What one evaluation has used.
+#[derive(Debug, Default)]
+pub(crate) struct Meter {
+    pub(crate) cost: u64,
+    work: usize,
+}
+
+/// Which formulas give a function's estimated and actual cost. Most are named after the function.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cost {
+    Unit,
+    Dyn,
+    Equals,
+    Compare,
+    Concat,
+    ConcatLists,
+    InList,
+    /// `startsWith`, `endsWith`
+    Affix,
+    Contains,
+    Matches,
+    ToBytes,
+    FromBytes,
+    Quote,
+    /// Reads its first argument once.
+    Scan,
+    ScanTwice,
+    /// Reads its first argument once, and the result is no longer.
+    Transform,
+    /// Visits everything within its first argument.
+    Traverse,
+    Replace,
+    Split,
+    Join,
+    Find,
+    ContainsIp,
+    ContainsCidr,
+    Validate,
+    Selector,
+    Check,
+    /// Compares all pairs from two lists this many times.
+    Pairs(u8),
+    Slice,
+    Range,
+    Reverse,
+    Flatten,
+    /// Compares all pairs of its last argument: `sort`, `distinct`.
+    Sort,
+}
+
+impl Budget {
+    /// A budget of so many cost units, such as [`RUNTIME_BUDGET`].
+    pub fn new(units: u64) -> Budget {
+        Budget {
+            cost: units,
+            work: BUDGET_WORK_MAX,
+        }
+    }
+
+    /// The cost units left.
+    pub fn remaining(&self) -> u64 {
+        self.cost
+    }
+
+    pub(crate) fn spend(&mut self, meter: &Meter) -> Result<()> {
+        // An allocation beyond the limit was refused, not made.
+        let work = meter.work.min(WORK_MAX);
+        let left = self
+            .cost
+            .checked_sub(meter.cost)
+            .zip(self.work.checked_sub(work));
+        (self.cost, self.work) = left.unwrap_or_default();
+        left.map(drop).ok_or(EvalError::OutOfBudget)
+    }
+}
+
+impl Meter {
+    pub(crate) fn charge(&mut self, cost: u64) -> Result<()> {
+        self.cost = self.cost.saturating_add(cost);
+        if self.cost > PER_CALL_LIMIT {
+            Err(EvalError::CostLimit)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn allocate(&mut self, bytes: usize) -> Result<()> {
+        self.work = self.work.saturating_add(bytes);
+        if self.work > WORK_MAX {
+            Err(EvalError::CostLimit)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn allocate_values(&mut self, count: usize) -> Result<()> {
+        self.allocate(count.saturating_mul(size_of::<crate::Value<'_>>()))
+    }
+
+    /// Counts one visited node or value, of which `bytes` are read.
+    pub(crate) fn visit(&mut self, bytes: usize) -> Result<()> {
+        self.allocate(VISIT_WORK + bytes / BYTES_READ_PER_WORK)
+    }
+}
+
+/// Rounds up and saturates. It uses floating point because upstream does, and the results must agree.
+fn scale(size: u64, factor: f64) -> u64 {
+    (size as f64 * factor).ceil() as u64
+}
+
+fn scan(length: u64) -> u64 {
+    scale(length, PER_CHARACTER)
+}
+
+fn scan_twice(length: u64) -> u64 {
+    scale(length, 2.0 * PER_CHARACTER)
+}
+
+fn regex(text_length: u64, pattern_length: u64) -> u64 {
+    scan(text_length.saturating_add(1)).saturating_mul(scale(pattern_length, 0.25))
+}
+
+/// Parsing a selector, which may have a requirement for every two characters.
+fn selector(length: u64) -> u64 {
+    sum([
+        LIST_COST,
+        scan(length),
+        scale(scale(length, 0.5), (LIST_COST + OBJECT_COST) as f64),
+    ])
+}
+
+/// The cost of comparing one pair of items while sorting.
+fn sort_factor(items_are_strings: bool) -> f64 {
+    if items_are_strings {
+        2.0 + PER_CHARACTER
+    } else {
+        2.0
+    }
+}
+
+fn sum(costs: impl IntoIterator<Item = u64>) -> u64 {
+    costs.into_iter().fold(0, u64::saturating_add)
+}

@@ -1,0 +1,192 @@
+//! Declared types of variables: a static type, the size bounds that the cost estimate needs, and how JSON is read.
+
+use std::sync::Arc;
+
+use crate::parser::is_reserved;
+use crate::types::{ObjectType, Opaque, Type};
+
+/// How an expression spells the characters of a property name that identifiers lack.
+const ESCAPES: [(&str, &str); 4] = [
+    ("__underscores__", "__"),
+    ("__dot__", "."),
+    ("__dash__", "-"),
+    ("__slash__", "/"),
+];
+
+/// A declared type. Cloning is cheap. Size bounds are 0 unless set, as upstream's are.
+#[derive(Debug, Clone)]
+pub struct Decl {
+    pub(crate) ty: Type,
+    pub(crate) max_size: u64,
+    pub(crate) elements: Option<Arc<Elements>>,
+}
+
+/// The contents of a list or map.
+#[derive(Debug)]
+pub(crate) struct Elements {
+    pub(crate) key: Option<Decl>,
+    pub(crate) value: Decl,
+    pub(crate) list_type: ListType,
+}
+
+/// `x-kubernetes-list-type`. For sets and maps, `==` ignores the order and `+` merges.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ListType {
+    Atomic,
+    Set,
+    /// The fields that identify an item.
+    Map(Vec<String>),
+}
+
+impl Decl {
+    /// A type without size bounds. JSON below a list or map declared this way is read untyped.
+    pub fn of(ty: Type) -> Decl {
+        Decl {
+            ty,
+            max_size: 0,
+            elements: None,
+        }
+    }
+
+    /// Any JSON value.
+    pub fn dynamic() -> Decl {
+        Decl::of(Type::Dyn)
+    }
+
+    /// A JSON boolean.
+    pub fn bool() -> Decl {
+        Decl::of(Type::Bool)
+    }
+
+    /// A whole JSON number.
+    pub fn int() -> Decl {
+        Decl::of(Type::Int)
+    }
+
+    /// Any JSON number.
+    pub fn double() -> Decl {
+        Decl::of(Type::Double)
+    }
+
+    /// A JSON string.
+    pub fn string() -> Decl {
+        Decl::of(Type::String)
+    }
+
+    /// A string in base64.
+    pub fn bytes() -> Decl {
+        Decl::of(Type::Bytes)
+    }
+
+    /// A string such as `1h30m`.
+    pub fn duration() -> Decl {
+        Decl::of(Type::Duration)
+    }
+
+    /// A string with an RFC 3339 date, or date and time.
+    pub fn timestamp() -> Decl {
+        Decl::of(Type::Timestamp)
+    }
+
+    /// A string such as `1Gi`.
+    pub fn quantity() -> Decl {
+        Decl::of(Type::Opaque(Opaque::Quantity))
+    }
+
+    /// An atomic list.
+    pub fn list(item: Decl) -> Decl {
+        Decl::typed_list(item, ListType::Atomic)
+    }
+
+    /// A list with the semantics of `list_type`.
+    pub fn typed_list(item: Decl, list_type: ListType) -> Decl {
+        Decl {
+            ty: Type::list(item.ty.clone()),
+            max_size: 0,
+            elements: Some(Arc::new(Elements {
+                key: None,
+                value: item,
+                list_type,
+            })),
+        }
+    }
+
+    /// A map with string keys.
+    pub fn map(value: Decl) -> Decl {
+        Decl::keyed_map(Decl::string(), value)
+    }
+
+    /// A map whose keys have a size bound.
+    pub fn keyed_map(key: Decl, value: Decl) -> Decl {
+        Decl {
+            ty: Type::map(key.ty.clone(), value.ty.clone()),
+            max_size: 0,
+            elements: Some(Arc::new(Elements {
+                key: Some(key),
+                value,
+                list_type: ListType::Atomic,
+            })),
+        }
+    }
+
+    /// An object with `fields` under their JSON names. Objects with the same `name` count as the same type.
+    pub fn object<S: AsRef<str>>(name: &str, fields: impl IntoIterator<Item = (S, Decl)>) -> Decl {
+        let fields = fields
+            .into_iter()
+            .map(|(name, decl)| (name.as_ref().to_owned(), decl));
+        Decl::of(Type::Object(Arc::new(ObjectType {
+            name: name.to_owned(),
+            fields: fields.collect(),
+            open: false,
+        })))
+    }
+
+    /// Sets the most bytes of a string, items of a list or entries of a map.
+    #[must_use]
+    pub fn with_max_size(self, max_size: u64) -> Decl {
+        Decl { max_size, ..self }
+    }
+
+    /// The same, wrapped in an optional. Bind it with [`crate::Value::optional`].
+    #[must_use]
+    pub fn optional(self) -> Decl {
+        Decl {
+            ty: Type::optional(self.ty),
+            ..self
+        }
+    }
+
+    /// The field of an object that has this name in JSON.
+    pub fn field(&self, name: &str) -> Option<&Decl> {
+        match &self.ty {
+            Type::Object(object) => object.fields.get(name),
+            _ => None,
+        }
+    }
+
+    /// The items of a list, or the values of a map.
+    pub fn element(&self) -> Option<&Decl> {
+        self.elements.as_ref().map(|elements| &elements.value)
+    }
+}
+
+/// The JSON name of the property that an expression calls `identifier`.
+pub(crate) fn unescape(identifier: &str) -> String {
+    let inner = identifier
+        .strip_prefix("__")
+        .and_then(|rest| rest.strip_suffix("__"));
+    if let Some(word) = inner.filter(|word| is_reserved(word)) {
+        return word.to_owned();
+    }
+    let (mut name, mut rest) = (String::new(), identifier);
+    while let Some(next) = rest.chars().next() {
+        let plain = &rest[..next.len_utf8()];
+        let escape = ESCAPES
+            .into_iter()
+            .find(|(escape, _)| rest.starts_with(escape));
+        let (read, written) = escape.unwrap_or((plain, plain));
+        name.push_str(written);
+        rest = &rest[read.len()..];
+    }
+    name
+}

@@ -1,0 +1,342 @@
+//! Regular expressions with Go's syntax and meaning (RE2), translated for the `regex` crate. The dialects differ: in
+//! Go, `\d`, `\w`, `\s` and `\b` are ASCII, classes neither nest nor have set operators, and a `{` that starts no
+//! repetition is a literal. Invariant: literals are written as escapes, so no syntax of `regex` is reached by accident.
+
+use std::sync::Arc;
+
+use regex::{Regex, RegexBuilder};
+
+use crate::cost::Meter;
+use crate::error::{EvalError, failed};
+
+/// Size limits in bytes, tried in turn, because `regex` does not tell how large a compiled expression is.
+const SIZE_LIMITS: [usize; 3] = [32 << 10, 1 << 20, 16 << 20];
+const SOURCE_BYTES_MAX: usize = 64 << 10;
+/// Go's limit on `x{n,m}`.
+const REPEAT_MAX: u32 = 1000;
+const POSIX_CLASSES: &str =
+    "alnum alpha ascii blank cntrl digit graph lower print punct space upper word xdigit";
+
+/// A compiled regular expression. It is unanchored. Cloning is cheap.
+#[derive(Debug, Clone)]
+pub struct Pattern {
+    source: Arc<str>,
+    regex: Arc<Regex>,
+    size_limit: usize,
+}
+
+/// Why a regular expression is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("error parsing regexp: {problem}: `{pattern}`")]
+pub struct PatternError {
+    problem: &'static str,
+    pattern: String,
+}
+
+const TOO_LARGE: &str = "expression too large";
+const BAD_ESCAPE: &str = "invalid escape sequence";
+const BAD_RANGE: &str = "invalid character class range";
+
+type Translated<T = String> = Result<T, &'static str>;
+
+impl Pattern {
+    /// Compiles `source`. It may have 64 KiB, and 16 MiB when compiled.
+    pub fn new(source: &str) -> Result<Pattern, PatternError> {
+        let error = |problem| PatternError {
+            problem,
+            pattern: source.to_owned(),
+        };
+        if source.len() > SOURCE_BYTES_MAX {
+            return Err(error(TOO_LARGE));
+        }
+        let translated = Translator { rest: source }.expression().map_err(error)?;
+        for size_limit in SIZE_LIMITS {
+            match RegexBuilder::new(&translated)
+                .size_limit(size_limit)
+                .build()
+            {
+                Ok(regex) => {
+                    return Ok(Pattern {
+                        source: source.into(),
+                        regex: Arc::new(regex),
+                        size_limit,
+                    });
+                }
+                Err(regex::Error::CompiledTooBig(_)) => {}
+                Err(_) => return Err(error("invalid or unsupported syntax")),
+            }
+        }
+        Err(error(TOO_LARGE))
+    }
+
+    /// Whether the expression matches anywhere in `text`.
+    pub fn is_match(&self, text: &str) -> bool {
+        self.regex.is_match(text)
+    }
+
+    /// The expression as it was written.
+    pub fn as_str(&self) -> &str {
+        &self.source
+    }
+
+    pub(crate) fn metered(source: &str, meter: &mut Meter) -> Result<Pattern, EvalError> {
+        let compiled = Pattern::new(source);
+        meter.allocate(match &compiled {
+            Ok(pattern) => pattern.size_limit,
+            Err(error) if error.problem == TOO_LARGE => SIZE_LIMITS[2],
+            Err(_) => SIZE_LIMITS[0],
+        })?;
+        compiled.map_err(|error| failed(error.to_string()))
+    }
+
+    pub(crate) fn find_all<'t>(&self, text: &'t str) -> impl Iterator<Item = &'t str> {
+        self.regex.find_iter(text).map(|found| found.as_str())
+    }
+}
+
+struct Translator<'s> {
+    rest: &'s str,
+}
+
+impl<'s> Translator<'s> {
+    fn expression(&mut self) -> Translated {
+        let (mut output, mut open_groups, mut after_repetition) = (String::new(), 0_usize, false);
+        while !self.rest.is_empty() {
+            if let Some(operator) = self.repetition()? {
+                if std::mem::replace(&mut after_repetition, true) {
+                    return Err("invalid nested repetition operator");
+                }
+                output.extend([operator, if self.eat("?") { "?" } else { "" }]);
+                continue;
+            }
+            after_repetition = false;
+            let piece = self.atom()?;
+            open_groups += usize::from(piece.starts_with('('));
+            open_groups = open_groups
+                .checked_sub(piece.ends_with(')').into())
+                .ok_or("unexpected )")?;
+            output.push_str(&piece);
+        }
+        if open_groups == 0 {
+            Ok(output)
+        } else {
+            Err("missing closing )")
+        }
+    }
+
+    fn repetition(&mut self) -> Translated<Option<&'s str>> {
+        if self.rest.starts_with(['*', '+', '?']) {
+            return Ok(Some(self.take(1)));
+        }
+        let Some(inner) = self.rest.strip_prefix('{') else {
+            return Ok(None);
+        };
+        let after = inner.trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
+        let counts = &inner[..inner.len() - after.len()];
+        let (min, max) = counts.split_once(',').unwrap_or((counts, ""));
+        let count = |digits: &str| {
+            digits
+                .parse::<u32>()
+                .ok()
+                .filter(|count| count.to_string() == digits)
+        };
+        let bounds = count(min).zip(count(if max.is_empty() { min } else { max }));
+        match bounds.filter(|_| after.starts_with('}')) {
+            Some((min, max)) if min > max || max > REPEAT_MAX => Err("invalid repeat count"),
+            Some(_) => Ok(Some(self.take(counts.len() + 2))),
+            None => Ok(None),
+        }
+    }
+
+    fn atom(&mut self) -> Translated {
+        if let Some(class) = self.class_escape()? {
+            return Ok(class);
+        }
+        Ok(match self.rest.as_bytes() {
+            [b'.' | b'^' | b'$' | b'|' | b')', ..] => self.take(1).to_owned(),
+            [b'\\', b'A' | b'z', ..] => self.take(2).to_owned(),
+            [b'\\', b'b' | b'B', ..] => format!("(?-u:{})", self.take(2)),
+            _ if self.eat("\\Q") => {
+                let quoted = self
+                    .until("\\E")
+                    .unwrap_or_else(|| self.take(self.rest.len()));
+                quoted.chars().map(literal).collect()
+            }
+            _ if self.eat("(") => self.group()?,
+            _ if self.eat("[") => self.class()?,
+            _ => literal(self.character()?),
+        })
+    }
+
+    /// What opens a group or sets flags. Nothing reads captures, so no group captures.
+    fn group(&mut self) -> Translated {
+        if self.eat("?P<") || self.eat("?<") {
+            let is_name = |name: &&str| {
+                !name.is_empty() && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_')
+            };
+            self.until(">")
+                .filter(is_name)
+                .ok_or("invalid named capture")?;
+        } else if self.eat("?") {
+            let after = self.rest.trim_start_matches(['i', 'm', 's', 'U', '-']);
+            return match after.starts_with([':', ')']) {
+                true => Ok(format!(
+                    "(?{}",
+                    self.take(self.rest.len() - after.len() + 1)
+                )),
+                false => Err("invalid or unsupported Perl syntax"),
+            };
+        }
+        Ok("(?:".to_owned())
+    }
+
+    fn class(&mut self) -> Translated {
+        let mut class = String::from(if self.eat("^") { "[^" } else { "[" });
+        // A `]` in first place is a member.
+        loop {
+            if self.rest.is_empty() {
+                return Err("missing closing ]");
+            }
+            class.push_str(&self.class_member()?);
+            if self.eat("]") {
+                return Ok(class + "]");
+            }
+        }
+    }
+
+    fn class_member(&mut self) -> Translated {
+        if let Some((name, _)) = self
+            .rest
+            .strip_prefix("[:")
+            .and_then(|rest| rest.split_once(":]"))
+        {
+            let known = POSIX_CLASSES
+                .split(' ')
+                .any(|class| class == name.strip_prefix('^').unwrap_or(name));
+            return if known {
+                Ok(self.take(name.len() + 4).to_owned())
+            } else {
+                Err(BAD_RANGE)
+            };
+        }
+        if let Some(class) = self.class_escape()? {
+            return Ok(class);
+        }
+        let low = self.character()?;
+        if self.rest.starts_with("-]") || !self.eat("-") {
+            return Ok(literal(low));
+        }
+        let high = self.character()?;
+        if low <= high {
+            Ok(format!("{}-{}", literal(low), literal(high)))
+        } else {
+            Err(BAD_RANGE)
+        }
+    }
+
+    /// `\d`, `\pL` and their like, as a bracketed class.
+    fn class_escape(&mut self) -> Translated<Option<String>> {
+        let [b'\\', letter, ..] = *self.rest.as_bytes() else {
+            return Ok(None);
+        };
+        if !b"dswp".contains(&letter.to_ascii_lowercase()) {
+            return Ok(None);
+        }
+        self.take(2);
+        let mut negated = letter.is_ascii_uppercase();
+        let members = match letter.to_ascii_lowercase() {
+            b'd' => "0-9".to_owned(),
+            b's' => r"\t\n\f\r ".to_owned(),
+            b'w' => "0-9A-Za-z_".to_owned(),
+            _ if self.eat("{") => {
+                negated ^= self.eat("^");
+                let name = self
+                    .until("}")
+                    .filter(|name| name.bytes().all(|c| c.is_ascii_alphabetic() || c == b'_'));
+                format!("\\p{{{}}}", name.ok_or(BAD_RANGE)?)
+            }
+            _ => format!(
+                "\\p{}",
+                self.next()
+                    .filter(char::is_ascii_alphabetic)
+                    .ok_or(BAD_RANGE)?
+            ),
+        };
+        Ok(Some(format!(
+            "[{}{members}]",
+            if negated { "^" } else { "" }
+        )))
+    }
+
+    /// One character, plain or escaped.
+    fn character(&mut self) -> Translated<char> {
+        if !self.eat("\\") {
+            return self.next().ok_or("missing closing ]");
+        }
+        let code = |digits: &str, radix| {
+            let code = u32::from_str_radix(digits, radix)
+                .ok()
+                .filter(|_| !digits.starts_with('+'));
+            code.and_then(char::from_u32).ok_or(BAD_ESCAPE)
+        };
+        let octal = self
+            .rest
+            .bytes()
+            .take(3)
+            .take_while(|c| (b'0'..=b'7').contains(c))
+            .count();
+        // A single digit other than 0 would be a backreference.
+        if octal > 1 || self.rest.starts_with('0') {
+            return code(self.take(octal), 8);
+        }
+        match self
+            .next()
+            .ok_or("trailing backslash at end of expression")?
+        {
+            'x' if self.eat("{") => code(self.until("}").ok_or(BAD_ESCAPE)?, 16),
+            'x' if self.rest.is_char_boundary(2) => code(self.take(2), 16),
+            'a' => Ok('\x07'),
+            'f' => Ok('\x0c'),
+            'n' => Ok('\n'),
+            'r' => Ok('\r'),
+            't' => Ok('\t'),
+            'v' => Ok('\x0b'),
+            other if other.is_ascii() && !other.is_ascii_alphanumeric() => Ok(other),
+            _ => Err(BAD_ESCAPE),
+        }
+    }
+
+    fn next(&mut self) -> Option<char> {
+        let next = self.rest.chars().next()?;
+        self.take(next.len_utf8());
+        Some(next)
+    }
+
+    fn take(&mut self, bytes: usize) -> &'s str {
+        let (taken, rest) = self.rest.split_at(bytes);
+        self.rest = rest;
+        taken
+    }
+
+    fn eat(&mut self, prefix: &str) -> bool {
+        self.rest
+            .strip_prefix(prefix)
+            .map(|rest| self.rest = rest)
+            .is_some()
+    }
+
+    /// Consumes through `end`, and returns what stood before it.
+    fn until(&mut self, end: &str) -> Option<&'s str> {
+        let (before, rest) = self.rest.split_once(end)?;
+        self.rest = rest;
+        Some(before)
+    }
+}
+
+fn literal(c: char) -> String {
+    if c.is_ascii_alphanumeric() {
+        c.to_string()
+    } else {
+        format!("\\x{{{:x}}}", u32::from(c))
+    }
+}
