@@ -268,7 +268,7 @@ list watch | networking.k8s.io | servicecidrs";
 
 /// What the data plane needs beyond Services: policies select pods and namespaces, DNS names pods, ingress needs its objects.
 const PROXY: &str = "\
-get list watch | core | pods namespaces services endpoints
+get list watch | core | pods pods/network namespaces services endpoints
 get list watch | discovery.k8s.io | endpointslices
 get list watch | networking.k8s.io | networkpolicies ingresses ingressclasses
 patch update | networking.k8s.io | ingresses/status

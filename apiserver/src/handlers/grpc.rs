@@ -5,6 +5,7 @@
 //! before its exact verb and target are authorized.
 
 mod errors;
+mod pod_network;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -85,7 +86,11 @@ impl Resources {
             &target.resource,
             &target.namespace,
             &target.name,
-            &target.subresource,
+            if pod_network::is_requested(target, verb) {
+                ""
+            } else {
+                &target.subresource
+            },
         )?;
         target.check_scope(verb)?;
         let mut context = Context::new(user);
@@ -410,6 +415,9 @@ impl resources_server::Resources for Resources {
         let stream = watch::open(&self.registry, call.target, message)
             .await
             .map_err(to_grpc)?;
+        if target.is_some_and(|target| pod_network::is_requested(target, "watch")) {
+            return Ok(Response::new(pod_network::project(stream)));
+        }
         Ok(Response::new(stream))
     }
 

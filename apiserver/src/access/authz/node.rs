@@ -7,6 +7,7 @@
 use std::collections::{HashMap, HashSet};
 
 use corten_api::references::Referent;
+use corten_api::rules::{load_balancer, network_policy};
 use corten_api::selector::FieldSelector;
 use serde_json::Value;
 
@@ -216,6 +217,7 @@ impl NodeRequest<'_> {
                 "no relationship found between node '{}' and this object",
                 self.node
             )),
+            ("watch", network_policy::POD_SUBRESOURCE) => allow(),
             ("list" | "watch", "") if self.selects_own_pods() => allow(),
             ("list" | "watch", "") => {
                 no_opinion("can only list/watch pods with spec.nodeName field selector")
@@ -234,6 +236,14 @@ impl NodeRequest<'_> {
     fn lease(&self) -> Decision {
         const NAMESPACE: &str = "kube-node-lease";
         let asked = self.attributes;
+        let of_addresses = match asked.verb {
+            "list" | "watch" => asked.label_selector == Some(load_balancer::LEASE_LABEL),
+            "get" | "update" => asked.name.starts_with(load_balancer::LEASE_PREFIX),
+            _ => false,
+        };
+        if of_addresses && asked.namespace == load_balancer::LEASE_NAMESPACE {
+            return allow();
+        }
         if !matches!(asked.verb, "get" | "create" | "update" | "patch" | "delete") {
             return no_opinion("can only get, create, update, patch, or delete a node lease");
         }
@@ -303,7 +313,7 @@ const RULES: &[(&[&str], &str, &[&str])] = &[
     (
         &["get", "list", "watch"],
         "networking.k8s.io",
-        &["servicecidrs"],
+        &["networkpolicies", "servicecidrs"],
     ),
 ];
 

@@ -4,6 +4,7 @@
 //! meant for other nodes.
 
 use corten_api::references::Referent;
+use corten_api::rules::load_balancer::LEASE_LABEL;
 use serde_json::Value;
 
 use crate::access::authz::node::references_of;
@@ -255,7 +256,26 @@ fn token(write: &Write<'_>) -> Result<(), String> {
     Ok(())
 }
 
+/// The metadata of a load balancer's Lease tells all nodes which address to announce.
+fn address_lease(old: &Value, new: &Value, node: &str) -> Result<(), String> {
+    let fixed = ["labels", "annotations", "finalizers", "ownerReferences"];
+    let holder = new["spec"]["holderIdentity"].as_str().unwrap_or_default();
+    if fixed
+        .iter()
+        .all(|key| old["metadata"][key] == new["metadata"][key])
+        && (holder == node || holder.is_empty())
+    {
+        return Ok(());
+    }
+    Err("can only acquire, renew or release the lease of a load balancer address".to_owned())
+}
+
 fn lease(write: &Write<'_>, node: &str) -> Result<(), String> {
+    if let (Some(old), Some(new)) = (write.old, write.new)
+        && old["metadata"]["labels"].get(LEASE_LABEL).is_some()
+    {
+        return address_lease(old, new, node);
+    }
     let name = match write.name {
         "" => write
             .new

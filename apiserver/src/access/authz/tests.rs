@@ -1,6 +1,7 @@
 //! Table tests of RBAC, the node authorizer, escalation checks and NodeRestriction.
 
 mod faults;
+mod network;
 
 use serde_json::{Value, json};
 
