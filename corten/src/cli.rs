@@ -3,6 +3,7 @@
 mod debug;
 mod hosts;
 mod lab;
+mod policy;
 mod release;
 mod store;
 mod upgrade;
@@ -89,6 +90,9 @@ enum Verb {
     /// Collect diagnostics of an installed host.
     #[command(subcommand)]
     Debug(debug::Verb),
+    /// Explain what NetworkPolicies allow.
+    #[command(subcommand)]
+    Policy(policy::Verb),
     /// Put a release on this host beside the others. Nothing restarts.
     Stage(release::Stage),
     /// List, switch or remove the releases on this host.
@@ -180,6 +184,7 @@ async fn run_async(
     match verb {
         Verb::Debug(verb) => Box::pin(verb.run()).await,
         Verb::Hosts(verb) => Box::pin(verb.run(telemetry)).await,
+        Verb::Policy(verb) => Box::pin(verb.run()).await,
         Verb::Stage(stage) => stage.run(),
         Verb::Release(release) => Box::pin(release.run(telemetry)).await,
         Verb::Upgrade(upgrade) => Box::pin(upgrade.run()).await,

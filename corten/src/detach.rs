@@ -153,6 +153,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: Ipv4Addr) -> Result<()
         "ip",
         &["address", "delete", &format!("{dns}/32"), "dev", "lo"],
     );
+    quiet("nft", &[&corten_proxy::policy::Tables::removal()]);
     // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.
     unmount_below(&[&paths.run_dir.join("node"), &paths.data_dir.join("node")])?;
     for link in links(paths, node) {

@@ -6,18 +6,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use corten_client::cache::Cache;
+use corten_base::shutdown::Shutdown;
+use corten_client::cache::{Cache, Caches, MetaCache};
 use corten_client::client::{DeleteOptions, Patch};
 use corten_client::events::{EventKind, Recorder};
-use corten_client::object::{Object, reference};
+use corten_client::object::{Object, Target, reference};
 use corten_client::{Client, Error};
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodStatus, Secret, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::context::{ApiFailure, PodApi};
+use crate::context::{ApiFailure, PodApi, Policies};
 use crate::pod::resize::{IN_PROGRESS, PENDING};
 use crate::pod::types::Severity;
 use crate::traits::{ObjectSource, PodRef, SourceError};
@@ -35,17 +37,20 @@ pub struct ClusterApi {
     client: Client,
     recorder: Recorder,
     services: Cache<Service>,
+    policies: MetaCache,
     config_maps: ObjectCache<ConfigMap>,
     secrets: ObjectCache<Secret>,
     runtime_classes: ObjectCache<RuntimeClass>,
 }
 
 impl ClusterApi {
-    pub fn new(client: Client, recorder: Recorder, services: Cache<Service>) -> Self {
+    pub fn new(client: Client, recorder: Recorder, shutdown: &Shutdown) -> Self {
+        let caches = Caches::new(&client, shutdown);
         Self {
             client,
             recorder,
-            services,
+            services: caches.of(),
+            policies: caches.metadata(&Target::of::<NetworkPolicy>()),
             config_maps: Mutex::default(),
             secrets: Mutex::default(),
             runtime_classes: Mutex::default(),
@@ -151,6 +156,18 @@ fn remove_transient_conditions(status: &mut serde_json::Map<String, Value>) {
 
 #[async_trait]
 impl PodApi for ClusterApi {
+    fn policies(&self, namespace: &str) -> Policies {
+        if !self.policies.is_synced() {
+            Policies::Unknown
+        } else if self.policies.is_empty() {
+            Policies::None
+        } else if self.policies.list_namespace(namespace).is_empty() {
+            Policies::InOtherNamespaces
+        } else {
+            Policies::InThisNamespace
+        }
+    }
+
     async fn write_status(&self, pod: &Pod, status: &PodStatus) -> Result<(), ApiFailure> {
         let patch =
             status_patch(pod, status).map_err(|error| ApiFailure::Refused(error.to_string()))?;

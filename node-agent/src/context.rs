@@ -30,6 +30,16 @@ pub enum ApiFailure {
     Refused(String),
 }
 
+/// Where the cluster has NetworkPolicies, seen from one namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policies {
+    /// They have not been listed yet.
+    Unknown,
+    None,
+    InOtherNamespaces,
+    InThisNamespace,
+}
+
 /// The API as pod workers need it.
 #[async_trait]
 pub trait PodApi: Send + Sync + 'static {
@@ -47,6 +57,7 @@ pub trait PodApi: Send + Sync + 'static {
     );
     /// Services whose variables pods of this namespace get, `default/kubernetes` included.
     fn services(&self, namespace: &str) -> Vec<Arc<Service>>;
+    fn policies(&self, namespace: &str) -> Policies;
 }
 
 /// Settings and services of this node.

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodStatus, Secret, Service};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::context::{ApiFailure, PodApi};
+use crate::context::{ApiFailure, PodApi, Policies};
 use crate::pod::types::Severity;
 use crate::traits::{
     EnsuredImage, ImageError, ImageRecord, ImageRequest, ImageService, NetworkError,
@@ -183,6 +183,10 @@ pub struct MemoryApi {
 
 #[async_trait]
 impl PodApi for MemoryApi {
+    fn policies(&self, _namespace: &str) -> Policies {
+        Policies::None
+    }
+
     async fn write_status(&self, pod: &Pod, status: &PodStatus) -> Result<(), ApiFailure> {
         self.statuses
             .lock()

@@ -7,6 +7,7 @@ mod exit;
 mod inputs;
 mod layout;
 pub mod pause;
+mod policy_gate;
 mod publish;
 mod resize;
 mod start;

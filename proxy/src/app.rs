@@ -155,6 +155,7 @@ impl Proxy {
             synced,
             durations: self.register_metrics(),
         };
+        self.start_policies_and_announcer(&sync, &shutdown);
         let done = spawn(
             "service-rules",
             TaskKind::Critical,
@@ -164,6 +165,13 @@ impl Proxy {
         // A panic in it has already ended the process.
         let _ = done.await;
         Ok(())
+    }
+
+    fn start_policies_and_announcer(&self, sync: &Sync, shutdown: &Shutdown) {
+        let sources = crate::policy::Sources::start(&self.client, shutdown);
+        crate::policy::Enforcer::start(&self.node, &sources, &self.admin, shutdown);
+        let (nodes, synced) = (sync.nodes.clone(), sync.synced.subscribe());
+        crate::announce::Announcer::start(&self.client, &self.node, nodes, synced, shutdown);
     }
 
     async fn start_dns(

@@ -9,6 +9,7 @@
 //! Invariant: what the kernel holds is the rule set of one moment; every change is one nft transaction.
 
 pub mod affinity;
+pub mod announce;
 pub mod app;
 pub mod config;
 pub mod conntrack;
@@ -18,6 +19,7 @@ pub mod hints;
 pub mod host;
 pub mod model;
 pub mod nft;
+pub mod policy;
 pub mod ruleset;
 pub mod sync;
 

@@ -1,29 +1,22 @@
 //! The daemon's task that holds the virtual IP while this server has the Lease `kube-system/corten-vip` and a ready API server.
-//!
-//! Invariant: the address has a kernel lifetime that expires before the Lease does, so a daemon that is killed, hangs or is
-//! cut off loses the address without doing anything.
+//! The mechanism is [`corten_proxy::announce`].
 
-mod interface;
-
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
-use corten_client::leader::{LeaderConfig, LeaderElector};
+use anyhow::{Result, anyhow};
+use corten_client::leader::LeaderElector;
 use corten_client::{Client, ClientConfig};
+use corten_proxy::announce::{
+    ADDRESS_LIFETIME, Interface, LEASE_DURATION, RENEW_INTERVAL, election, lifetime_seconds,
+};
 use prometheus_client::metrics::gauge::Gauge;
 
-use self::interface::Interface;
 use super::daemon::Context;
 use super::{probe, tick};
 use crate::cluster::{ports, url};
 use crate::roles::Role;
 
-/// Other servers take the Lease over after seeing no renewal for this long.
-const LEASE_DURATION: Duration = Duration::from_secs(5);
-/// Lifetime of the address, counted from when the renewal of the Lease was sent.
-const ADDRESS_LIFETIME: Duration = Duration::from_secs(3);
-const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How often readiness and the Lease are read; a planned handover takes about this long.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -44,7 +37,7 @@ pub(super) async fn run(context: Context) {
             held.clone(),
         );
     });
-    while let Err(error) = Box::pin(campaign(&context, vip.addr(), &held)).await {
+    while let Err(error) = Box::pin(campaign(&context, vip.addr().into(), &held)).await {
         tracing::error!(%vip, "cannot hold the virtual IP: {error:#}");
         context
             .admin
@@ -59,8 +52,10 @@ pub(super) async fn run(context: Context) {
 }
 
 /// Runs until shutdown; fails when the interface cannot be configured.
-async fn campaign(context: &Context, vip: Ipv4Addr, held: &Gauge) -> Result<()> {
-    let interface = Interface::with_address(context.installation.host.ip)?;
+async fn campaign(context: &Context, vip: IpAddr, held: &Gauge) -> Result<()> {
+    let ip = context.installation.host.ip;
+    let interface = Interface::with_address(ip.into())?
+        .ok_or_else(|| anyhow!("no interface has the address {ip}"))?;
     let mut elector = elector(context)?;
     context.admin.readiness().set("vip", Ok(()));
     let mut renewed: Option<Instant> = None;
@@ -117,33 +112,6 @@ fn elector(context: &Context) -> Result<LeaderElector> {
     })?;
     // The same after a restart of the daemon, which then keeps the address.
     let identity = format!("{}_{}", installation.host.name, installation.host.ip);
-    let config = LeaderConfig {
-        lease_duration: LEASE_DURATION,
-        renew_deadline: ADDRESS_LIFETIME,
-        ..LeaderConfig::new("corten-vip", &identity)
-    };
+    let config = election("corten-vip", &identity);
     Ok(LeaderElector::new(client, config).0)
-}
-
-/// The kernel lifetime, in whole seconds, after a renewal that took `elapsed`; `None` when it took too long.
-fn lifetime_seconds(elapsed: Duration) -> Option<u64> {
-    Some(ADDRESS_LIFETIME.as_secs().saturating_sub(elapsed.as_secs())).filter(|left| *left > 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_address_expires_a_second_before_the_lease_however_slow_the_renewal() {
-        assert_eq!(lifetime_seconds(Duration::from_millis(5)), Some(3));
-        for elapsed in (0..10_000).step_by(37).map(Duration::from_millis) {
-            if let Some(seconds) = lifetime_seconds(elapsed) {
-                assert!(
-                    elapsed + Duration::from_secs(seconds + 1) <= LEASE_DURATION,
-                    "{elapsed:?}"
-                );
-            }
-        }
-    }
 }

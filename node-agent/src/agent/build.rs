@@ -14,7 +14,7 @@ use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
 use corten_client::client::ListOptions;
 use corten_client::events::Recorder;
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 
 use super::Agent;
@@ -89,9 +89,8 @@ impl Agent {
         let caches = Shutdown::new();
         let here = ListOptions::default().fields(&format!("spec.nodeName={name}"));
         let pods = Cache::<Pod>::start(&client, CacheOptions::all().select(here), &caches);
-        let services_cache = Cache::<Service>::start(&client, CacheOptions::all(), &caches);
         let recorder = Recorder::start(&client, "kubelet", &name, &caches);
-        let api = Arc::new(ClusterApi::new(client.clone(), recorder, services_cache));
+        let api = Arc::new(ClusterApi::new(client.clone(), recorder, &caches));
         let real_network = services.is_none();
         let (services, collector) = match services {
             Some(services) => (services, None),

@@ -140,6 +140,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
         }
     }
     let config = configuration(shared, request, &container).await?;
+    super::policy_gate::wait(shared, &request.ips).await?;
     let log_path = shared
         .context
         .log_path(&shared.pod_ref, &request.spec.name, request.attempt);

@@ -1,0 +1,183 @@
+//! `corten policy`: explains NetworkPolicies from the objects in the API. It sends no packet to a pod.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail, ensure};
+use corten::host::Paths;
+use corten::host::config::Installation;
+use corten::host::layout::Layout;
+use corten_api::rules::ip::{nth, pod_cidrs};
+use corten_api::rules::pod::is_terminal;
+use corten_api::rules::selector::LabelMap;
+use corten_client::client::ListOptions;
+use corten_client::{Client, ClientConfig};
+use corten_proxy::policy::{Connection, Party, PodInfo, explain};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Verb {
+    /// Say whether a connection is allowed, and why. Fails if it is refused. Run it on a server.
+    Check(Box<Check>),
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Check {
+    /// The client: NAMESPACE/POD, an IP address, or `ingress` for the built-in ingress.
+    from: String,
+    /// The server: NAMESPACE/POD or an IP address. For a Service, name one of its pods.
+    to: String,
+    /// The server's port, as in 5432, 53/udp or 3868/sctp.
+    #[arg(value_parser = parse_port)]
+    port: (u16, String),
+    #[command(flatten)]
+    layout: Layout,
+    #[command(flatten)]
+    paths: Paths,
+    #[command(flatten)]
+    client: ClientConfig,
+}
+
+/// One end of the connection.
+struct End {
+    ips: Vec<IpAddr>,
+    pod: Option<PodInfo>,
+    namespace_labels: Option<LabelMap>,
+}
+
+impl Verb {
+    pub(super) async fn run(self) -> Result<()> {
+        let Self::Check(check) = self;
+        let client = check.client()?;
+        let all = ListOptions::default();
+        let nodes = client.list::<Node>(&all).await?.items;
+        let from = Box::pin(End::find(&client, &check.from, &nodes)).await?;
+        let to = Box::pin(End::find(&client, &check.to, &nodes)).await?;
+        if from.is_node_of(&to, &nodes) || to.is_node_of(&from, &nodes) {
+            println!("allowed   traffic between a pod and its own node is never restricted");
+            return Ok(());
+        }
+        let pair = to.ips.iter().find_map(|to| {
+            Some((
+                *from
+                    .ips
+                    .iter()
+                    .find(|from| from.is_ipv4() == to.is_ipv4())?,
+                *to,
+            ))
+        });
+        let (source, destination) = pair.context("the two have no IP family in common")?;
+        let connection = Connection {
+            from: from.party(source),
+            to: to.party(destination),
+            protocol: &check.port.1,
+            port: check.port.0,
+        };
+        let policies = client.list::<NetworkPolicy>(&all).await?.items;
+        let (allowed, lines) = explain(
+            &Vec::from_iter(policies.into_iter().map(Arc::new)),
+            &connection,
+        );
+        println!("{}", lines.join("\n"));
+        ensure!(allowed, "the connection is refused");
+        Ok(())
+    }
+}
+
+impl Check {
+    /// The flags over the settings of the installed host, or else of the one-machine cluster.
+    fn client(&self) -> Result<Client> {
+        let local = if self.layout.config_dir().join("host.toml").exists() {
+            Installation::load(&self.layout)?.client_config()
+        } else {
+            super::admin(&self.paths)
+        };
+        Ok(Client::connect(&local.overridden_by(&self.client))?)
+    }
+}
+
+impl End {
+    async fn find(client: &Client, text: &str, nodes: &[Node]) -> Result<Self> {
+        let ingress = PodInfo::ingress(
+            nodes
+                .iter()
+                .flat_map(pod_cidrs)
+                .map(|cidr| nth(cidr, 1))
+                .collect(),
+        );
+        let (ips, pod) = if let Ok(ip) = text.parse::<IpAddr>() {
+            let pods = client.list::<Pod>(&ListOptions::default()).await?.items;
+            let mut pods = pods.into_iter().map(PodInfo::from).chain([ingress]);
+            (vec![ip], pods.find(|pod| pod.ips.contains(&ip)))
+        } else if let Some((namespace, name)) = text.split_once('/') {
+            let pod: Pod = client.get(namespace, name).await?;
+            let listed = pod
+                .status
+                .iter()
+                .flat_map(|status| status.pod_ips.iter().flatten());
+            let ips: Vec<IpAddr> = listed.filter_map(|ip| ip.ip.parse().ok()).collect();
+            ensure!(
+                !ips.is_empty() && !is_terminal(&pod),
+                "pod {text} is not running"
+            );
+            // A hostNetwork pod is only its node's address.
+            (
+                ips,
+                Some(PodInfo::from(pod)).filter(|pod| !pod.ips.is_empty()),
+            )
+        } else if text == "ingress" {
+            (ingress.ips.clone(), Some(ingress))
+        } else {
+            bail!("{text:?} is neither NAMESPACE/POD nor an IP address");
+        };
+        let namespace_labels = match &pod {
+            Some(pod) => {
+                client
+                    .get::<Namespace>("", pod.namespace())
+                    .await?
+                    .metadata
+                    .labels
+            }
+            None => None,
+        };
+        Ok(Self {
+            ips,
+            pod,
+            namespace_labels,
+        })
+    }
+
+    fn party(&self, ip: IpAddr) -> Party<'_> {
+        Party {
+            ip,
+            pod: self.pod.as_ref(),
+            namespace_labels: self.namespace_labels.as_ref(),
+        }
+    }
+
+    fn is_node_of(&self, other: &Self, nodes: &[Node]) -> bool {
+        let name = other.pod.as_ref().map(|pod| &pod.node);
+        nodes
+            .iter()
+            .filter(|node| node.metadata.name.as_ref() == name)
+            .flat_map(|node| &node.status)
+            .flat_map(|status| status.addresses.iter().flatten())
+            .any(|address| {
+                address
+                    .address
+                    .parse()
+                    .is_ok_and(|ip| self.ips.contains(&ip))
+            })
+    }
+}
+
+fn parse_port(text: &str) -> Result<(u16, String), &'static str> {
+    let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    match (number.parse(), protocol.to_lowercase().as_str()) {
+        (Ok(number @ 1..), protocol @ ("tcp" | "udp" | "sctp")) => {
+            Ok((number, protocol.to_owned()))
+        }
+        _ => Err("expected a number from 1 to 65535, with /tcp, /udp or /sctp if needed"),
+    }
+}

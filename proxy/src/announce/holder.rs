@@ -1,0 +1,250 @@
+//! Competes for the Leases of load balancer addresses, one task each, and announces those that this node holds.
+//! Nodes elect the holder themselves, so a failover does not wait for the controllers, whose leader may be lost too.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corten_api::rules::load_balancer::{
+    ADDRESS, CANDIDATES, EXCLUDED_NODE, LEASE_LABEL, LEASE_NAMESPACE,
+};
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_client::Client;
+use corten_client::cache::{Cache, CacheOptions};
+use corten_client::client::ListOptions;
+use corten_client::leader::{LeaderConfig, claim, is_free};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use tokio::sync::watch;
+
+use super::{ADDRESS_LIFETIME, Interface, RENEW_INTERVAL, election, lifetime_seconds};
+
+/// How often a task looks at the cache. A failover takes up to two of these longer than the Lease's duration.
+const POLL: Duration = Duration::from_millis(100);
+
+/// What the tasks share.
+#[derive(Clone)]
+pub struct Announcer {
+    client: Client,
+    node: String,
+    nodes: Cache<Node>,
+    leases: Cache<Lease>,
+    shutdown: Shutdown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// Acquire or renew.
+    Hold,
+    Release,
+    Wait,
+}
+
+impl Announcer {
+    /// Announces from when `synced` says that the Service rules are in the kernel. `nodes` has this node's object.
+    /// Shutdown releases nothing, so that a restarted proxy keeps its addresses and their connections.
+    pub fn start(
+        client: &Client,
+        node: &str,
+        nodes: Cache<Node>,
+        mut synced: watch::Receiver<bool>,
+        shutdown: &Shutdown,
+    ) {
+        let select = ListOptions::namespace(LEASE_NAMESPACE).labels(LEASE_LABEL);
+        let announcer = Self {
+            client: client
+                .clone()
+                .with_timeout(ADDRESS_LIFETIME - RENEW_INTERVAL),
+            node: node.to_owned(),
+            nodes,
+            leases: Cache::start(client, CacheOptions::all().select(select), shutdown),
+            shutdown: shutdown.clone(),
+        };
+        spawn("announcer", TaskKind::Critical, async move {
+            if synced.wait_for(|synced| *synced).await.is_err() {
+                return;
+            }
+            announcer.nodes.wait_synced().await;
+            let mut changes = announcer.leases.subscribe();
+            while let Some(change) = changes.next().await {
+                let lease = Arc::clone(change.object());
+                let is_new = !change.is_removed()
+                    && change
+                        .old()
+                        .is_none_or(|old| old.metadata.uid != lease.metadata.uid);
+                if is_new && let Some(Ok(ip)) = annotation(&lease, ADDRESS).map(str::parse) {
+                    spawn(
+                        "announce",
+                        TaskKind::Critical,
+                        Box::pin(announcer.clone().compete(ip, lease)),
+                    );
+                }
+            }
+        });
+    }
+
+    /// Runs until the Lease is deleted.
+    async fn compete(self, ip: IpAddr, mut lease: Arc<Lease>) {
+        let config = election(
+            lease.metadata.name.as_deref().unwrap_or_default(),
+            &self.node,
+        );
+        let mut cached = Arc::clone(&lease);
+        let (mut observed, mut since) = (lease.spec.clone(), Instant::now());
+        let mut next_write = Instant::now();
+        while !self.shutdown.is_triggered() {
+            match self.leases.get(LEASE_NAMESPACE, &config.name) {
+                // Otherwise the response to our last write is the newest version.
+                Some(new) if new.metadata.uid == cached.metadata.uid => {
+                    if !Arc::ptr_eq(&new, &cached) {
+                        (lease, cached) = (Arc::clone(&new), new);
+                    }
+                }
+                _ => return withdraw(ip).await,
+            }
+            if observed != lease.spec {
+                (observed, since) = (lease.spec.clone(), Instant::now());
+            }
+            let step = step(&config, &lease, since.elapsed(), self.is_excluded());
+            if step != Step::Wait && Instant::now() >= next_write {
+                next_write = Instant::now() + RENEW_INTERVAL;
+                let written = match step {
+                    Step::Hold => Box::pin(self.hold(ip, &config, &lease)).await,
+                    _ => Box::pin(self.release(ip, &lease)).await,
+                };
+                match written {
+                    Ok(written) => lease = Arc::new(written),
+                    Err(error) => {
+                        tracing::debug!(%ip, %error, "cannot write the Lease of a load balancer address");
+                        // The watch may be stalled.
+                        lease = self
+                            .client
+                            .get(LEASE_NAMESPACE, &config.name)
+                            .await
+                            .map_or(lease, Arc::new);
+                    }
+                }
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    async fn hold(
+        &self,
+        ip: IpAddr,
+        config: &LeaderConfig,
+        lease: &Lease,
+    ) -> Result<Lease, corten_client::Error> {
+        // A node on another segment cannot attract the traffic.
+        let Ok(Some(interface)) = Interface::on_link(ip) else {
+            return Ok(lease.clone());
+        };
+        let sent = Instant::now();
+        let renewed = self
+            .client
+            .update(&claim(config, lease.clone(), Timestamp::now()))
+            .await?;
+        if holder(lease) != self.node {
+            tracing::info!(%ip, "holding a load balancer address");
+        }
+        if let Some(seconds) = lifetime_seconds(sent.elapsed())
+            && let Err(error) = interface.add(ip, seconds).await
+        {
+            tracing::error!(%ip, %error, "cannot announce a load balancer address");
+            return self.release(ip, &renewed).await;
+        }
+        Ok(renewed)
+    }
+
+    async fn release(&self, ip: IpAddr, lease: &Lease) -> Result<Lease, corten_client::Error> {
+        // The address goes first: the next holder acts as soon as the Lease is free.
+        withdraw(ip).await;
+        let mut lease = lease.clone();
+        lease.spec.get_or_insert_default().holder_identity = None;
+        self.client.update(&lease).await
+    }
+
+    fn is_excluded(&self) -> bool {
+        let node = self.nodes.get("", &self.node);
+        node.is_none_or(|node| {
+            node.metadata
+                .labels
+                .iter()
+                .any(|labels| labels.contains_key(EXCLUDED_NODE))
+        })
+    }
+}
+
+/// What to do about a Lease whose spec has not changed for `unchanged`.
+fn step(config: &LeaderConfig, lease: &Lease, unchanged: Duration, excluded: bool) -> Step {
+    let listed = annotation(lease, CANDIDATES)
+        .is_none_or(|nodes| nodes.split(',').any(|node| node == config.identity));
+    match listed && !excluded {
+        true if is_free(config, lease, unchanged) => Step::Hold,
+        false if holder(lease) == config.identity => Step::Release,
+        _ => Step::Wait,
+    }
+}
+
+async fn withdraw(ip: IpAddr) {
+    if let Ok(Some(interface)) = Interface::with_address(ip)
+        && let Err(error) = interface.remove(ip).await
+    {
+        tracing::warn!(%ip, %error, "cannot remove a load balancer address; it will expire");
+    }
+}
+
+fn holder(lease: &Lease) -> &str {
+    let spec = lease.spec.as_ref();
+    spec.and_then(|spec| spec.holder_identity.as_deref())
+        .unwrap_or_default()
+}
+
+fn annotation<'a>(lease: &'a Lease, key: &str) -> Option<&'a str> {
+    lease
+        .metadata
+        .annotations
+        .as_ref()?
+        .get(key)
+        .map(String::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_moves_only_when_its_holder_is_silent_or_no_candidate() {
+        for (holder, candidates, seconds, excluded, expected) in [
+            ("", None, 0, false, Step::Hold),
+            ("n1", Some("n2,n1"), 0, false, Step::Hold),
+            ("n2", None, 4, false, Step::Wait),
+            ("n2", None, 5, false, Step::Hold),
+            ("n2", Some("n2,n11"), 5, false, Step::Wait),
+            ("", Some(""), 5, false, Step::Wait),
+            ("", None, 5, true, Step::Wait),
+            ("n1", Some("n2"), 0, false, Step::Release),
+            ("n1", None, 0, true, Step::Release),
+        ] {
+            let mut lease = claim(
+                &election("a", holder),
+                Lease::default(),
+                Timestamp::UNIX_EPOCH,
+            );
+            lease.metadata.annotations =
+                candidates.map(|nodes: &str| [(CANDIDATES.to_owned(), nodes.to_owned())].into());
+            let found = step(
+                &election("a", "n1"),
+                &lease,
+                Duration::from_secs(seconds),
+                excluded,
+            );
+            assert_eq!(
+                found, expected,
+                "{holder} {candidates:?} {seconds} {excluded}"
+            );
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! NetworkPolicy: what policies mean, and the nftables tables that enforce them for this node's pods.
+//!
+//! ```text
+//!  sources (caches) ─▶ snapshot ─▶ allowed (per pod) ─▶ compile ─▶ table (diff) ─▶ nft -f -
+//!                   └▶ evaluate (one connection) ─▶ the ingress, `corten policy check`
+//! ```
+//!
+//! Invariant: the kernel and [`evaluate`] give the same verdict; `tests/policy` compares them on real packets.
+
+mod allowed;
+mod compile;
+mod enforce;
+mod evaluate;
+mod explain;
+mod pod;
+mod ranges;
+mod rule;
+mod snapshot;
+mod sources;
+mod table;
+
+pub use compile::{compile, veth_name};
+pub use enforce::Enforcer;
+pub use evaluate::{Connection, Party, Verdict, evaluate};
+pub use explain::explain;
+pub use pod::PodInfo;
+pub use rule::Direction;
+pub use snapshot::Snapshot;
+pub use sources::Sources;
+pub use table::Tables;

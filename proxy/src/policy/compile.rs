@@ -1,0 +1,263 @@
+//! From policies to nftables: pure. Local pods with the same policies and named ports form a group, which has one chain.
+//!
+//! ```text
+//!  bridge prerouting ─ vmap @veths ─▶ the pod's chain: its own source address, or drop
+//!  inet forward ─ replies pass ─ local address not in @known: drop
+//!               ├ saddr vmap @egress  ─▶ group: in one of four sets, or drop
+//!               └ daddr vmap @ingress ─▶ group: likewise
+//! ```
+//!
+//! Every packet of the client is checked, not only the first, so revoking a rule cuts open connections.
+//! Invariant: the number of lookups for a packet does not depend on the number of policies or pods.
+
+use std::net::IpAddr;
+
+use corten_api::rules::ip::Family;
+use corten_api::rules::network_policy::known_set;
+use ipnet::IpNet;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use sha2::{Digest, Sha256};
+
+use super::allowed::Allowed;
+use super::pod::PodInfo;
+use super::ranges::{self, Addresses};
+use super::rule::{self, Direction};
+use super::snapshot::{Index, Snapshot};
+use super::table::{Table, Tables};
+
+/// Unlike ARP, neighbor discovery between the pods of a bridge passes the IP hooks.
+const NEIGHBOR_DISCOVERY: &str = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept";
+
+/// The tables for the pods of the snapshot's node.
+pub fn compile(snapshot: &Snapshot) -> Tables {
+    let mut tables = Tables::default();
+    let opening = [
+        "ct direction reply accept",
+        "ct state related accept",
+        NEIGHBOR_DISCOVERY,
+    ];
+    tables
+        .inet
+        .chain("forward")
+        .extend(opening.map(str::to_owned));
+    tables
+        .bridge
+        .chain("forward")
+        .push(NEIGHBOR_DISCOVERY.to_owned());
+    tables
+        .bridge
+        .chain("prerouting")
+        .push("iifname vmap @veths".to_owned());
+    tables.bridge.set("veths", "ifname : verdict");
+    tables.bridge.set("isolated", "ifname");
+    for cidr in &snapshot.pod_cidrs {
+        add_family(&mut tables, snapshot, cidr.trunc());
+    }
+    tables
+}
+
+/// The host's end of a pod's interface, as the node agent names it.
+pub fn veth_name(uid: &str) -> String {
+    format!("ve{}", digest(uid, 6))
+}
+
+fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet) {
+    let Tables { inet, bridge } = tables;
+    let family = Family::of(cidr);
+    let (ip, kind, known) = (family.nft(), family.nft_type(), known_set(family));
+    inet.chain("forward").extend([
+        format!("{ip} saddr {cidr} {ip} saddr != @{known} drop"),
+        format!("{ip} daddr {cidr} {ip} daddr != @{known} drop"),
+        format!("{ip} saddr . {ip} daddr @self-{ip} accept"),
+        format!("{ip} saddr vmap @egress-{ip}"),
+        format!("{ip} daddr vmap @ingress-{ip}"),
+    ]);
+    // Broadcast, multicast and link-local packets reach a pod without naming its address.
+    bridge
+        .chain("forward")
+        .push(format!("{ip} daddr != {cidr} oifname @isolated drop"));
+    let index = Index::new(snapshot, family);
+    let local = || {
+        index
+            .members
+            .iter()
+            .filter(|(_, pod)| pod.node == snapshot.node)
+    };
+    let commented =
+        local().map(|(address, pod)| (address.to_string(), format!("comment \"{}\"", uid(pod))));
+    inet.set(known, kind).extend(commented);
+    let hairpins = local().map(|(address, _)| (format!("{address} . {address}"), String::new()));
+    inet.set(&format!("self-{ip}"), &format!("{kind} . {kind}"))
+        .extend(hairpins);
+    local().for_each(|(_, pod)| add_source_check(bridge, pod));
+    for direction in Direction::ALL {
+        let mut jumps = Vec::new();
+        for (address, pod) in local() {
+            let all = snapshot.policies.iter().map(|policy| &**policy);
+            let policies: Vec<_> = all
+                .filter(|policy| rule::isolates(policy, pod, direction))
+                .collect();
+            if policies.is_empty() {
+                continue;
+            }
+            let group = add_group(inet, &policies, pod, direction, &index);
+            jumps.push((address.to_string(), format!(": jump {group}")));
+            if direction == Direction::Ingress {
+                let veth = format!("\"{}\"", veth_name(uid(pod)));
+                bridge.set("isolated", "ifname").insert(veth, String::new());
+            }
+        }
+        inet.set(
+            &format!("{}-{ip}", direction.name()),
+            &format!("{kind} : verdict"),
+        )
+        .extend(jumps);
+    }
+}
+
+/// Policies identify pods by address, so a pod may use and advertise only its own. That rules out link-local traffic
+/// too, and VLAN-tagged frames, which the IP hooks do not see.
+fn add_source_check(bridge: &mut Table, pod: &PodInfo) {
+    let veth = veth_name(uid(pod));
+    let rules = pod.ips.iter().flat_map(|address| match address {
+        IpAddr::V4(_) => vec![
+            format!("ether type ip ip saddr {address} accept"),
+            format!("ether type arp arp saddr ip {address} accept"),
+        ],
+        IpAddr::V6(v6) => vec![
+            // The target address; nft has a name for it only since 1.0.9.
+            format!("icmpv6 type nd-neighbor-advert @th,64,128 != {:#x} drop", v6.to_bits()),
+            format!("ether type ip6 ip6 saddr {address} accept"),
+            "ether type ip6 ip6 saddr fe80::/10 icmpv6 type { nd-neighbor-solicit, mld2-listener-report } accept".to_owned(),
+        ],
+    });
+    *bridge.chain(&veth) = rules.chain(["drop".to_owned()]).collect();
+    bridge
+        .set("veths", "ifname : verdict")
+        .insert(format!("\"{veth}\""), format!(": goto {veth}"));
+}
+
+/// Returns the chain of the pod's group, and adds it if it is new.
+fn add_group<'a>(
+    table: &mut Table,
+    policies: &[&'a NetworkPolicy],
+    pod: &PodInfo,
+    direction: Direction,
+    index: &Index<'a>,
+) -> String {
+    let rules = || {
+        policies
+            .iter()
+            .flat_map(|policy| rule::rules(policy, direction))
+    };
+    let names: Vec<_> = policies
+        .iter()
+        .flat_map(|policy| &policy.metadata.name)
+        .collect();
+    let named = rules()
+        .flat_map(|rule| rule.ports)
+        .filter(|port| direction == Direction::Ingress && rule::resolve(port, None).is_none());
+    let numbers: Vec<_> = named.map(|port| rule::resolve(port, Some(pod))).collect();
+    let identity = digest(&format!("{} {names:?} {numbers:?}", pod.namespace()), 12);
+    let chain = format!("{}-{}-{identity}", direction.name(), index.family.nft());
+    if !table.chains.contains_key(&chain) {
+        let mut allowed = Allowed::default();
+        rules().for_each(|rule| allowed.add(rule, pod, direction, index));
+        add_lookups(table, &chain, allowed, direction, index.family);
+    }
+    chain
+}
+
+fn add_lookups(
+    table: &mut Table,
+    chain: &str,
+    allowed: Allowed,
+    direction: Direction,
+    family: Family,
+) {
+    let peer = match direction {
+        Direction::Egress => "daddr",
+        Direction::Ingress => "saddr",
+    };
+    // The expression that is looked up, and its type.
+    let by_address = (
+        format!("{} {peer}", family.nft()),
+        family.nft_type().to_owned(),
+    );
+    let by_port = (
+        format!("{} . meta l4proto . th dport", by_address.0),
+        format!("{} . inet_proto . inet_service", by_address.1),
+    );
+    let mut lookup =
+        |name: &str, (key, kind): &(String, String), flags: &str, elements: Vec<String>| {
+            if !elements.is_empty() {
+                let set = format!("{chain}-{name}");
+                let elements = elements.into_iter().map(|element| (element, String::new()));
+                table.set(&set, &format!("{kind}{flags}")).extend(elements);
+                table.chain(chain).push(format!("{key} @{set} return"));
+            }
+        };
+    lookup(
+        "pods",
+        &by_address,
+        "",
+        allowed.pods.iter().map(ToString::to_string).collect(),
+    );
+    let pod_ports = allowed
+        .pod_ports
+        .iter()
+        .map(|(ip, ports)| format!("{ip} . {} . {}", ports.protocol, ports.first));
+    lookup("pod-ports", &by_port, "", pod_ports.collect());
+    let addresses = |(first, last): Addresses| {
+        range(
+            ranges::address(first, family),
+            ranges::address(last, family),
+        )
+    };
+    let blocks: Vec<String> = ranges::merge(allowed.blocks)
+        .into_iter()
+        .map(addresses)
+        .collect();
+    let block_ports = ranges::disjoint(&allowed.block_ports)
+        .into_iter()
+        .map(|(ips, ports)| {
+            format!(
+                "{} . {} . {}",
+                addresses(ips),
+                ports.protocol,
+                range(ports.first, ports.last)
+            )
+        });
+    for (key, elements) in [(&by_address, blocks), (&by_port, block_ports.collect())] {
+        // Named after its contents, so that a change replaces the set instead of splitting its ranges in place.
+        lookup(
+            &digest(&elements.join(","), 12),
+            key,
+            "; flags interval",
+            elements,
+        );
+    }
+    // Not reject: the client retransmits, which hides the moment until a new peer is known here.
+    table.chain(chain).push("drop".to_owned());
+}
+
+fn range<T: PartialEq + std::fmt::Display>(first: T, last: T) -> String {
+    if first == last {
+        first.to_string()
+    } else {
+        format!("{first}-{last}")
+    }
+}
+
+/// The API server assigns UIDs, so one is safe inside a script.
+fn uid(pod: &PodInfo) -> &str {
+    pod.metadata.uid.as_deref().unwrap_or_default()
+}
+
+/// The first bytes of a SHA-256 in hex. With a weaker hash, users could choose names that put them in another group.
+fn digest(text: &str, bytes: usize) -> String {
+    Sha256::digest(text.as_bytes())[..bytes]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}

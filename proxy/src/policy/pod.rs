@@ -1,0 +1,98 @@
+//! What policies need to know of a pod. Every node holds one for each pod of the cluster, so it is small.
+
+use std::net::IpAddr;
+
+use corten_api::kinds::addresses::meant_ip;
+use corten_api::rules::pod::{is_terminal, long_running_containers};
+use corten_client::object::Cached;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::rule::protocol;
+
+/// A pod that policies can select, or name as a peer.
+#[derive(Clone, Debug, Default, serde::Deserialize)]
+#[serde(from = "Pod")]
+pub struct PodInfo {
+    pub metadata: ObjectMeta,
+    pub node: String,
+    /// Empty for pods that policies ignore: hostNetwork pods, and terminal ones, whose addresses are reused.
+    pub ips: Vec<IpAddr>,
+    /// Name, protocol and number.
+    named_ports: Vec<(String, &'static str, u16)>,
+}
+
+impl PodInfo {
+    /// The built-in ingress as a peer, connecting from `ips`.
+    pub fn ingress(ips: Vec<IpAddr>) -> Self {
+        let label = ("app.kubernetes.io/name".to_owned(), "ingress".to_owned());
+        let metadata = ObjectMeta {
+            namespace: Some("kube-system".to_owned()),
+            name: Some("ingress".to_owned()),
+            labels: Some([label].into()),
+            ..ObjectMeta::default()
+        };
+        Self {
+            metadata,
+            ips,
+            ..Self::default()
+        }
+    }
+
+    pub fn namespace(&self) -> &str {
+        self.metadata.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// The number of a named container port.
+    pub(super) fn port(&self, name: &str, protocol: &str) -> Option<u16> {
+        let mut ports = self.named_ports.iter();
+        ports
+            .find(|port| port.0 == name && port.1 == protocol)
+            .map(|port| port.2)
+    }
+
+    /// Whether an update changes no rule. Node and ports cannot change while a pod has an address.
+    pub(super) fn is_equivalent(&self, other: &Self) -> bool {
+        self.ips == other.ips
+            && self.metadata.uid == other.metadata.uid
+            && self.metadata.labels == other.metadata.labels
+    }
+}
+
+impl From<Pod> for PodInfo {
+    fn from(pod: Pod) -> Self {
+        let terminal = is_terminal(&pod);
+        let spec = pod.spec.unwrap_or_default();
+        let status = pod
+            .status
+            .filter(|_| !terminal && spec.host_network != Some(true));
+        let ips = status.and_then(|status| status.pod_ips).unwrap_or_default();
+        let named_ports = long_running_containers(&spec)
+            .flat_map(|container| container.ports.iter().flatten())
+            .filter_map(|port| {
+                let number = u16::try_from(port.container_port).ok()?;
+                Some((
+                    port.name.clone()?,
+                    protocol(port.protocol.as_deref())?,
+                    number,
+                ))
+            })
+            .collect();
+        Self {
+            metadata: pod.metadata,
+            node: spec.node_name.unwrap_or_default(),
+            ips: ips.iter().filter_map(|ip| meant_ip(&ip.ip)).collect(),
+            named_ports,
+        }
+    }
+}
+
+impl Cached for PodInfo {
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}

@@ -1,0 +1,142 @@
+//! The meaning of a defaulted NetworkPolicy's parts, shared by the evaluator and the compiler.
+//! Invariant: what cannot be read allows nothing.
+
+use corten_api::kinds::addresses::sloppy_range;
+use corten_api::rules::ip::Family;
+use corten_api::rules::selector::{LabelMap, selects};
+use k8s_openapi::api::networking::v1::{
+    IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
+};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::pod::PodInfo;
+use super::ranges::{self, Addresses};
+
+/// The direction of a connection, seen from the pod that a policy selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Direction {
+    Egress,
+    Ingress,
+}
+
+impl Direction {
+    /// In the order in which a packet meets them.
+    pub const ALL: [Self; 2] = [Self::Egress, Self::Ingress];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Egress => "egress",
+            Self::Ingress => "ingress",
+        }
+    }
+}
+
+/// An ingress or egress rule. An empty list matches everything.
+#[derive(Clone, Copy)]
+pub(super) struct Rule<'a> {
+    pub(super) peers: &'a [NetworkPolicyPeer],
+    pub(super) ports: &'a [NetworkPolicyPort],
+}
+
+/// An inclusive range of ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Ports {
+    /// In lower case, as nft writes it.
+    pub(super) protocol: &'static str,
+    pub(super) first: u16,
+    pub(super) last: u16,
+}
+
+pub(super) const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
+
+pub(super) fn protocol(name: Option<&str>) -> Option<&'static str> {
+    PROTOCOLS
+        .into_iter()
+        .find(|known| known.eq_ignore_ascii_case(name.unwrap_or("TCP")))
+}
+
+/// Whether the policy selects the pod and restricts this direction.
+pub(super) fn isolates(policy: &NetworkPolicy, pod: &PodInfo, direction: Direction) -> bool {
+    let Some(spec) = &policy.spec else {
+        return false;
+    };
+    let mut types = spec.policy_types.iter().flatten();
+    policy.metadata.namespace == pod.metadata.namespace
+        && types.any(|name| name.eq_ignore_ascii_case(direction.name()))
+        && spec
+            .pod_selector
+            .iter()
+            .all(|selector| selects(selector, pod.metadata.labels.as_ref()))
+}
+
+pub(super) fn rules<'a>(policy: &'a NetworkPolicy, direction: Direction) -> Vec<Rule<'a>> {
+    let rule = |peers: &'a Option<Vec<_>>, ports: &'a Option<Vec<_>>| Rule {
+        peers: peers.as_deref().unwrap_or_default(),
+        ports: ports.as_deref().unwrap_or_default(),
+    };
+    let spec = policy.spec.iter();
+    match direction {
+        Direction::Egress => spec
+            .flat_map(|spec| spec.egress.iter().flatten())
+            .map(|egress| rule(&egress.to, &egress.ports))
+            .collect(),
+        Direction::Ingress => spec
+            .flat_map(|spec| spec.ingress.iter().flatten())
+            .map(|ingress| rule(&ingress.from, &ingress.ports))
+            .collect(),
+    }
+}
+
+/// Whether the selectors of a peer in a policy of `namespace` match the pod. `namespace_labels` are those of the pod's
+/// namespace; `None` if it is not known yet.
+pub(super) fn selects_peer(
+    peer: &NetworkPolicyPeer,
+    namespace: &str,
+    pod: &PodInfo,
+    namespace_labels: Option<&LabelMap>,
+) -> bool {
+    let in_namespace = match &peer.namespace_selector {
+        Some(selector) => namespace_labels.is_some() && selects(selector, namespace_labels),
+        None => peer.pod_selector.is_some() && pod.namespace() == namespace,
+    };
+    in_namespace
+        && peer
+            .pod_selector
+            .iter()
+            .all(|selector| selects(selector, pod.metadata.labels.as_ref()))
+}
+
+/// The block's addresses of one family, without its exceptions.
+pub(super) fn block_addresses(block: &IPBlock, family: Family) -> Vec<Addresses> {
+    let parse = |text: &String| {
+        sloppy_range(text)
+            .filter(|cidr| Family::of(*cidr) == family)
+            .map(ranges::of_cidr)
+    };
+    let except: Option<Vec<_>> = block.except.iter().flatten().map(parse).collect();
+    match (parse(&block.cidr), except) {
+        (Some(cidr), Some(except)) => ranges::subtract(cidr, except),
+        _ => Vec::new(),
+    }
+}
+
+/// The numbers of a port. A name is looked up in the `server` pod.
+pub(super) fn resolve(port: &NetworkPolicyPort, server: Option<&PodInfo>) -> Option<Ports> {
+    let protocol = protocol(port.protocol.as_deref())?;
+    let (first, last) = match &port.port {
+        None => (0, u16::MAX),
+        Some(IntOrString::Int(number)) => (
+            u16::try_from(*number).ok()?,
+            u16::try_from(port.end_port.unwrap_or(*number)).ok()?,
+        ),
+        Some(IntOrString::String(name)) => {
+            let number = server?.port(name, protocol)?;
+            (number, number)
+        }
+    };
+    Some(Ports {
+        protocol,
+        first,
+        last,
+    })
+}

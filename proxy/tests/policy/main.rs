@@ -1,0 +1,305 @@
+//! NetworkPolicy rules and address announcements in a real kernel, for both IP families. Each test has its own network
+//! namespaces. Needs root, `ip`, `nft` and `conntrack`.
+
+mod node;
+
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use corten_proxy::announce::Interface;
+use corten_proxy::policy::{Connection, Party, explain};
+use node::{DEADLINE, NAMES, Node, check, info, ips, pod, shell};
+use serde_json::{Value, json};
+
+/// Sends UDP between all endpoints to ports 80 and 81, and asserts that the kernel does what the evaluator says.
+/// Returns who reaches `b` and whom `b` reaches: `a` stands for both ports, `a80` for one.
+fn reachability(node: &Node, family: usize) -> (String, String) {
+    let party = |index: usize| {
+        let pod = node.snapshot.pods.get(index).map(|pod| &**pod);
+        let namespace_labels = pod.and_then(|pod| node.snapshot.namespaces.get(pod.namespace()));
+        Party {
+            ip: ips(index)[family],
+            pod,
+            namespace_labels,
+        }
+    };
+    let (mut ingress, mut egress) = (Vec::new(), Vec::new());
+    for (from, to) in (0..25)
+        .map(|pair| (pair / 5, pair % 5))
+        .filter(|(from, to)| from != to)
+    {
+        let open = [80, 81].map(|port| {
+            let connection = Connection {
+                from: party(from),
+                to: party(to),
+                protocol: "udp",
+                port,
+            };
+            let (allowed, _) = explain(&node.snapshot.policies, &connection);
+            let address = SocketAddr::new(connection.to.ip, port);
+            check(
+                &node.udp(from, (connection.from.ip, 0)),
+                address,
+                &node.udp(to, address),
+                allowed,
+            );
+            allowed
+        });
+        let ports = match open {
+            [true, true] => "",
+            [true, false] => "80",
+            [false, true] => "81",
+            [false, false] => continue,
+        };
+        ingress.extend((to == 1).then(|| format!("{}{ports}", NAMES[from])));
+        egress.extend((from == 1).then(|| format!("{}{ports}", NAMES[to])));
+    }
+    (ingress.join(" "), egress.join(" "))
+}
+
+/// Lists of rules, where `peers` stands for `from` or `to`; then what they allow `b` as ingress and as egress rules.
+fn cases() -> Vec<(Value, &'static str, &'static str)> {
+    let (web, y) = (
+        json!({"matchLabels": {"app": "web"}}),
+        json!({"matchLabels": {"team": "y"}}),
+    );
+    let not_web =
+        json!({"matchExpressions": [{"key": "app", "operator": "NotIn", "values": ["web"]}]});
+    let udp = |port: Value| json!([{"protocol": "UDP", "port": port}]);
+    let range =
+        |first: u16, last: u16| json!([{"protocol": "UDP", "port": first, "endPort": last}]);
+    let remote =
+        json!([{"ipBlock": {"cidr": "10.244.1.7/24"}}, {"ipBlock": {"cidr": "fd00:1::/64"}}]);
+    let not_d = json!([
+        {"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.244.1.13/32"]}},
+        {"ipBlock": {"cidr": "::/0", "except": ["fd00:1::13/128"]}},
+    ]);
+    let both = |rules: Value, allowed| (rules, allowed, allowed);
+    vec![
+        both(json!([{}]), "a c d e"),
+        both(json!([]), ""),
+        both(json!([{"peers": [{"podSelector": web}]}]), "a"),
+        both(json!([{"peers": [{"namespaceSelector": {}}]}]), "a c d"),
+        both(
+            json!([{"peers": [{"namespaceSelector": y, "podSelector": web}]}]),
+            "c",
+        ),
+        both(
+            json!([{"peers": [{"namespaceSelector": {}, "podSelector": not_web}]}]),
+            "d",
+        ),
+        both(
+            json!([{"peers": [{"namespaceSelector": y}, {"podSelector": web}], "ports": udp(json!(80))}]),
+            "a80 c80 d80",
+        ),
+        both(
+            json!([{"peers": [], "ports": [{"protocol": "UDP"}]}]),
+            "a c d e",
+        ),
+        both(
+            json!([{"ports": [{"protocol": "SCTP", "port": 80}, {"protocol": "TCP"}]}]),
+            "",
+        ),
+        both(json!([{"peers": not_d}]), "a c e"),
+        both(json!([{"peers": not_d}, {"peers": remote}]), "a c d e"),
+        both(
+            json!([{"peers": not_d, "ports": range(1, 80)}, {"peers": remote, "ports": range(70, 65535)}]),
+            "a80 c80 d e",
+        ),
+        both(
+            json!([{"peers": [{"namespaceSelector": y}], "ports": range(81, 90)}]),
+            "c81 d81",
+        ),
+        both(json!([{"ports": udp(json!("unknown"))}]), ""),
+        (
+            json!([{"ports": udp(json!("dns"))}]),
+            "a81 c81 d81 e81",
+            "a80 c80 d81",
+        ),
+        (
+            json!([{"peers": [{"namespaceSelector": y}], "ports": udp(json!("dns"))}]),
+            "c81 d81",
+            "c80 d81",
+        ),
+        (
+            json!([{"peers": remote, "ports": udp(json!("dns"))}]),
+            "d81 e81",
+            "",
+        ),
+    ]
+}
+
+#[test]
+fn kernel_and_evaluator_agree_on_every_form_of_peer_and_port() {
+    let mut node = Node::new();
+    for (rules, ingress, egress) in cases() {
+        println!("{rules}");
+        let with = |field| {
+            rules
+                .to_string()
+                .replace("peers", field)
+                .parse::<Value>()
+                .unwrap()
+        };
+        node.enforce(&json!([{"ingress": with("from")}]));
+        for family in [0, 1] {
+            assert_eq!(reachability(&node, family).0, ingress);
+        }
+        let db = json!({"matchLabels": {"app": "db"}});
+        node.enforce(
+            &json!([{"podSelector": db, "egress": []}, {"podSelector": db, "egress": with("to")}]),
+        );
+        for family in [0, 1] {
+            assert_eq!(
+                reachability(&node, family),
+                ("a c d e".into(), egress.into())
+            );
+        }
+    }
+    // A series of changes leaves nothing behind.
+    let size = || shell("nft list ruleset | wc -w");
+    node.enforce(&json!([]));
+    let before = size();
+    node.applied = None;
+    node.enforce(&json!([]));
+    assert_eq!(size(), before);
+}
+
+/// Asserts whether a datagram from one endpoint reaches another, in both families.
+#[track_caller]
+fn reaches(node: &Node, from: usize, to: usize, expected: bool) {
+    for (source, destination) in ips(from).into_iter().zip(ips(to)) {
+        let address = SocketAddr::new(destination, 80);
+        check(
+            &node.udp(from, (source, 0)),
+            address,
+            &node.udp(to, address),
+            expected,
+        );
+    }
+}
+
+#[test]
+fn a_local_address_without_a_pod_is_closed_and_blocks_no_other_pod() {
+    let mut node = Node::new();
+    reaches(&node, 0, 2, true);
+    let mut pending = pod(0);
+    pending["status"] = json!({});
+    node.snapshot.pods[0] = info(pending);
+    node.enforce(&json!([{"ingress": [{"from": [{"namespaceSelector": {}}]}]}]));
+    reaches(&node, 0, 2, false);
+    reaches(&node, 2, 0, false);
+    reaches(&node, 2, 1, true);
+}
+
+#[test]
+fn a_reused_address_has_no_rights_of_its_earlier_pod() {
+    let mut node = Node::new();
+    let policies =
+        json!([{"ingress": [{"from": [{"namespaceSelector": {"matchLabels": {"team": "y"}}}]}]}]);
+    let mut pods = [(); 4].map(|()| pod(3));
+    pods[0]["metadata"]["deletionTimestamp"] = json!("2020-01-01T00:00:00Z");
+    pods[1]["status"]["phase"] = json!("Succeeded");
+    pods[2]["spec"]["hostNetwork"] = json!(true);
+    for (pod, expected) in pods.into_iter().zip([true, false, false, true]) {
+        node.snapshot.pods[3] = info(pod);
+        node.enforce(&policies);
+        reaches(&node, 3, 1, expected);
+    }
+    let mut newer = pod(3);
+    newer["metadata"] = json!({"namespace": "x", "creationTimestamp": "2020-01-01T00:00:00Z"});
+    node.snapshot.pods.insert(0, info(newer));
+    node.enforce(&policies);
+    reaches(&node, 3, 1, false);
+}
+
+#[test]
+fn revoking_cuts_open_connections_but_not_those_that_the_pod_opened() {
+    let passes = |mut from: &TcpStream, mut to: &TcpStream, wait| {
+        from.write_all(b"?").unwrap();
+        to.set_read_timeout(Some(wait)).unwrap();
+        to.read_exact(&mut [0]).is_ok()
+    };
+    let mut node = Node::new();
+    for family in [0, 1] {
+        node.enforce(&json!([{"ingress": [{}]}]));
+        let connect = |from, to| {
+            let address = SocketAddr::new(ips(to)[family], 80);
+            let listener = node.inside(to, || TcpListener::bind(address)).unwrap();
+            let client = node.inside(from, || TcpStream::connect_timeout(&address, DEADLINE));
+            (client.unwrap(), listener.accept().unwrap().0)
+        };
+        let (inbound, outbound) = (connect(3, 1), connect(1, 3));
+        // A lost conntrack entry does not cut what is allowed.
+        shell("conntrack -F");
+        assert!(passes(&inbound.0, &inbound.1, DEADLINE));
+        assert!(passes(&outbound.0, &outbound.1, DEADLINE));
+        node.enforce(
+            &json!([{"ingress": [{"ports": [{"protocol": "UDP"}, {"protocol": "SCTP"}]}]}]),
+        );
+        assert!(!passes(&inbound.0, &inbound.1, Duration::from_millis(100)));
+        assert!(passes(&outbound.1, &outbound.0, DEADLINE));
+    }
+}
+
+#[test]
+fn a_pod_sends_only_from_its_own_address_and_receives_only_at_it() {
+    let mut node = Node::new();
+    node.inside(1, || shell("ip address add fe80::b/64 dev eth0"));
+    let link = node.inside(2, || shell("ip address add 10.244.1.99 dev eth0; ip address add fd00:1::99 dev eth0 nodad; ip -o link show eth0 | cut -d: -f1"));
+    reaches(&node, 2, 1, true);
+    let server = node.udp(1, (Ipv6Addr::UNSPECIFIED, 80));
+    for expected in [true, false] {
+        for (from, to) in [
+            ("10.244.1.99", "10.244.0.11:80"),
+            ("fd00:1::99", "[fd00::11]:80"),
+            ("10.244.0.12", "255.255.255.255:80"),
+            ("10.244.0.12", "10.244.0.255:80"),
+            ("fd00::12", "[ff02::1%LINK]:80"),
+            ("fd00::12", "[fe80::b%LINK]:80"),
+            ("::", "[fe80::b%LINK]:80"),
+        ] {
+            let client = node.udp(2, (from.parse::<IpAddr>().unwrap(), 0));
+            client.set_broadcast(true).unwrap();
+            check(
+                &client,
+                to.replace("LINK", link.trim()).parse().unwrap(),
+                &server,
+                expected,
+            );
+        }
+        node.enforce(&json!([{"ingress": [{"from": [{"ipBlock": {"cidr": "10.244.1.0/24"}}, {"ipBlock": {"cidr": "fd00:1::/64"}}]}]}]));
+    }
+}
+
+#[tokio::test]
+async fn an_announcement_updates_neighbors_and_the_address_expires_by_itself() {
+    let node = Node::new();
+    reaches(&node, 4, 0, true);
+    let until = |holds: &dyn Fn() -> bool| {
+        let began = Instant::now();
+        while !holds() {
+            assert!(began.elapsed() < DEADLINE);
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    };
+    assert!(Interface::on_link([192, 0, 2, 1].into()).unwrap().is_none());
+    for ip in ["10.244.1.200", "fd00:1::200"].map(|ip| ip.parse::<IpAddr>().unwrap()) {
+        node.inside(4, || {
+            shell(&format!(
+                "ip neighbor add {ip} lladdr 02:00:00:00:00:99 dev eth0 nud stale"
+            ))
+        });
+        let interface = Interface::on_link(ip).unwrap().unwrap();
+        interface.add(ip, 60).await.unwrap();
+        assert!(Interface::with_address(ip).unwrap().is_some());
+        until(&|| {
+            node.inside(4, || shell(&format!("ip neighbor show {ip}")))
+                .contains("02:00:00:00:00:01")
+        });
+        interface.add(ip, 1).await.unwrap();
+        until(&|| Interface::with_address(ip).unwrap().is_none());
+        interface.remove(ip).await.unwrap();
+    }
+}
