@@ -8,3 +8,4 @@ pub mod authz;
 pub mod reviews;
 pub mod tokens;
 pub mod user;
+pub mod webhook;

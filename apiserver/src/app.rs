@@ -2,6 +2,7 @@
 //!
 //! Invariant: the server is ready only when the caches and authorization rules are loaded and the system objects exist.
 
+mod security;
 mod startup;
 mod tasks;
 mod virtual_resources;
@@ -20,7 +21,6 @@ use corten_base::tls::{self, ClientAuth, TlsError};
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
-use crate::access::audit;
 use crate::access::authn::Authenticator;
 use crate::access::authn::bearer::StaticTokens;
 use crate::access::authn::bootstrap::BootstrapTokens;
@@ -38,7 +38,6 @@ use crate::registry::allocators::Allocators;
 use crate::server;
 use crate::server::chain::{FilterChain, FlowControl, Handler, Parts, grpc_handler};
 use crate::storage::cache::Caches;
-use crate::storage::crypt::{Crypt, CryptError};
 use crate::storage::{ConnectError, Endpoints, Store};
 
 /// Why the server could not be built.
@@ -55,8 +54,6 @@ pub enum BuildError {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("{path} is not a valid encryption key")]
-    EncryptionKey { path: PathBuf, source: CryptError },
     #[error("{path} is not a valid service account key")]
     TokenKey { path: PathBuf, source: KeyError },
     #[error("cannot listen on {address}")]
@@ -80,6 +77,7 @@ pub struct Server {
     client_ca: PathBuf,
     /// Stops the server's background tasks.
     inner: Shutdown,
+    audit_backends: Vec<tokio::task::JoinHandle<()>>,
     startup_wait: Duration,
     shutdown_delay: Duration,
 }
@@ -107,13 +105,13 @@ impl Server {
         endpoints: Endpoints,
     ) -> Result<Self, BuildError> {
         let inner = Shutdown::new();
-        let store = Store::new(endpoints, encryption(config)?);
+        let store = Store::new(endpoints, Some(security::encryption(config)?));
         let caches = Caches::with_limits(store.clone(), checked.cache);
         let allocators = Allocators {
             service_cidr: checked.service_cidr,
             node_ports: checked.node_ports,
         };
-        let authorizer = ClusterAuthorizer::new();
+        let authorizer = security::authorizer(config)?;
         let registry = Registry::new(
             store,
             Arc::clone(&caches),
@@ -124,18 +122,13 @@ impl Server {
         let registry = Arc::new(registry);
         let objects: Arc<dyn Objects> = Arc::clone(&registry) as Arc<dyn Objects>;
 
-        let tokens = tokens(config, &checked, &objects)?;
-        let authenticator = Arc::new(Authenticator {
-            tokens,
-            static_tokens: StaticTokens::default(),
-            bootstrap_tokens: BootstrapTokens::new(Arc::clone(&objects)),
-        });
+        let authenticator = authenticator(config, &checked, &objects, &inner)?;
         virtual_resources::register(&registry, &authorizer, &authenticator);
         let admin = AdminServer::new("apiserver");
         caches.register(&admin);
         let agents = checked.agents.as_ref().map(Agents::new).transpose()?;
         let routes = crate::handlers::grpc::routes(Arc::clone(&registry));
-        let audit = audit_log(config, &inner);
+        let (audit, audit_backends) = security::audit_log(config, &inner)?;
         let chain = FilterChain::new(Parts {
             authenticator,
             authorizer: Arc::clone(&authorizer),
@@ -164,6 +157,7 @@ impl Server {
             advertised,
             client_ca: checked.serving.ca.clone(),
             inner,
+            audit_backends,
             startup_wait: Duration::from_secs(config.startup_wait_seconds.unwrap_or(0).into()),
             shutdown_delay: Duration::from_secs(config.shutdown_delay_seconds.unwrap_or(0).into()),
         })
@@ -203,6 +197,8 @@ impl Server {
         drop(tokio::time::timeout(Duration::from_secs(1), advertising).await);
         // Only now: requests that were draining needed the caches.
         self.inner.trigger();
+        let flushed = futures::future::join_all(self.audit_backends);
+        drop(tokio::time::timeout(Duration::from_secs(3), flushed).await);
         served
     }
 }
@@ -249,22 +245,18 @@ async fn listen(checked: &Checked) -> Result<(TcpListener, Advertised), BuildErr
     Ok((listener, advertised))
 }
 
-fn audit_log(config: &Config, shutdown: &Shutdown) -> audit::Log {
-    match &config.audit_log_path {
-        Some(path) => audit::Log::start(audit::Settings::at(path.clone()), shutdown),
-        None => audit::Log::off(),
-    }
-}
-
-fn encryption(config: &Config) -> Result<Option<Crypt>, BuildError> {
-    let Some(path) = &config.encryption_key_file else {
-        return Ok(None);
-    };
-    let key = Crypt::from_base64(&read(path)?);
-    key.map(Some).map_err(|source| BuildError::EncryptionKey {
-        path: path.clone(),
-        source,
-    })
+fn authenticator(
+    config: &Config,
+    checked: &Checked,
+    objects: &Arc<dyn Objects>,
+    shutdown: &Shutdown,
+) -> Result<Arc<Authenticator>, BuildError> {
+    Ok(Arc::new(Authenticator {
+        tokens: tokens(config, checked, objects)?,
+        static_tokens: StaticTokens::default(),
+        bootstrap_tokens: BootstrapTokens::new(Arc::clone(objects)),
+        external: security::identity_providers(config, &checked.issuer, shutdown)?,
+    }))
 }
 
 fn tokens(

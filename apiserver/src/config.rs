@@ -2,6 +2,8 @@
 //!
 //! Invariant: [`Config::check`] reports all errors together, and its result needs no further validation.
 
+mod security;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -10,6 +12,8 @@ use corten_base::config::ConfigError;
 use corten_base::tls::TlsFiles;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+
+pub use security::Security;
 
 use crate::fairness::max_in_flight::InFlight;
 use crate::registry::allocators::PortRange;
@@ -88,7 +92,7 @@ pub struct Config {
     /// Range of node ports, as in 30000-32767.
     #[arg(long)]
     pub service_node_port_range: Option<String>,
-    /// File with the key (32 bytes, base64) that encrypts Secrets in the store.
+    /// File with the keys for Secrets in the store: 32 bytes in base64 per line. The first encrypts.
     #[arg(long)]
     pub encryption_key_file: Option<PathBuf>,
     /// Enables API Priority and Fairness. Default true.
@@ -105,7 +109,10 @@ pub struct Config {
     /// MiB that the watch cache may use for event history and the queues of slow watchers. Default 256.
     #[arg(long)]
     pub watch_cache_budget: Option<usize>,
-    /// Audit log; none is written when left out.
+    /// Identity providers, the authorization webhook, audit and KMS.
+    #[command(flatten)]
+    pub security: Security,
+    /// Audit log, or `-` for standard output; none is written when left out.
     #[arg(long)]
     pub audit_log_path: Option<PathBuf>,
     /// Seconds to keep serving after SIGTERM, not ready, while clients move to other servers. Default 0; 5 suits several
@@ -191,6 +198,7 @@ impl Config {
                 .enable_priority_and_fairness
                 .or(below.enable_priority_and_fairness),
             watch_cache_budget: self.watch_cache_budget.or(below.watch_cache_budget),
+            security: self.security.over(below.security),
             audit_log_path: self.audit_log_path.or(below.audit_log_path),
             startup_wait_seconds: self.startup_wait_seconds.or(below.startup_wait_seconds),
             store_discovery: self.store_discovery.or(below.store_discovery),

@@ -3,8 +3,27 @@
 //! Handlers translate between wire formats and the registry. The filter chain has authenticated the caller before.
 
 pub mod discovery;
+pub mod encryption;
 pub mod grpc;
 pub mod openapi;
 pub mod rest;
 pub mod streaming;
 pub(crate) mod version;
+
+/// A list as the audit log shows it, whatever encoding the client asked for.
+fn list_for_audit(
+    target: &crate::registry::Target,
+    list: &crate::registry::List,
+) -> serde_json::Value {
+    /// Decoding a longer list would cost much memory, for an event that is too large to keep.
+    const BYTES_MAX: usize = 8 << 20;
+    let bytes: usize = list.items.iter().map(|item| item.json.len()).sum();
+    let items = (bytes <= BYTES_MAX).then(|| {
+        list.items
+            .iter()
+            .map(|item| item.value())
+            .collect::<Vec<_>>()
+    });
+    let kind = &target.descriptor;
+    serde_json::json!({"kind": kind.list_kind, "apiVersion": kind.api_version(), "items": items})
+}

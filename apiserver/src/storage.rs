@@ -170,18 +170,18 @@ pub struct Store {
 
 struct Inner {
     endpoints: Endpoints,
-    crypt: Option<Crypt>,
+    crypt: Crypt,
     leases: leases::Buckets,
     read_index: read_index::ReadIndex,
 }
 
 impl Store {
-    /// A store behind these endpoints; values below [`crate::storage::crypt::ENCRYPTED_PREFIXES`] are encrypted when a key is given.
+    /// A store behind these endpoints; Secrets are encrypted when a key is given.
     pub fn new(endpoints: Endpoints, crypt: Option<Crypt>) -> Self {
         Self {
             inner: Arc::new(Inner {
                 endpoints,
-                crypt,
+                crypt: crypt.unwrap_or_default(),
                 leases: leases::Buckets::default(),
                 read_index: read_index::ReadIndex::default(),
             }),
@@ -201,8 +201,13 @@ impl Store {
         }
     }
 
-    /// A range of keys in key order.
-    pub async fn range(&self, query: &RangeQuery) -> Result<Range, Error> {
+    /// The encryption keys.
+    pub fn crypt(&self) -> &Crypt {
+        &self.inner.crypt
+    }
+
+    /// A range as it is stored, not decrypted.
+    async fn raw_range(&self, query: &RangeQuery) -> Result<pb::RangeResponse, Error> {
         let revision = query.revision.unwrap_or_default();
         let request = pb::RangeRequest {
             key: query.start.clone().into(),
@@ -211,15 +216,19 @@ impl Store {
             limit: query.limit,
             ..Default::default()
         };
-        let response = self
-            .inner
+        self.inner
             .endpoints
             .retrying(|endpoint| {
                 let request = request.clone();
                 async move { Ok(endpoint.kv().range(request).await?.into_inner()) }
             })
             .await
-            .map_err(|status| Error::from_status(status, revision))?;
+            .map_err(|status| Error::from_status(status, revision))
+    }
+
+    /// A range of keys in key order.
+    pub async fn range(&self, query: &RangeQuery) -> Result<Range, Error> {
+        let response = self.raw_range(query).await?;
         let header = response.header.ok_or(Error::Malformed { what: "header" })?;
         let mut range = Range {
             revision: query.revision.unwrap_or(revision_of(header.revision)),
@@ -229,6 +238,7 @@ impl Store {
         };
         for kv in response.kvs {
             range.last_key = Some(String::from_utf8_lossy(&kv.key).into_owned());
+            self.prepare(&kv).await?;
             match self.open(kv) {
                 Ok(stored) => range.items.push(stored),
                 Err(unreadable) => range.unreadable.push(unreadable),
@@ -310,12 +320,20 @@ impl Store {
         self.inner.leases.get(&self.inner.endpoints, ttl).await
     }
 
+    /// Must precede [`Store::open`].
+    async fn prepare(&self, kv: &mvccpb::KeyValue) -> Result<(), Error> {
+        self.crypt()
+            .prepare(&kv.value)
+            .await
+            .map_err(|source| Error::Undecryptable {
+                key: String::from_utf8_lossy(&kv.key).into_owned(),
+                source,
+            })
+    }
+
     fn open(&self, kv: mvccpb::KeyValue) -> Result<Stored, Unreadable> {
         let key = String::from_utf8_lossy(&kv.key).into_owned();
-        let value = match &self.inner.crypt {
-            Some(crypt) => crypt.open(&key, kv.value),
-            None => Crypt::refuse_sealed(kv.value),
-        };
+        let value = self.crypt().open(&key, kv.value);
         let value = value.map_err(|source| Unreadable {
             key: key.clone(),
             source,
@@ -329,14 +347,11 @@ impl Store {
     }
 
     fn seal(&self, key: &str, value: &Bytes) -> Result<Bytes, Error> {
-        match &self.inner.crypt {
-            Some(crypt) => crypt
-                .seal(key, value)
-                .map_err(|source| Error::Unencryptable {
-                    key: key.to_owned(),
-                    source,
-                }),
-            None => Ok(value.clone()),
-        }
+        self.crypt()
+            .seal(key, value)
+            .map_err(|source| Error::Unencryptable {
+                key: key.to_owned(),
+                source,
+            })
     }
 }

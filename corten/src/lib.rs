@@ -10,6 +10,7 @@ pub mod bundle;
 pub mod certificates;
 pub mod cluster;
 pub mod detach;
+pub mod encryption;
 pub mod host;
 pub mod hosted;
 mod https;

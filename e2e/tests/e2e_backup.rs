@@ -78,6 +78,13 @@ fn create(cluster: &Cluster, name: &str) -> Result<()> {
 fn backup_and_restore(cluster: &Cluster) -> Result<()> {
     step("a backup over TLS");
     create(cluster, "a-before")?;
+    cluster.kubectl(&[
+        "create",
+        "secret",
+        "generic",
+        "kept",
+        "--from-literal=key=value",
+    ])?;
     let to = cluster.dir().join("backups");
     std::fs::create_dir(&to)?;
     let to = to.to_string_lossy().into_owned();
@@ -104,7 +111,38 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
     create(cluster, "b-after")?;
     shows(cluster, &["a-before", "b-after"])?;
 
-    restore(cluster, &to)
+    rotate_the_encryption_key(cluster)?;
+    restore(cluster, &to)?;
+    let value = cluster.field("secret", "kept", "/data/key")?;
+    ensure!(
+        value == "dmFsdWU=",
+        "a backup from before the rotation gave {value}"
+    );
+    Ok(())
+}
+
+fn rotate_the_encryption_key(cluster: &Cluster) -> Result<()> {
+    step("the encryption key is rotated, but not while a server may be joining");
+    cluster.token("h1", "server")?;
+    let refusal = cluster.corten_fails("h2", &["encryption", "rotate"])?;
+    let (_, id) = refusal
+        .split_once("corten token delete ")
+        .context(refusal.clone())?;
+    cluster.corten("h1", &["token", "delete", &id[..6]])?;
+    cluster.corten("h2", &["encryption", "rotate"])?;
+    let keys = |host| {
+        anyhow::Ok(std::fs::read_to_string(
+            cluster.layout(host)?.pki_dir().join("encryption.key"),
+        )?)
+    };
+    ensure!(keys("h1")?.lines().count() == 2 && keys("h1")? == keys("h3")?);
+    let status = cluster.corten("h3", &["encryption", "status"])?;
+    let key = status.split_whitespace().last().context("a key")?;
+    ensure!(
+        status.lines().count() == 4 && status.lines().all(|line| line.ends_with(key)),
+        "{status}"
+    );
+    Ok(())
 }
 
 fn restore(cluster: &Cluster, backups: &str) -> Result<()> {

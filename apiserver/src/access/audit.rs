@@ -1,211 +1,168 @@
-//! The audit log: one `audit.k8s.io/v1` JSON line per request, without bodies.
+//! The audit log: `audit.k8s.io/v1` events, selected by a [`Policy`], sent to a file and to a webhook.
 //!
-//! Health checks, discovery and component heartbeats are omitted as noise. A full queue drops lines and counts them, so
-//! that a hung disk does not stop the cluster. Invariant: every write by a user or pod is logged or counted as dropped.
+//! A full queue drops events and counts them, so that a hung disk or webhook does not stop the cluster. Invariant: every
+//! request that the policy selects is logged or counted as dropped, even if its client disconnects.
 
 mod file;
+mod policy;
+mod record;
 #[cfg(test)]
 mod tests;
+mod webhook;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use jiff::Timestamp;
-use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
-use crate::access::reviews::user_info;
-use crate::access::user::User;
-use crate::http::request::RequestInfo;
+pub use policy::Policy;
+pub use record::{
+    Record, Request, annotate, current, request_object, request_text, response_object,
+};
+
+use crate::outbound;
+
+/// Events that may wait for each backend, as for upstream's webhook.
+const QUEUE_EVENTS: usize = 10_000;
+/// Bytes that may wait for each backend; events with bodies can be large.
+const QUEUE_BYTES: usize = 64 << 20;
 
 /// Path and rotation limits of the audit log.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The current file; older ones get a number.
+    /// The current file, or `-` for standard output. Older files get a number.
     pub path: PathBuf,
     /// A file of this size is rotated.
     pub bytes_max: u64,
     /// Rotated files that are kept.
     pub files_max: usize,
+    /// Older files are removed at each rotation.
+    pub age_max: Duration,
 }
 
 impl Settings {
-    /// 100 MB files, five old ones.
+    /// 100 MiB files, ten old ones, for 366 days.
     pub fn at(path: PathBuf) -> Self {
         Self {
             path,
-            bytes_max: 100 * 1024 * 1024,
-            files_max: 5,
+            bytes_max: 100 << 20,
+            files_max: 10,
+            age_max: Duration::from_secs(366 * 24 * 3600),
         }
     }
 }
 
-/// Capacity of the queue to the file writer, in lines.
-const QUEUE: usize = 8192;
-
-/// Handle for recording audit events; cheap to clone.
-#[derive(Clone, Default)]
+/// The policy and the backends. The default has no backend and logs nothing.
+#[derive(Default)]
 pub struct Log {
-    sender: Option<mpsc::Sender<String>>,
+    /// `None` logs metadata of everything but routine traffic.
+    policy: Option<Policy>,
+    queues: Vec<Queue>,
+    events: Counter,
     dropped: Counter,
 }
 
+struct Queue {
+    sender: mpsc::Sender<Queued>,
+    bytes: Arc<tokio::sync::Semaphore>,
+}
+
+/// An encoded event, which holds its share of the queue's bytes.
+struct Queued {
+    json: Arc<str>,
+    _bytes: tokio::sync::OwnedSemaphorePermit,
+}
+
 impl Log {
-    /// Writes to a file until shutdown.
-    pub fn start(settings: Settings, shutdown: &Shutdown) -> Self {
-        let (sender, receiver) = mpsc::channel(QUEUE);
-        let dropped: Counter = Counter::default();
-        spawn(
-            "audit",
-            TaskKind::Background,
-            file::write(settings, receiver, dropped.clone(), shutdown.clone()),
-        );
+    /// A log without backends.
+    pub fn new(policy: Option<Policy>) -> Self {
         Self {
-            sender: Some(sender),
-            dropped,
+            policy,
+            ..Self::default()
         }
     }
 
-    /// A disabled log.
-    pub fn off() -> Self {
-        Self::default()
+    /// Adds a file. The task ends once it has written what was queued at `shutdown`.
+    pub fn add_file(&mut self, settings: Settings, shutdown: &Shutdown) -> JoinHandle<()> {
+        let task = file::write(
+            settings,
+            self.add_queue(),
+            self.dropped.clone(),
+            shutdown.clone(),
+        );
+        spawn("audit-file", TaskKind::Background, task)
     }
 
-    /// Exports the number of lost events.
+    /// Adds a webhook. The task ends once it has sent what was queued at `shutdown`.
+    pub fn add_webhook(&mut self, client: outbound::Client, shutdown: &Shutdown) -> JoinHandle<()> {
+        let task = webhook::send(
+            client,
+            self.add_queue(),
+            self.dropped.clone(),
+            shutdown.clone(),
+        );
+        spawn("audit-webhook", TaskKind::Background, task)
+    }
+
+    /// Exports the numbers of events and of lost events.
     pub fn register(&self, registry: &mut Registry) {
         let help = "Audit events lost because the queue was full or the write failed";
         registry.register("apiserver_audit_error", help, self.dropped.clone());
+        registry.register(
+            "apiserver_audit_event",
+            "Audit events generated",
+            self.events.clone(),
+        );
     }
 
-    /// Records a finished request (or the start of a long-running one).
-    pub fn record(&self, event: &Event<'_>) {
-        let Some(sender) = &self.sender else { return };
-        if event.is_noise() {
-            return;
-        }
-        if sender.try_send(event.line()).is_err() {
-            self.dropped.inc();
-        }
-    }
-}
-
-/// A request extension through which a gRPC method reports its verb and target, as the path names only the method.
-#[derive(Debug, Clone, Default)]
-pub struct Slot(Arc<Mutex<Option<RequestInfo>>>);
-
-impl Slot {
-    /// Records the call's verb and target.
-    pub fn set(&self, info: RequestInfo) {
-        *self.0.lock() = Some(info);
+    fn add_queue(&mut self) -> mpsc::Receiver<Queued> {
+        let (sender, receiver) = mpsc::channel(QUEUE_EVENTS);
+        let bytes = Arc::new(tokio::sync::Semaphore::new(QUEUE_BYTES));
+        self.queues.push(Queue { sender, bytes });
+        receiver
     }
 
-    /// The verb and target, if the method has set them.
-    pub fn get(&self) -> Option<RequestInfo> {
-        self.0.lock().clone()
-    }
-}
-
-/// The audit record of one request.
-#[derive(Debug)]
-pub struct Event<'a> {
-    /// Identifies the request.
-    pub id: &'a str,
-    /// Verb and target.
-    pub info: &'a RequestInfo,
-    /// Path and query.
-    pub uri: &'a str,
-    /// The authenticated user; `None` if authentication failed.
-    pub user: Option<&'a User>,
-    /// The impersonated user, if any.
-    pub impersonated: Option<&'a User>,
-    /// The client's IP address.
-    pub source: Option<std::net::IpAddr>,
-    /// The User-Agent header.
-    pub user_agent: &'a str,
-    /// The response's code.
-    pub code: u16,
-    /// Whether the response has only started (a watch or stream).
-    pub long_running: bool,
-    /// When the request was received.
-    pub received: Timestamp,
-}
-
-impl Event<'_> {
-    /// Whether the request is routine traffic that is not logged.
-    fn is_noise(&self) -> bool {
-        let info = self.info;
-        if !info.is_resource_request {
-            return info.is_read_only() || info.path.starts_with("/corten.api.v1.Resources/");
-        }
-        let component = self.user.is_some_and(|user| {
-            user.name.starts_with("system:") && !user.name.starts_with("system:serviceaccount:")
-        });
-        let heartbeat =
-            matches!(info.resource.as_str(), "leases" | "events") || info.is_read_only();
-        component && heartbeat && self.impersonated.is_none() && self.code < 400
-    }
-
-    fn line(&self) -> String {
-        let now = Timestamp::now();
-        let time = |at: Timestamp| at.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
-        let mut event = Map::new();
-        let mut add = |key: &str, value: Value| drop(event.insert(key.to_owned(), value));
-        add("kind", "Event".into());
-        add("apiVersion", "audit.k8s.io/v1".into());
-        add("level", "Metadata".into());
-        add("auditID", self.id.into());
-        add(
-            "stage",
-            if self.long_running {
-                "ResponseStarted"
-            } else {
-                "ResponseComplete"
+    fn send(&self, json: &str) {
+        self.events.inc();
+        let (size, json) = (
+            u32::try_from(json.len()).unwrap_or(u32::MAX),
+            Arc::from(json),
+        );
+        for queue in &self.queues {
+            let permit = Arc::clone(&queue.bytes).try_acquire_many_owned(size);
+            let event = permit.map(|permit| Queued {
+                json: Arc::clone(&json),
+                _bytes: permit,
+            });
+            if !event.is_ok_and(|event| queue.sender.try_send(event).is_ok()) {
+                self.dropped.inc();
             }
-            .into(),
-        );
-        add("requestURI", self.uri.into());
-        add("verb", self.info.verb.as_str().into());
-        add("user", self.user.map_or_else(|| json!({}), user_info));
-        if let Some(user) = self.impersonated {
-            add("impersonatedUser", user_info(user));
         }
-        add(
-            "sourceIPs",
-            self.source
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .into(),
-        );
-        add("userAgent", self.user_agent.into());
-        if self.info.is_resource_request {
-            add("objectRef", object_ref(self.info));
-        }
-        add("responseStatus", json!({"metadata": {}, "code": self.code}));
-        add("requestReceivedTimestamp", time(self.received).into());
-        add("stageTimestamp", time(now).into());
-        Value::Object(event).to_string()
     }
 }
 
-fn object_ref(info: &RequestInfo) -> Value {
-    let fields = [
-        ("resource", &info.resource),
-        ("namespace", &info.namespace),
-        ("name", &info.name),
-        ("apiGroup", &info.api_group),
-        ("apiVersion", &info.api_version),
-        ("subresource", &info.subresource),
-    ];
-    let present = fields.into_iter().filter(|(_, value)| !value.is_empty());
-    Value::Object(
-        present
-            .map(|(name, value)| (name.to_owned(), value.clone().into()))
-            .collect(),
-    )
+/// Up to `limit` events; `None` once the server stops and the queue is empty.
+async fn next_batch(
+    queue: &mut mpsc::Receiver<Queued>,
+    limit: usize,
+    shutdown: &Shutdown,
+) -> Option<Vec<Queued>> {
+    let mut batch = Vec::new();
+    tokio::select! {
+        biased;
+        // Both arms are cancel-safe. The queue comes first, so that it drains at shutdown.
+        received = queue.recv_many(&mut batch, limit) => (received > 0).then_some(batch),
+        () = shutdown.wait() => None,
+    }
+}
+
+fn join(events: &[Queued], separator: &str) -> String {
+    let texts: Vec<&str> = events.iter().map(|event| &*event.json).collect();
+    texts.join(separator)
 }

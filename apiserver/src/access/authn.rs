@@ -6,17 +6,21 @@
 pub mod bearer;
 pub mod bootstrap;
 pub mod impersonation;
+pub mod oidc;
 #[cfg(test)]
 mod tests;
+mod webhook;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use corten_base::tls::PeerIdentity;
 use http::HeaderMap;
 
-use crate::access::tokens::Tokens;
+use crate::access::tokens::{TokenError, Tokens, Verified};
 use crate::access::user::User;
+use crate::access::webhook::ReviewWebhook;
 
 /// The identity and address of a connection's client.
 #[derive(Debug, Clone, Default)]
@@ -50,10 +54,10 @@ const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 #[error("{0}")]
 pub struct Unauthenticated(pub String);
 
-/// Paths open to anonymous requests. All others return 401 without credentials.
+/// Paths open to anonymous requests by default. All others return 401 without credentials.
 const ANONYMOUS_PATHS: [&str; 4] = ["/livez", "/readyz", "/healthz", "/version"];
 
-/// Tries the client certificate, then static, bootstrap and service account tokens.
+/// Tries the client certificate, then static, bootstrap, OIDC and service account tokens, then the webhook.
 pub struct Authenticator {
     /// Service-account tokens; `None` when there is no signing key.
     pub tokens: Option<Arc<Tokens>>,
@@ -61,6 +65,16 @@ pub struct Authenticator {
     pub static_tokens: bearer::StaticTokens,
     /// Tokens of joining hosts.
     pub bootstrap_tokens: bootstrap::BootstrapTokens,
+    /// Identity providers outside the cluster.
+    pub external: External,
+}
+
+/// The configured identity providers.
+#[derive(Default)]
+pub struct External {
+    /// Replaced when the file changes.
+    pub configuration: Arc<ArcSwap<oidc::Configuration>>,
+    pub webhook: Option<ReviewWebhook>,
 }
 
 impl Authenticator {
@@ -75,14 +89,15 @@ impl Authenticator {
             return Ok(Arc::clone(user));
         }
         match bearer::find(headers) {
-            bearer::Found::Token(token) => self.by_token(&token).await,
+            bearer::Found::Token(token) => Ok(Arc::new(self.verify_token(&token, &[]).await?.user)),
             bearer::Found::Other => Err(Unauthenticated("unknown authorization scheme".to_owned())),
             bearer::Found::Nothing => {
                 let open = ANONYMOUS_PATHS.iter().any(|open| {
                     path.strip_prefix(open)
                         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
                 });
-                match open {
+                let configured = self.external.configuration.load().allows_anonymous(path);
+                match configured.unwrap_or(open) {
                     true => Ok(Arc::new(User::anonymous())),
                     false => Err(Unauthenticated("no credentials".to_owned())),
                 }
@@ -90,23 +105,53 @@ impl Authenticator {
         }
     }
 
-    async fn by_token(&self, token: &str) -> Result<Arc<User>, Unauthenticated> {
+    /// Verifies a bearer token for one of `audiences`; none means this API server's.
+    pub async fn verify_token(
+        &self,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<Verified, Unauthenticated> {
+        let own = self.tokens.as_deref().map_or(&[][..], Tokens::audiences);
+        let wanted = if audiences.is_empty() { own } else { audiences };
+        let for_this_server = |user| {
+            let refusal =
+                || Unauthenticated("the token is valid only for the API server".to_owned());
+            for_audiences(user, own, wanted).ok_or_else(refusal)
+        };
         if let Some(user) = self.static_tokens.user(token) {
-            return Ok(user);
+            return for_this_server(User::clone(&user));
         }
         if let Some(user) = self.bootstrap_tokens.user(token).await {
-            return Ok(Arc::new(user));
+            return for_this_server(user);
         }
-        let Some(tokens) = self
+        let configuration = self.external.configuration.load_full();
+        if let Some(outcome) = configuration.authenticate(token).await {
+            return for_this_server(outcome.map_err(Unauthenticated)?);
+        }
+        let refusal = match self
             .tokens
             .as_ref()
             .filter(|_| Tokens::looks_like_jwt(token))
-        else {
-            return Err(Unauthenticated("unknown bearer token".to_owned()));
+        {
+            None => "invalid bearer token".to_owned(),
+            Some(tokens) => match tokens.verify(token, wanted).await {
+                Ok(verified) => return Ok(verified),
+                Err(error @ TokenError::Signature) => error.to_string(),
+                // This cluster signed the token, so it is not shown to the webhook.
+                Err(error) => return Err(Unauthenticated(error.to_string())),
+            },
         };
-        match tokens.verify(token, tokens.audiences()).await {
-            Ok(verified) => Ok(Arc::new(verified.user)),
-            Err(error) => Err(Unauthenticated(error.to_string())),
-        }
+        let verified = match &self.external.webhook {
+            Some(hook) => Box::pin(webhook::verify(hook, token, wanted, own)).await,
+            None => None,
+        };
+        verified.ok_or(Unauthenticated(refusal))
     }
+}
+
+/// The user with the audiences that are both granted and wanted; `None` if some are wanted and none of them is granted.
+fn for_audiences(user: User, granted: &[String], wanted: &[String]) -> Option<Verified> {
+    let mut audiences = wanted.to_vec();
+    audiences.retain(|audience| granted.contains(audience));
+    (wanted.is_empty() || !audiences.is_empty()).then_some(Verified { user, audiences })
 }

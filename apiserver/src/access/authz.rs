@@ -1,6 +1,6 @@
 //! Authorization: decides whether a user may perform a request.
 //!
-//! Authorizers are synchronous and read only caches, so a slow store cannot delay or fail a decision. Checks that need
+//! Apart from the optional webhook, authorizers are synchronous and read only caches, so a slow store cannot delay or fail a decision. Checks that need
 //! the object (NodeRestriction, privilege escalation) run during admission. Invariant: requests are denied by default.
 
 pub mod escalation;
@@ -9,6 +9,7 @@ pub mod node;
 pub mod policy;
 pub mod rbac;
 pub mod restriction;
+mod webhook;
 
 use corten_api::meta::GroupResource;
 use corten_api::quote::quote;
@@ -144,16 +145,24 @@ pub trait Authorizer: Send + Sync {
 /// `Retry-After` while the rules are loading, in seconds.
 const LOADING_RETRY: u32 = 1;
 
-/// Authorizes a request. A denial becomes 403, or 503 while the rules are loading.
+/// Authorizes a request from memory. A denial becomes 403, or 503 while the rules are loading.
 pub fn require(authorizer: &dyn Authorizer, attributes: &Attributes<'_>) -> Result<(), Status> {
-    match authorizer.authorize(attributes) {
+    enforce(authorizer, attributes, &authorizer.authorize(attributes))
+}
+
+fn enforce(
+    authorizer: &dyn Authorizer,
+    attributes: &Attributes<'_>,
+    decision: &Decision,
+) -> Result<(), Status> {
+    match decision {
         Decision::Allow(_) => Ok(()),
         Decision::Deny(_) | Decision::NoOpinion(_) if !authorizer.is_loaded() => {
             // Clients treat 403 as final but retry after 503.
             let message = "the server is still loading its authorization rules";
             Err(Status::service_unavailable(message).retry_after(LOADING_RETRY))
         }
-        Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(forbidden(attributes, &reason)),
+        Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(forbidden(attributes, reason)),
     }
 }
 

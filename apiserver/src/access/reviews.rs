@@ -16,8 +16,7 @@ use serde_json::{Map, Value, json};
 use crate::access::authn::Authenticator;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::policy::Rule;
-use crate::access::authz::{Attributes, Authorizer, Decision};
-use crate::access::tokens::Tokens;
+use crate::access::authz::{Attributes, Decision};
 use crate::access::user::User;
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
@@ -60,14 +59,16 @@ impl Reviewer<'_> {
         let status = match kind {
             "TokenReview" => self.token(&review["spec"]).await?,
             "SelfSubjectReview" => json!({"userInfo": user_info(user)}),
-            "SelfSubjectAccessReview" => self.access(kind, user, &review["spec"])?,
+            "SelfSubjectAccessReview" => self.access(kind, user, &review["spec"]).await?,
             "SelfSubjectRulesReview" => self.rules(user, &review["spec"])?,
             "SubjectAccessReview" => {
-                self.access(kind, &subject(kind, &review["spec"])?, &review["spec"])?
+                self.access(kind, &subject(kind, &review["spec"])?, &review["spec"])
+                    .await?
             }
             "LocalSubjectAccessReview" => {
                 check_local(kind, namespace, &review)?;
-                self.access(kind, &subject(kind, &review["spec"])?, &review["spec"])?
+                self.access(kind, &subject(kind, &review["spec"])?, &review["spec"])
+                    .await?
             }
             _ => return Err(Status::no_such_path()),
         };
@@ -94,29 +95,7 @@ impl Reviewer<'_> {
             ));
         }
         let asked = texts(&spec["audiences"]);
-        if let Some(user) = self.authenticator.static_tokens.user(token) {
-            return Ok(json!({"authenticated": true, "user": user_info(&user)}));
-        }
-        // A bootstrap token is for this API alone, never for another audience.
-        if texts(&spec["audiences"]).is_empty()
-            && let Some(user) = self.authenticator.bootstrap_tokens.user(token).await
-        {
-            return Ok(json!({"authenticated": true, "user": user_info(&user)}));
-        }
-        let Some(tokens) = self
-            .authenticator
-            .tokens
-            .as_ref()
-            .filter(|_| Tokens::looks_like_jwt(token))
-        else {
-            return Ok(json!({"user": {}, "error": "invalid bearer token"}));
-        };
-        let audiences = if asked.is_empty() {
-            tokens.audiences().to_vec()
-        } else {
-            asked
-        };
-        Ok(match tokens.verify(token, &audiences).await {
+        Ok(match self.authenticator.verify_token(token, &asked).await {
             Ok(verified) => json!({
                 "authenticated": true,
                 "user": user_info(&verified.user),
@@ -126,7 +105,7 @@ impl Reviewer<'_> {
         })
     }
 
-    fn access(&self, kind: &str, user: &User, spec: &Value) -> Result<Value, Status> {
+    async fn access(&self, kind: &str, user: &User, spec: &Value) -> Result<Value, Status> {
         check_attributes(kind, spec)?;
         let resource = &spec["resourceAttributes"];
         let of = if resource.is_null() {
@@ -137,7 +116,7 @@ impl Reviewer<'_> {
         let text = |field: &str| of[field].as_str().unwrap_or_default();
         let field_selector = selector(&of["fieldSelector"]);
         let label_selector = selector(&of["labelSelector"]);
-        let decision = self.authorizer.authorize(&Attributes {
+        let attributes = Attributes {
             user,
             verb: text("verb"),
             group: text("group"),
@@ -150,7 +129,8 @@ impl Reviewer<'_> {
             is_resource_request: !resource.is_null(),
             field_selector: field_selector.as_deref(),
             label_selector: label_selector.as_deref(),
-        });
+        };
+        let decision = self.authorizer.decide(&attributes).await;
         let mut status = Map::new();
         status.insert("allowed".into(), decision.is_allowed().into());
         if matches!(decision, Decision::Deny(_)) {

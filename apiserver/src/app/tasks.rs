@@ -37,6 +37,7 @@ const STORE: &str = "etcd";
 /// At `stopping` the server turns unready and leaves the kubernetes Service; the returned task finishes when it has left.
 pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHandle<()> {
     unready_when(stopping.clone(), &server.admin);
+    super::security::start(server);
     let stopping = stopping.clone();
     let shutdown = &server.inner;
     spawn(

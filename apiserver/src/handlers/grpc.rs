@@ -21,7 +21,7 @@ use futures::Stream;
 use tonic::{Request, Response};
 
 use crate::access::audit;
-use crate::access::authz::{self, Attributes};
+use crate::access::authz::Attributes;
 use crate::access::user::Caller;
 use crate::fairness::seats::{RequestPermit, WorkEstimate};
 use crate::handlers::rest::body::{self, MediaType};
@@ -69,17 +69,15 @@ impl Resources {
         let target = target.ok_or_else(|| Status::bad_request("the request names no target"))?;
         let caller = request.extensions().get::<Caller>();
         let user = Arc::clone(&caller.ok_or_else(Status::unauthorized)?.user);
-        let info = info_of(target, verb, selectors);
-        if let Some(slot) = request.extensions().get::<audit::Slot>() {
-            slot.set(info.clone());
+        let info = Arc::new(info_of(target, verb, selectors));
+        if let Some(record) = audit::current() {
+            record.received(&info);
         }
         if let Some(permit) = request.extensions().get::<RequestPermit>() {
             permit.enter(&info, work).await?;
         }
-        authz::require(
-            self.registry.authorizer(),
-            &Attributes::of_request(&user, &info),
-        )?;
+        let attributes = Attributes::of_request(&user, &info);
+        self.registry.authorizer().require(&attributes).await?;
         let target = Target::resolve(
             &target.group,
             &target.version,
@@ -164,6 +162,7 @@ impl Resources {
             .await?;
         call.write(&message.field_manager, message.dry_run);
         let (object, warnings) = call.decode(&message.object)?;
+        audit::request_object(&object);
         let reply = self
             .registry
             .create(&call.context, &call.target, object)
@@ -187,6 +186,7 @@ impl Resources {
             .await?;
         call.write(&message.field_manager, message.dry_run);
         let (object, warnings) = call.decode(&message.object)?;
+        audit::request_object(&object);
         let reply = self
             .registry
             .update(&call.context, &call.target, object)
@@ -209,6 +209,7 @@ impl Resources {
             )
             .await?;
         call.write(&message.field_manager, message.dry_run);
+        audit::request_text(&message.patch);
         call.context.force = message.force;
         let kind = match message.kind() {
             pb::patch_request::Kind::Json => PatchKind::Json,
@@ -285,6 +286,7 @@ impl Resources {
             Content::Value(value) => Bytes::from(value.to_string()),
             Content::Status(status) => Bytes::from(status.to_json().to_string()),
         };
+        audit::response_object(|| serde_json::from_slice(&object).unwrap_or_default());
         pb::ObjectReply {
             object,
             warnings: reply.warnings,
@@ -295,6 +297,7 @@ impl Resources {
         let bytes = |item: &Arc<crate::storage::cache::Item>| {
             watch::object_bytes(&self.registry, target, item.json.clone())
         };
+        audit::response_object(|| super::list_for_audit(target, &list));
         pb::ListReply {
             resource_version: list.revision.to_string(),
             continue_token: list.continue_token.unwrap_or_default(),
@@ -335,6 +338,7 @@ fn delete_options(json: &[u8]) -> Result<DeleteOptions, Status> {
     if json.is_empty() {
         return Ok(DeleteOptions::default());
     }
+    audit::request_text(json);
     DeleteOptions::from_json(&body::delete_options(json, JSON)?)
 }
 

@@ -24,6 +24,7 @@ use http::{Method, Request, Response};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::access::audit;
 use crate::access::user::Caller;
 use crate::fairness::throttle::{Throttle, available_cpus};
 use crate::http::compress::accepts_gzip;
@@ -79,7 +80,12 @@ async fn respond_to(
 ) -> Result<Response<Body>, Status> {
     let info = &caller.info;
     if !info.is_resource_request {
-        return Err(Status::no_such_path());
+        return Box::pin(super::encryption::serve(
+            &api.registry.store,
+            caller,
+            request,
+        ))
+        .await;
     }
     // The name that a field selector pins is for authorization only.
     let name = info.parts.get(1).map_or("", String::as_str);
@@ -106,7 +112,10 @@ async fn respond_to(
         warnings: Mutex::default(),
     };
     let answered = call.dispatch(&info.verb, request).await;
-    let mut response = answered.unwrap_or_else(|status| respond::status(&status));
+    let mut response = answered.unwrap_or_else(|status| {
+        audit::response_object(|| status.to_json());
+        respond::status(&status)
+    });
     for word in call.warnings.lock().iter() {
         encode::add_warning(&mut response, word);
     }
@@ -149,6 +158,7 @@ impl Call<'_> {
                 let kind = patch_kind(&request)?;
                 self.query.check_patch(kind)?;
                 let patch = body::read(request.into_body()).await?;
+                audit::request_text(&patch);
                 self.reply(registry.patch(context, target, kind, &patch).await?)
             }
             "delete" => {
@@ -182,6 +192,7 @@ impl Call<'_> {
                 ".metadata.ownerReferences has owners more than once, which are kept once: {uids}"
             ));
         }
+        audit::request_object(&object);
         self.warnings.lock().extend(warnings);
         Ok(object)
     }
@@ -192,13 +203,16 @@ impl Call<'_> {
         let mut options = if bytes.is_empty() {
             self.query.delete_options()?
         } else {
-            DeleteOptions::from_json(&body::delete_options(&bytes, media_type)?)?
+            DeleteOptions::from_json(
+                &body::delete_options(&bytes, media_type).inspect(audit::request_object)?,
+            )?
         };
         options.dry_run |= self.context.dry_run;
         Ok(options)
     }
 
     fn reply(&self, reply: Reply) -> Result<Response<Body>, Status> {
+        audit::response_object(|| reply.clone().into_value());
         encode::reply(self, reply)
     }
 }

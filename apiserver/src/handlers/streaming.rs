@@ -26,8 +26,8 @@ pub use agent::Agents;
 use location::Location;
 use pipe::pipe;
 
+use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
-use crate::access::authz::{self, Attributes};
 use crate::access::user::Caller;
 use crate::http::request::{Body, empty};
 use crate::objects::{Objects, Resource};
@@ -51,7 +51,7 @@ impl Streaming {
     ) -> Result<Response<Body>, Status> {
         let info = &caller.info;
         let upgrade = request.headers().contains_key(UPGRADE);
-        self.check_method(caller, upgrade)?;
+        self.check_method(caller, upgrade).await?;
         let pods = GroupResource::new("", "pods");
         // A consistent read, because the client may have seen the pod on another server.
         let pod = self
@@ -82,7 +82,7 @@ impl Streaming {
     }
 
     /// A WebSocket opens with GET, but read permission must not be enough: upgrades require `create`.
-    fn check_method(&self, caller: &Caller, upgrade: bool) -> Result<(), Status> {
+    async fn check_method(&self, caller: &Caller, upgrade: bool) -> Result<(), Status> {
         let info = &caller.info;
         if info.subresource == "log" {
             return match info.verb.as_str() {
@@ -106,7 +106,7 @@ impl Streaming {
             verb: "create",
             ..Attributes::of_request(&caller.user, info)
         };
-        authz::require(&*self.authorizer, &attributes)
+        self.authorizer.require(&attributes).await
     }
 
     async fn node_of(

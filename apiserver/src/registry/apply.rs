@@ -61,7 +61,7 @@ impl Registry {
                     let resource = target.group_resource();
                     return Err(Status::conflict(&resource, &target.name, &why));
                 }
-                self.require_create(context, target)?;
+                self.require_create(context, target).await?;
                 // A configuration exported from another cluster may still have its resourceVersion.
                 let mut config = config.clone();
                 meta::set_revision(&mut config, None);

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::identity::{check_names, check_uid};
 use super::write::{Outcome, Ownership, Part, Write, part_of};
 use super::{Context, Registry, Reply, Target};
-use crate::access::authz::{self, Attributes};
+use crate::access::authz::Attributes;
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Stored, Txn};
 
@@ -54,7 +54,7 @@ impl Registry {
             Err(status) if status.code() == 404 && creates => {
                 // A UID precondition cannot match a missing object.
                 check_uid(target, &object, &Value::Null)?;
-                self.require_create(context, target)?;
+                self.require_create(context, target).await?;
                 let mut object = object;
                 meta::set_revision(&mut object, None);
                 meta::set_name(&mut object, target.name.clone());
@@ -66,7 +66,11 @@ impl Registry {
     }
 
     /// A PUT or apply was authorized as `update` or `patch`; creating the object also requires `create`.
-    pub(super) fn require_create(&self, context: &Context, target: &Target) -> Result<(), Status> {
+    pub(super) async fn require_create(
+        &self,
+        context: &Context,
+        target: &Target,
+    ) -> Result<(), Status> {
         let descriptor = target.descriptor;
         let attributes = Attributes::resource(
             &context.user,
@@ -77,7 +81,7 @@ impl Registry {
         let attributes = attributes
             .in_namespace(&target.namespace)
             .named(&target.name);
-        authz::require(self.authorizer(), &attributes)
+        self.authorizer().require(&attributes).await
     }
 
     /// Changes an object on the server's behalf, without admission or validation.

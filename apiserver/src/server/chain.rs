@@ -27,8 +27,8 @@ use tracing::Instrument;
 
 use crate::access::audit;
 use crate::access::authn::{Authenticator, Peer, bearer, impersonation};
+use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
-use crate::access::authz::{self, Attributes};
 use crate::access::user::{Caller, GROUP_MASTERS, User};
 use crate::fairness::max_in_flight::{InFlight, Limits, Slot};
 use crate::fairness::seats::{ObjectCounter, RequestPermit, Seats, WorkEstimate};
@@ -101,7 +101,7 @@ enum Gate {
 pub struct FilterChain {
     authenticator: Arc<Authenticator>,
     authorizer: Arc<ClusterAuthorizer>,
-    audit: audit::Log,
+    audit: Arc<audit::Log>,
     pub(crate) admin: AdminServer,
     rest: Handler,
     grpc: Handler,
@@ -112,23 +112,17 @@ pub struct FilterChain {
 
 /// Request data for the audit log and metrics.
 struct RequestRecord {
-    id: Arc<str>,
+    audit: Arc<audit::Record>,
     info: Arc<RequestInfo>,
-    uri: String,
-    user_agent: Arc<str>,
     /// Whether this is a server-side apply, which metrics count separately.
     applies: bool,
     grpc: bool,
-    user: Option<Arc<User>>,
-    impersonated: Option<Arc<User>>,
-    slot: audit::Slot,
     permit: Option<RequestPermit>,
-    received: Timestamp,
     started: Instant,
 }
 
 impl RequestRecord {
-    fn of(request: &Request<Body>) -> Self {
+    fn of(request: &Request<Body>, peer: &Peer, log: &Arc<audit::Log>) -> Self {
         let grpc = is_grpc(request);
         let mut info = RequestInfo::resolve(request.method(), request.uri());
         if grpc {
@@ -140,21 +134,23 @@ impl RequestRecord {
                 .unwrap_or_default()
                 .to_ascii_lowercase();
         }
-        Self {
+        let arrival = audit::Request {
             id: uuid::Uuid::new_v4().to_string().into(),
-            info: Arc::new(info),
+            source: peer.address.map(|address| address.ip()),
             uri: request
                 .uri()
                 .path_and_query()
                 .map_or_else(|| "/".to_owned(), ToString::to_string),
             user_agent: request::user_agent(request.headers()).into(),
+            received: Timestamp::now(),
+        };
+        let info = Arc::new(info);
+        Self {
+            audit: audit::Record::new(log, arrival, Arc::clone(&info)),
+            info,
             applies: has_type(request, "application/apply-patch+yaml"),
             grpc,
-            user: None,
-            impersonated: None,
-            slot: audit::Slot::default(),
             permit: None,
-            received: Timestamp::now(),
             started: Instant::now(),
         }
     }
@@ -185,7 +181,7 @@ impl FilterChain {
         Arc::new(Self {
             authenticator: parts.authenticator,
             authorizer: parts.authorizer,
-            audit: parts.audit,
+            audit: Arc::new(parts.audit),
             admin: parts.admin,
             rest: parts.rest,
             grpc: parts.grpc,
@@ -205,7 +201,7 @@ impl FilterChain {
 
     /// Serves a request. Errors and panics become Status responses.
     pub async fn handle(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
-        let mut record = RequestRecord::of(&request);
+        let mut record = RequestRecord::of(&request, peer, &self.audit);
         let head_only = request.method() == Method::HEAD;
         let unread_body = UnreadBody::default();
         // Bodies of streams and gRPC calls are not drained.
@@ -220,13 +216,15 @@ impl FilterChain {
             request.headers(),
         );
         // A panic fails this request with 500 and leaves the connection's other streams intact.
-        let outcome = AssertUnwindSafe(self.run_filters(peer, request, &mut record))
+        let audit = Arc::clone(&record.audit);
+        let outcome = AssertUnwindSafe(audit.scope(self.run_filters(peer, request, &mut record)))
             .catch_unwind()
             .instrument(span.clone())
             .await;
         let result = outcome.unwrap_or_else(|_| {
             self.metrics.panicked();
-            tracing::error!(uri = record.uri, "request handler panicked");
+            record.audit.panicked();
+            tracing::error!(uri = record.audit.request.uri, "request handler panicked");
             Err(Status::internal(
                 "the request could not be completed because of a fault in the server",
             ))
@@ -239,7 +237,7 @@ impl FilterChain {
             response = permit.attach_to(response);
         }
         unread_body.read().await;
-        if let Ok(id) = HeaderValue::from_str(&record.id) {
+        if let Ok(id) = HeaderValue::from_str(&record.audit.request.id) {
             response.headers_mut().insert(AUDIT_ID, id);
         }
         if !record.grpc {
@@ -257,8 +255,7 @@ impl FilterChain {
             response = respond::without_body(response);
         }
         trace::answered(&span, respond::code_of(&response));
-        self.finish(peer, &record, respond::code_of(&response));
-        response
+        self.finish(record, response)
     }
 
     async fn run_filters(
@@ -277,36 +274,42 @@ impl FilterChain {
             .await;
         let user = authenticated.map_err(|error| {
             self.metrics.unauthenticated();
-            tracing::debug!(%error, uri = record.uri, "not authenticated");
+            tracing::debug!(%error, uri = record.audit.request.uri, "not authenticated");
             Status::unauthorized()
         })?;
-        record.user = Some(Arc::clone(&user));
+        record.audit.authenticated(&user);
+        if !record.grpc {
+            record.audit.received(&info);
+        }
         // Strip the credentials, so that no handler or node agent sees them.
         request.headers_mut().remove(AUTHORIZATION);
         bearer::strip(request.headers_mut());
 
         // Impersonation precedes authorization, which must check the impersonated user.
-        let acting =
-            impersonation::resolve(request.headers(), &user, &*self.authorizer)?.map(Arc::new);
+        let acting = impersonation::resolve(request.headers(), &user, &self.authorizer)
+            .await?
+            .map(Arc::new);
         impersonation::strip(request.headers_mut());
-        record.impersonated.clone_from(&acting);
-        let user = acting.unwrap_or(user);
+        let user = acting
+            .inspect(|user| record.audit.impersonated(user))
+            .unwrap_or(user);
 
         // Flow control needs the user for classification, and precedes authorization and all other work.
         let _slot = self.admit(&user, &mut request, record).await?;
 
         // Health stays open even while the rules are still being loaded.
         if !record.grpc && !is_health(&info.path) {
-            authz::require(&*self.authorizer, &Attributes::of_request(&user, &info))?;
+            self.authorizer
+                .require(&Attributes::of_request(&user, &info))
+                .await?;
         }
 
         let caller = Caller {
             user,
             info,
-            user_agent: Arc::clone(&record.user_agent),
-            request_id: Arc::clone(&record.id),
+            user_agent: Arc::clone(&record.audit.request.user_agent),
+            request_id: Arc::clone(&record.audit.request.id),
         };
-        request.extensions_mut().insert(record.slot.clone());
         let result = self.dispatch(caller, request, record.grpc);
         if record.is_long_running() {
             return result.await;
@@ -354,24 +357,26 @@ impl FilterChain {
         Ok(None)
     }
 
-    fn finish(&self, peer: &Peer, record: &RequestRecord, code: u16) {
-        let grpc_info = record.slot.get();
-        let info = grpc_info.as_ref().unwrap_or(&record.info);
-        let query = record.uri.split_once('?').map_or("", |(_, query)| query);
-        let labels = RequestLabels::of(info, query, record.applies);
+    fn finish(&self, record: RequestRecord, response: Response<Body>) -> Response<Body> {
+        let (code, long_running) = (respond::code_of(&response), record.is_long_running());
+        let (info, audit) = (record.audit.info(), record.audit);
+        let query = audit
+            .request
+            .uri
+            .split_once('?')
+            .map_or("", |(_, query)| query);
+        let labels = RequestLabels::of(&info, query, record.applies);
         self.metrics.observe(labels, code, record.started.elapsed());
-        self.audit.record(&audit::Event {
-            id: &record.id,
-            info,
-            uri: &record.uri,
-            user: record.user.as_deref(),
-            impersonated: record.impersonated.as_deref(),
-            source: peer.address.map(|address| address.ip()),
-            user_agent: &record.user_agent,
-            code,
-            long_running: record.is_long_running(),
-            received: record.received,
-        });
+        audit.responded(code, long_running);
+        if !long_running {
+            return response;
+        }
+        // The body owns the record, so that the last audit event marks the end of the stream.
+        let hold_record = move |error| {
+            let _held = &audit;
+            error
+        };
+        response.map(|body| body.map_err(hold_record).boxed_unsync())
     }
 }
 

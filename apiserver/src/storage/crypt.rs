@@ -1,117 +1,232 @@
-//! Encryption at rest: AES-256-GCM with a random nonce, and the store key as associated data.
+//! Encryption at rest: AES-256-GCM with a key per value, derived from a root key or a KMS seed and a random salt.
 //!
-//! Key rotation is not implemented; the prefix is versioned to allow it. Invariant: with a key configured, values under
-//! an encrypted prefix are never stored in plaintext and cannot be decrypted under another store key.
+//! ```text
+//! k8s:enc:corten:v2:<ID of the root key>:<salt><ciphertext>
+//! k8s:enc:corten:kms:<the seed, wrapped by the KMS>:<salt><ciphertext>
+//! k8s:enc:corten:v1:<nonce><ciphertext>          only read; encrypted with a root key itself
+//! ```
+//!
+//! Invariant: with a key configured, Secrets are never stored in plaintext and cannot be decrypted under another store key.
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
-use base64::Engine;
-use bytes::{Bytes, BytesMut};
+mod kms;
+mod rewrite;
+mod root_keys;
 
-/// Prefix of every encrypted value: provider and format version.
-const SEAL: &[u8] = b"k8s:enc:corten:v1:";
-/// Where values are encrypted: Secrets.
-pub const ENCRYPTED_PREFIXES: [&str; 1] = ["/registry/secrets/"];
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use bytes::Bytes;
 
-/// Why a value or a key file cannot be used.
+pub use kms::Kms;
+pub use rewrite::Census;
+pub use root_keys::{KeyChange, RootKeys};
+
+/// Prefix of every encrypted value.
+const PREFIX: &str = "k8s:enc:corten:";
+/// Where values are encrypted.
+const SECRETS: &str = "/registry/secrets/";
+
+/// A root key, a seed or a salt.
+type KeyBytes = [u8; 32];
+
+/// Why a value or a key cannot be used.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CryptError {
-    #[error("the encryption key must be 32 bytes, written in base64")]
+    #[error("an encryption key must be 32 bytes, written in base64")]
     Key,
     #[error("the value was encrypted with another key, or has been tampered with")]
     Authentication,
-    #[error("the value is encrypted, but no encryption key is configured")]
+    #[error("the value is encrypted with a key that this server does not have")]
     NoKey,
+    #[error("the KMS plugin is unavailable: {0}")]
+    KmsUnavailable(String),
+    #[error("the key file cannot be written: {0}")]
+    KeyFile(String),
 }
 
-/// The encryption key.
+/// The configured keys. Writes use the KMS if there is one; reads use whatever a value names.
+#[derive(Default)]
 pub struct Crypt {
-    key: RandomizedNonceKey,
+    pub root_keys: Option<RootKeys>,
+    pub kms: Option<Kms>,
+}
+
+/// How a stored value is encrypted.
+#[derive(Clone, Copy)]
+enum Provider<'a> {
+    Plaintext,
+    V1,
+    RootKey(&'a str),
+    Kms(&'a str),
+    Unknown,
 }
 
 impl Crypt {
-    /// From the text of the key file: 32 bytes in base64.
+    /// With the root keys of a key file's text, which cannot be rotated.
     pub fn from_base64(text: &str) -> Result<Self, CryptError> {
-        let bytes = base64::engine::general_purpose::STANDARD
-            .decode(text.trim())
-            .map_err(|_| CryptError::Key)?;
-        let key = RandomizedNonceKey::new(&AES_256_GCM, &bytes).map_err(|_| CryptError::Key)?;
-        Ok(Self { key })
+        Ok(Self {
+            root_keys: Some(RootKeys::parse(text, None)?),
+            kms: None,
+        })
     }
 
-    /// Encrypts the value if `key` is under an encrypted prefix.
-    pub fn seal(&self, key: &str, value: &Bytes) -> Result<Bytes, CryptError> {
-        if !ENCRYPTED_PREFIXES
-            .iter()
-            .any(|prefix| key.starts_with(prefix))
-        {
-            return Ok(value.clone());
-        }
-        let mut sealed = value.to_vec();
-        let nonce = self
-            .key
-            .seal_in_place_append_tag(Aad::from(key.as_bytes()), &mut sealed)
+    /// Encrypts the value if `key` is a Secret's.
+    pub(super) fn seal(&self, key: &str, value: &Bytes) -> Result<Bytes, CryptError> {
+        let (provider, (name, secret)) = match (&self.kms, &self.root_keys) {
+            (Some(kms), _) if key.starts_with(SECRETS) => ("kms", kms.current()?),
+            (None, Some(keys)) if key.starts_with(SECRETS) => ("v2", keys.primary()),
+            _ => return Ok(value.clone()),
+        };
+        let (salt, mut data) = (rand::random::<KeyBytes>(), value.to_vec());
+        // Each derived key encrypts one value, so a fixed nonce is never reused.
+        derive(&secret, &salt)
+            .seal_in_place_append_tag(Nonce::from(&[0; NONCE_LEN]), Aad::from(key), &mut data)
             .map_err(|_| CryptError::Authentication)?;
-        let mut out = BytesMut::with_capacity(SEAL.len() + NONCE_LEN + sealed.len());
-        out.extend_from_slice(SEAL);
-        out.extend_from_slice(nonce.as_ref());
-        out.extend_from_slice(&sealed);
-        Ok(out.freeze())
+        Ok([
+            format!("{PREFIX}{provider}:{name}:").as_bytes(),
+            &salt,
+            &data,
+        ]
+        .concat()
+        .into())
+    }
+
+    /// Has the KMS unwrap the value's seed, if it is new. Must precede [`Crypt::open`]. Fails only if a retry may help.
+    pub(super) async fn prepare(&self, value: &[u8]) -> Result<(), CryptError> {
+        match (&self.kms, split(value).0) {
+            (Some(kms), Provider::Kms(wrapped)) => Box::pin(kms.unwrap_seed(wrapped)).await,
+            _ => Ok(()),
+        }
     }
 
     /// Decrypts a value. Plaintext passes through, so that encryption can be enabled later.
-    pub fn open(&self, key: &str, value: Bytes) -> Result<Bytes, CryptError> {
-        let Some(sealed) = value.strip_prefix(SEAL) else {
-            return Ok(value);
+    pub(super) fn open(&self, key: &str, value: Bytes) -> Result<Bytes, CryptError> {
+        let (provider, data) = split(&value);
+        let secret = match provider {
+            Provider::Plaintext => return Ok(value),
+            Provider::V1 => return self.open_v1(key, data),
+            Provider::RootKey(id) => self.root_keys.as_ref().and_then(|keys| keys.find(id)),
+            Provider::Kms(wrapped) => self.kms.as_ref().and_then(|kms| kms.seed(wrapped)),
+            Provider::Unknown => None,
         };
-        let (nonce, sealed) = sealed
-            .split_at_checked(NONCE_LEN)
-            .ok_or(CryptError::Authentication)?;
-        let nonce =
-            Nonce::try_assume_unique_for_key(nonce).map_err(|_| CryptError::Authentication)?;
-        let mut plain = sealed.to_vec();
-        let length = self
-            .key
-            .open_in_place(nonce, Aad::from(key.as_bytes()), &mut plain)
-            .map_err(|_| CryptError::Authentication)?
-            .len();
-        plain.truncate(length);
-        Ok(plain.into())
+        let (salt, data) = data.split_first_chunk().ok_or(CryptError::Authentication)?;
+        let cipher = derive(&secret.ok_or(CryptError::NoKey)?, salt);
+        decrypt(&cipher, &[0; NONCE_LEN], key, data).ok_or(CryptError::Authentication)
     }
 
-    /// Rejects an encrypted value when no key is configured.
-    pub fn refuse_sealed(value: Bytes) -> Result<Bytes, CryptError> {
-        if value.starts_with(SEAL) {
-            return Err(CryptError::NoKey);
-        }
-        Ok(value)
+    fn open_v1(&self, key: &str, data: &[u8]) -> Result<Bytes, CryptError> {
+        let roots = self.root_keys.as_ref().ok_or(CryptError::NoKey)?.all();
+        let plain = roots.iter().find_map(|(_, root)| {
+            let (nonce, data) = data.split_first_chunk()?;
+            decrypt(
+                &LessSafeKey::new(UnboundKey::new(&AES_256_GCM, root).ok()?),
+                nonce,
+                key,
+                data,
+            )
+        });
+        plain.ok_or(CryptError::Authentication)
     }
+}
+
+impl Provider<'_> {
+    /// The name of the key, for people.
+    fn key_name(self) -> String {
+        match self {
+            Self::Plaintext => "plaintext".to_owned(),
+            Self::V1 => "v1".to_owned(),
+            Self::RootKey(id) => id.to_owned(),
+            Self::Kms(wrapped) => format!("kms:{}", kms::key_id(wrapped)),
+            Self::Unknown => "unknown".to_owned(),
+        }
+    }
+}
+
+/// A value's provider, and what follows its header.
+fn split(value: &[u8]) -> (Provider<'_>, &[u8]) {
+    let Some(rest) = value.strip_prefix(PREFIX.as_bytes()) else {
+        return (Provider::Plaintext, value);
+    };
+    if let Some(data) = rest.strip_prefix(b"v1:") {
+        return (Provider::V1, data);
+    }
+    let mut fields = rest.splitn(3, |byte| *byte == b':');
+    match (
+        fields.next(),
+        fields.next().map(str::from_utf8),
+        fields.next(),
+    ) {
+        (Some(b"v2"), Some(Ok(id)), Some(data)) => (Provider::RootKey(id), data),
+        (Some(b"kms"), Some(Ok(wrapped)), Some(data)) => (Provider::Kms(wrapped), data),
+        _ => (Provider::Unknown, rest),
+    }
+}
+
+fn derive(secret: &KeyBytes, salt: &KeyBytes) -> LessSafeKey {
+    let (extracted, info) = (
+        Salt::new(HKDF_SHA256, salt).extract(secret),
+        [PREFIX.as_bytes()],
+    );
+    let key = extracted
+        .expand(&info, &AES_256_GCM)
+        .expect("HKDF can produce 32 bytes");
+    LessSafeKey::new(key.into())
+}
+
+fn decrypt(cipher: &LessSafeKey, nonce: &[u8; NONCE_LEN], key: &str, data: &[u8]) -> Option<Bytes> {
+    let mut data = data.to_vec();
+    let length = cipher
+        .open_in_place(Nonce::from(nonce), Aad::from(key), &mut data)
+        .ok()?
+        .len();
+    data.truncate(length);
+    Some(data.into())
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+
     use super::*;
 
-    fn crypt(byte: u8) -> Crypt {
-        let text = base64::engine::general_purpose::STANDARD.encode([byte; 32]);
-        Crypt::from_base64(&text).unwrap()
+    const KEY: &str = "/registry/secrets/a/b";
+    const VALUE: &[u8] = b"{\"kind\":\"Secret\"}";
+
+    fn crypt(keys: &[u8]) -> Crypt {
+        let lines: Vec<_> = keys
+            .iter()
+            .map(|byte| BASE64_STANDARD.encode([*byte; 32]))
+            .collect();
+        Crypt::from_base64(&lines.join("\n")).unwrap()
     }
 
     #[test]
-    fn only_secrets_are_encrypted_and_they_round_trip() {
-        let value = Bytes::from_static(b"{\"kind\":\"Secret\"}");
-        let key = "/registry/secrets/a/b";
-        let sealed = crypt(1).seal(key, &value).unwrap();
-        assert!(sealed.starts_with(SEAL));
-        assert_eq!(crypt(1).open(key, sealed.clone()).unwrap(), value);
-        assert_eq!(crypt(1).seal("/registry/pods/a/b", &value).unwrap(), value);
-        assert!(crypt(2).open(key, sealed.clone()).is_err(), "another key");
+    fn only_secrets_are_encrypted_and_open_only_whole_in_place_and_with_their_key() {
+        let seal = |key| crypt(&[1]).seal(key, &VALUE.into()).unwrap();
+        assert_eq!(seal("/registry/pods/a/b"), VALUE);
+        let sealed = seal(KEY);
+        assert_ne!(sealed, seal(KEY));
+        assert_eq!(crypt(&[2, 1]).open(KEY, sealed.clone()).unwrap(), VALUE);
+        assert!(crypt(&[2]).open(KEY, sealed.clone()).is_err());
+        assert!(Crypt::default().open(KEY, sealed.clone()).is_err());
         assert!(
-            crypt(1)
+            crypt(&[1])
                 .open("/registry/secrets/a/c", sealed.clone())
-                .is_err(),
-            "moved"
+                .is_err()
         );
-        assert!(Crypt::refuse_sealed(sealed).is_err());
-        assert!(Crypt::from_base64("c2hvcnQ=").is_err());
+        for length in PREFIX.len()..sealed.len() {
+            assert!(crypt(&[1]).open(KEY, sealed.slice(..length)).is_err());
+        }
+        assert!(Crypt::from_base64("c2hvcnQ=").is_err() && Crypt::from_base64("").is_err());
+    }
+
+    #[test]
+    fn values_of_the_first_format_stay_readable() {
+        let cipher = aws_lc_rs::aead::RandomizedNonceKey::new(&AES_256_GCM, &[1; 32]).unwrap();
+        let mut data = VALUE.to_vec();
+        let nonce = cipher
+            .seal_in_place_append_tag(Aad::from(KEY), &mut data)
+            .unwrap();
+        let stored = [&b"k8s:enc:corten:v1:"[..], nonce.as_ref(), &data].concat();
+        assert_eq!(crypt(&[2, 1]).open(KEY, stored.into()).unwrap(), VALUE);
     }
 }

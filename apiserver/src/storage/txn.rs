@@ -131,6 +131,9 @@ pub(super) async fn commit(store: &Store, txn: &Txn) -> Result<Committed, Error>
             .map_or(header.revision, |kv| kv.mod_revision);
         return Ok(Committed::Applied(revision_of(revision)));
     }
+    for kv in raw.iter().flatten() {
+        store.prepare(kv).await?;
+    }
     let states = raw
         .into_iter()
         .map(|kv| kv.map(|kv| store.open(kv)).transpose());

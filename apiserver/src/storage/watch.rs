@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use corten_proto::etcd::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use corten_proto::etcd::mvccpb::Event;
 use corten_proto::etcd::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,6 +43,8 @@ pub struct Watcher {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
     from: Revision,
+    /// Received, and kept here while the KMS is asked for their keys.
+    events: Vec<Event>,
 }
 
 impl Watcher {
@@ -75,6 +78,7 @@ impl Watcher {
             requests,
             responses,
             from,
+            events: Vec::new(),
         })
     }
 
@@ -87,7 +91,7 @@ impl Watcher {
 
     /// The next batch. Cancel-safe: the stream keeps what was not taken.
     pub async fn next(&mut self) -> Result<Batch, Error> {
-        loop {
+        while self.events.is_empty() {
             let response = self
                 .responses
                 .message()
@@ -107,19 +111,25 @@ impl Watcher {
                     self.from,
                 ));
             }
-            if !response.events.is_empty() {
-                let changes = response.events.into_iter().map(|event| self.change(event));
-                return Ok(Batch::Changes(changes.collect::<Result<_, _>>()?));
-            }
+            self.events = response.events;
             // The creation response is not progress: older events may still follow it.
-            if !response.created {
+            if self.events.is_empty() && !response.created {
                 let header = response.header.ok_or(Error::Malformed { what: "header" })?;
                 return Ok(Batch::Progress(revision_of(header.revision)));
             }
         }
+        for event in &self.events {
+            if let Some(kv) = &event.kv {
+                self.store.prepare(kv).await?;
+            }
+        }
+        let changes = std::mem::take(&mut self.events)
+            .into_iter()
+            .map(|event| self.change(event));
+        Ok(Batch::Changes(changes.collect::<Result<_, _>>()?))
     }
 
-    fn change(&self, event: corten_proto::etcd::mvccpb::Event) -> Result<Change, Error> {
+    fn change(&self, event: Event) -> Result<Change, Error> {
         let deleted = event.r#type == i32::from(EventType::Delete);
         let kv = event.kv.ok_or(Error::Malformed { what: "key" })?;
         let revision = revision_of(kv.mod_revision);

@@ -9,4 +9,5 @@ mod kubectl;
 mod outage;
 mod overload;
 mod resources;
+mod security;
 mod shutdown;

@@ -1,4 +1,4 @@
-//! The verbs for installed hosts: init, join, reset, token, member and host. Flags and printing only.
+//! The verbs for installed hosts: init, join, reset, token, member, encryption and host. Flags and printing only.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use corten::host::units::Unit;
 use corten::host::{self, certificates, daemon, probe, releases, render};
 use corten::install::{init, join, member, reset};
 use corten::roles::Role;
-use corten::token;
+use corten::{encryption, token};
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 
@@ -36,6 +36,13 @@ pub(super) enum Verb {
         layout: Layout,
         #[command(subcommand)]
         verb: MemberVerb,
+    },
+    /// Show or rotate the key that encrypts Secrets in the store, on a server.
+    Encryption {
+        #[command(flatten)]
+        layout: Layout,
+        #[command(subcommand)]
+        verb: EncryptionVerb,
     },
     /// Inspect, start and stop this host's processes; without a verb, run the host daemon.
     Host {
@@ -74,6 +81,14 @@ pub(super) enum MemberVerb {
         /// Its name or ID.
         member: String,
     },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum EncryptionVerb {
+    /// Show each server's key, and how many Secrets each key encrypts.
+    Status,
+    /// Give all servers a new key, and encrypt all Secrets with it. Nothing restarts.
+    Rotate,
 }
 
 #[derive(Debug, Subcommand)]
@@ -116,6 +131,17 @@ impl Verb {
             Self::Reset(options) => Box::pin(reset::run(&options, &progress)).await,
             Self::Token { layout, verb } => Box::pin(verb.run(&server(&layout)?)).await,
             Self::Member { layout, verb } => Box::pin(verb.run(&server(&layout)?)).await,
+            Self::Encryption { layout, verb } => {
+                let server = server(&layout)?;
+                match verb {
+                    EncryptionVerb::Status => {
+                        Box::pin(encryption::status(&server, &progress)).await
+                    }
+                    EncryptionVerb::Rotate => {
+                        Box::pin(encryption::rotate(&server, &progress)).await
+                    }
+                }
+            }
             Self::Host { layout, verb } => {
                 let installation = Installation::load(&layout)?;
                 host::require_root()?;

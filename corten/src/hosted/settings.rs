@@ -48,6 +48,7 @@ pub(super) fn apiserver(plane: &ControlPlane) -> corten_apiserver::Config {
         service_account_signing_key_file: file("service-account.key"),
         service_cluster_ip_range: Some(plane.service_cidr),
         encryption_key_file: file("encryption.key"),
+        audit_log_path: Some("-".into()),
         ..corten_apiserver::Config::default()
     }
 }

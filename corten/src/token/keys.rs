@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::{BootstrapClient, JoinToken};
 use crate::cluster::Member;
-use crate::host::config::Installation;
+use crate::host::config::{ClusterConfig, Installation};
 use crate::pki::SHARED_FILES;
 use crate::seed::{self, NAMESPACE};
 
@@ -32,6 +32,8 @@ pub(crate) struct ClusterKeys {
     files: BTreeMap<String, String>,
     /// The store members when the token was made.
     members: Vec<Member>,
+    /// `cluster.toml` of the server that made the token.
+    pub(crate) settings: ClusterConfig,
 }
 
 impl ClusterKeys {
@@ -63,6 +65,7 @@ pub(super) async fn publish(
     let mut keys = ClusterKeys {
         files: BTreeMap::new(),
         members: installation.members(),
+        settings: installation.cluster.clone(),
     };
     for name in SHARED_FILES {
         let text = std::fs::read_to_string(installation.pki().path(name)).context(name)?;

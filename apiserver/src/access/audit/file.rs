@@ -11,7 +11,7 @@ use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 
-use super::Settings;
+use super::{Queued, Settings, join, next_batch};
 
 /// Maximum number of lines per write.
 const BATCH: usize = 256;
@@ -19,7 +19,7 @@ const BATCH: usize = 256;
 /// Writes lines until shutdown, then what is left in the queue.
 pub(super) async fn write(
     settings: Settings,
-    mut lines: mpsc::Receiver<String>,
+    mut lines: mpsc::Receiver<Queued>,
     dropped: Counter,
     shutdown: Shutdown,
 ) {
@@ -28,23 +28,12 @@ pub(super) async fn write(
         file: None,
         bytes: 0,
     };
-    let mut batch = Vec::with_capacity(BATCH);
-    loop {
-        let received = tokio::select! {
-            biased;
-            // Both arms are cancel-safe: a batch is either received whole or not at all.
-            received = lines.recv_many(&mut batch, BATCH) => received,
-            () = shutdown.wait() => 0,
-        };
-        if received == 0 {
-            return;
-        }
+    while let Some(batch) = next_batch(&mut lines, BATCH, &shutdown).await {
         if let Err(error) = log.append(&batch).await {
             tracing::error!(%error, path = %log.settings.path.display(), "audit log cannot be written");
-            dropped.inc_by(received as u64);
+            dropped.inc_by(batch.len() as u64);
             log.file = None;
         }
-        batch.clear();
     }
 }
 
@@ -55,9 +44,14 @@ struct Rotated {
 }
 
 impl Rotated {
-    async fn append(&mut self, lines: &[String]) -> io::Result<()> {
-        let mut text = lines.join("\n");
+    async fn append(&mut self, lines: &[Queued]) -> io::Result<()> {
+        let mut text = join(lines, "\n");
         text.push('\n');
+        if self.settings.path == Path::new("-") {
+            let mut stdout = tokio::io::stdout();
+            stdout.write_all(text.as_bytes()).await?;
+            return stdout.flush().await;
+        }
         if self.file.is_some() && self.bytes + text.len() as u64 > self.settings.bytes_max {
             self.file = None;
             self.rotate().await?;
@@ -79,6 +73,14 @@ impl Rotated {
         let path = &self.settings.path;
         for number in (1..self.settings.files_max).rev() {
             rename(&numbered(path, number), &numbered(path, number + 1)).await?;
+        }
+        for old in (2..=self.settings.files_max).map(|number| numbered(path, number)) {
+            let modified = tokio::fs::metadata(&old)
+                .await
+                .and_then(|file| file.modified());
+            if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > self.settings.age_max)) {
+                tokio::fs::remove_file(old).await?;
+            }
         }
         rename(path, &numbered(path, 1)).await
     }

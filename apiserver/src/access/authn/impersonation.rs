@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use corten_api::status::Status;
 use http::HeaderMap;
 
-use crate::access::authz::{self, Attributes, Authorizer};
+use crate::access::authz::Attributes;
+use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::tokens;
 use crate::access::user::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, User};
 use crate::http::request;
@@ -19,39 +20,43 @@ const HEADER_EXTRA: &str = "impersonate-extra-";
 const GROUP_AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// The impersonated user, or `None` without impersonation headers. Fails with 403 if it is not allowed.
-pub fn resolve(
+pub async fn resolve(
     headers: &HeaderMap,
     user: &User,
-    authorizer: &dyn Authorizer,
+    authorizer: &ClusterAuthorizer,
 ) -> Result<Option<User>, Status> {
     let Some(wanted) = wanted(headers)? else {
         return Ok(None);
     };
-    let require = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| {
+    let mut required = Vec::new();
+    let mut require = |group, resource, subresource, namespace, name| {
         let attributes = Attributes::resource(user, "impersonate", group, resource)
             .in_namespace(namespace)
             .named(name)
             .with_subresource(subresource);
-        authz::require(authorizer, &attributes)
+        required.push(attributes);
     };
     let account = wanted
         .name
         .strip_prefix(tokens::USER_PREFIX)
         .and_then(|rest| rest.split_once(':'));
     match account {
-        Some((namespace, name)) => require("", "serviceaccounts", "", namespace, name)?,
-        None => require("", "users", "", "", &wanted.name)?,
+        Some((namespace, name)) => require("", "serviceaccounts", "", namespace, name),
+        None => require("", "users", "", "", &wanted.name),
     }
     for group in &wanted.groups {
-        require("", "groups", "", "", group)?;
+        require("", "groups", "", "", group);
     }
     for (key, values) in &wanted.extra {
         for value in values {
-            require(GROUP_AUTHENTICATION, "userextras", key, "", value)?;
+            require(GROUP_AUTHENTICATION, "userextras", key, "", value);
         }
     }
     if !wanted.uid.is_empty() {
-        require(GROUP_AUTHENTICATION, "uids", "", "", &wanted.uid)?;
+        require(GROUP_AUTHENTICATION, "uids", "", "", &wanted.uid);
+    }
+    for attributes in required {
+        authorizer.require(&attributes).await?;
     }
     Ok(Some(with_usual_groups(wanted)))
 }

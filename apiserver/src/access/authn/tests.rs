@@ -60,6 +60,7 @@ async fn credentials_determine_the_user() {
     let authenticator = Authenticator {
         tokens: None,
         bootstrap_tokens: Default::default(),
+        external: Default::default(),
         static_tokens,
     };
     let nobody = Peer::default();
@@ -157,8 +158,9 @@ fn impersonation() {
     let live = impersonators();
     let bob = User::authenticated("bob", Vec::<String>::new());
     let root = User::authenticated("root", ["system:masters"]);
-    let resolve =
-        |user: &User, pairs: &[(&str, &str)]| impersonation::resolve(&headers(pairs), user, &*live);
+    let resolve = |user: &User, pairs: &[(&str, &str)]| {
+        futures::executor::block_on(impersonation::resolve(&headers(pairs), user, &live))
+    };
 
     assert_eq!(resolve(&bob, &[]).expect("nothing asked"), None);
     let jane = resolve(

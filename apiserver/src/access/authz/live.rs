@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
+use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use parking_lot::{Mutex, RwLock};
@@ -19,6 +20,7 @@ use crate::access::authz::node::{self, Graph};
 use crate::access::authz::policy::{Policy, Rule};
 use crate::access::authz::{Attributes, Authorizer, Decision, escalation, rbac};
 use crate::access::user::{GROUP_MASTERS, User};
+use crate::access::webhook::ReviewWebhook;
 use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
 
 /// The watched resources: RBAC objects, and pods for the node authorizer.
@@ -39,6 +41,7 @@ pub struct ClusterAuthorizer {
     synced: watch::Sender<usize>,
     /// True during startup, while default rules may still be missing.
     loading: AtomicBool,
+    webhook: Option<ReviewWebhook>,
 }
 
 type KeysByResource = std::collections::HashMap<&'static str, HashSet<(String, String)>>;
@@ -51,6 +54,7 @@ impl Default for ClusterAuthorizer {
             graph: RwLock::default(),
             synced: watch::Sender::new(0),
             loading: AtomicBool::new(false),
+            webhook: None,
         }
     }
 }
@@ -59,6 +63,34 @@ impl ClusterAuthorizer {
     /// An authorizer without rules.
     pub fn new() -> Arc<Self> {
         Arc::new(Self::default())
+    }
+
+    /// An authorizer without rules that asks this webhook, if any, last.
+    pub fn with_webhook(webhook: Option<ReviewWebhook>) -> Arc<Self> {
+        Arc::new(Self {
+            webhook,
+            ..Self::default()
+        })
+    }
+
+    /// The decision of the node authorizer, else of RBAC, else of the webhook.
+    pub async fn decide(&self, attributes: &Attributes<'_>) -> Decision {
+        match (self.authorize(attributes), &self.webhook) {
+            (Decision::NoOpinion(_), Some(webhook)) => {
+                Box::pin(super::webhook::authorize(webhook, attributes)).await
+            }
+            (decision, _) => decision,
+        }
+    }
+
+    /// Decides, and records the decision for the audit log. A denial is 403, or 503 while the rules are loading.
+    pub async fn require(&self, attributes: &Attributes<'_>) -> Result<(), Status> {
+        let decision = self.decide(attributes).await;
+        let outcome = super::enforce(self, attributes, &decision);
+        if let Some(record) = crate::access::audit::current() {
+            record.authorized(decision);
+        }
+        outcome
     }
 
     /// Starts watching the registry. Denials are not final until [`ClusterAuthorizer::loaded`] is called.

@@ -30,6 +30,7 @@ impl Fixture {
             authenticator: Authenticator {
                 tokens: None,
                 bootstrap_tokens: Default::default(),
+                external: Default::default(),
                 static_tokens,
             },
             authorizer,

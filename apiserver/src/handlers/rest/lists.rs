@@ -20,6 +20,7 @@ use chunks::{Chunks, Items, Message};
 
 /// A page of objects.
 pub(super) async fn reply(call: &Call<'_>, list: List) -> Result<Response<Body>, Status> {
+    crate::access::audit::response_object(|| crate::handlers::list_for_audit(&call.target, &list));
     let (kind, api_version) = list_type(call);
     let head = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata(&list)});
     let participant = call.api.registry.lists.participant();

@@ -11,8 +11,16 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// The size of a TLS record.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Joins the two once both are upgraded.
-pub(super) async fn pipe(client: OnUpgrade, far_side: OnUpgrade) {
+/// Joins the two once both are upgraded. The request's audit record stays open until they close.
+pub(super) fn pipe(client: OnUpgrade, far_side: OnUpgrade) -> impl Future<Output = ()> {
+    let audit = crate::access::audit::current();
+    async move {
+        upgrade_and_join(client, far_side).await;
+        drop(audit);
+    }
+}
+
+async fn upgrade_and_join(client: OnUpgrade, far_side: OnUpgrade) {
     match futures::try_join!(client, far_side) {
         Ok((client, far_side)) => join(TokioIo::new(client), TokioIo::new(far_side)).await,
         Err(error) => tracing::debug!(%error, "stream was not upgraded"),

@@ -1,6 +1,6 @@
 //! Pod Security admission, configured by the namespace labels `pod-security.kubernetes.io/{enforce,warn}`.
 //!
-//! Workload templates only cause warnings; their pods are rejected on creation. `audit` is not recorded, and every
+//! Workload templates only cause warnings; their pods are rejected on creation. Every
 //! version is checked by the latest, strictest rules. Invariant: an invalid label counts as `restricted`.
 
 mod baseline;
@@ -91,7 +91,7 @@ pub(super) fn validate(
     }
 }
 
-/// Warnings for the client about an admitted object.
+/// Warnings for the client about an admitted object. Violations of the `audit` level go to the audit log.
 pub(super) fn warnings(
     registry: &Registry,
     review: &Review<'_>,
@@ -106,6 +106,10 @@ pub(super) fn warnings(
     } else {
         return Vec::new();
     };
+    if let Some(verdict) = check_policy(registry, review, "audit", view) {
+        let key = "pod-security.kubernetes.io/audit-violations";
+        crate::access::audit::annotate(key, &format!("would violate PodSecurity {verdict}"));
+    }
     let verdict = check_policy(registry, review, "warn", view);
     let warning = verdict.map(|verdict| format!("would violate PodSecurity {verdict}"));
     warning.into_iter().collect()

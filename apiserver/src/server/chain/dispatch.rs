@@ -24,6 +24,13 @@ impl FilterChain {
         if grpc {
             return Ok((self.grpc)(caller, request).await);
         }
+        if caller
+            .info
+            .path
+            .starts_with(crate::handlers::encryption::PATH)
+        {
+            return Ok((self.rest)(caller, request).await);
+        }
         let info = std::sync::Arc::clone(&caller.info);
         if !info.is_resource_request {
             return self.path(&request);

@@ -18,10 +18,11 @@ pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Par
         authenticator: Arc::new(Authenticator {
             tokens: None,
             bootstrap_tokens: Default::default(),
+            external: Default::default(),
             static_tokens: StaticTokens::default(),
         }),
         authorizer: Arc::clone(&authorizer),
-        audit: audit::Log::off(),
+        audit: audit::Log::default(),
         admin: AdminServer::new("test"),
         rest: Arc::clone(&handler),
         grpc: handler,

@@ -30,6 +30,8 @@ pub(super) async fn enroll(
     replace: Option<&str>,
 ) -> Result<()> {
     let keys = keys::claim(client, token, installation.host.ip).await?;
+    // The published settings are a ConfigMap, whose writers must not choose where a server sends its backups.
+    installation.cluster = keys.settings.clone();
     super::begin_enrolling(installation)?;
     keys.save(installation)?;
     certificates::issue(installation)?;
@@ -97,12 +99,6 @@ pub(super) async fn become_member(
         return Ok(());
     }
     let (store, ip) = (installation.store(), installation.host.ip);
-    let client = installation.client()?;
-    retry(STEP_TIMEOUT, async || {
-        token::delete(&client, &token.id).await
-    })
-    .await
-    .context("cannot revoke the token")?;
     install::install_units(installation).await?;
     let members = retry(STEP_TIMEOUT, async || store.members().await).await?;
     let replaced = installation
@@ -123,6 +119,13 @@ pub(super) async fn become_member(
     .await;
     let id = added.context("cannot add the store member (see `corten member list`)")?;
     installation.save_members(&membership::addresses(&members))?;
+    // Only now, so that a key rotation always sees either the token or the member.
+    let client = installation.client()?;
+    retry(STEP_TIMEOUT, async || {
+        token::delete(&client, &token.id).await
+    })
+    .await
+    .context("cannot revoke the token")?;
     progress("store", &format!("member {id:x} added, catching up"));
     install::start(installation, Role::Store.into(), CATCH_UP_TIMEOUT).await?;
     let mut voters = retry(CATCH_UP_TIMEOUT, async || {

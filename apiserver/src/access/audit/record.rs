@@ -1,0 +1,316 @@
+//! The audit record of one request, which filters, handlers and admission fill in through a task-local handle.
+//!
+//! Invariant: the last event is written when the record is dropped, so neither a disconnect nor a timeout skips it. Below
+//! the level Request it holds no body and no error message, as those can quote a Secret.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_api::decode::{self, Encoding};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+
+use super::Log;
+use super::policy::{self, Level, Selection, Stage};
+use crate::access::authz::Decision;
+use crate::access::reviews::user_info;
+use crate::access::user::User;
+use crate::http::request::RequestInfo;
+
+/// A larger event, such as a long list's, loses its bodies.
+const EVENT_BYTES_MAX: usize = 8 << 20;
+/// The code that upstream logs when the client has left before the response.
+const CANCELED: u16 = 504;
+/// The name is not validated yet when it is recorded.
+const NAME_CHARS_MAX: usize = 253;
+
+tokio::task_local! {
+    static CURRENT: Arc<Record>;
+}
+
+/// What is known of a request on arrival.
+#[derive(Debug)]
+pub struct Request {
+    /// The audit ID.
+    pub id: Arc<str>,
+    /// Path and query.
+    pub uri: String,
+    /// The client's address; absent in process.
+    pub source: Option<IpAddr>,
+    pub user_agent: Arc<str>,
+    pub received: Timestamp,
+}
+
+/// The record of a request in progress. Whatever outlives the handler, such as a stream, keeps a handle.
+pub struct Record {
+    pub request: Request,
+    log: Arc<Log>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    info: Arc<RequestInfo>,
+    user: Option<Arc<User>>,
+    impersonated: Option<Arc<User>>,
+    /// Set once user and target are known.
+    selection: Option<Selection>,
+    decision: Option<Decision>,
+    annotations: Map<String, Value>,
+    request_object: Option<Value>,
+    response_object: Option<Value>,
+    /// The path of a create has no name.
+    created_name: String,
+    code: Option<u16>,
+    panicked: bool,
+}
+
+/// The record of the request that this task serves.
+pub fn current() -> Option<Arc<Record>> {
+    CURRENT.try_with(Arc::clone).ok()
+}
+
+/// Annotates the current request's event, if there is one. The first value of a key stays.
+pub fn annotate(key: &str, value: &str) {
+    at_level(Level::Metadata, |state| {
+        state.annotations.entry(key).or_insert_with(|| value.into());
+    });
+}
+
+/// Adds the decoded object of a create or update, or below the level Request only its name.
+pub fn request_object(object: &Value) {
+    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    at_level(Level::Metadata, |state| {
+        state.created_name = name.chars().take(NAME_CHARS_MAX).collect()
+    });
+    at_level(Level::Request, |state| {
+        state.request_object = state.trimmed(object.clone())
+    });
+}
+
+/// Adds a patch or DeleteOptions, given as JSON or YAML.
+pub fn request_text(text: &[u8]) {
+    at_level(Level::Request, |state| {
+        let parsed = serde_json::from_slice(text).or_else(|_| decode::parse(text, Encoding::Yaml));
+        state.request_object = state.trimmed(parsed.unwrap_or_default());
+    });
+}
+
+/// Adds the response's body; `object` is called only if the level asks for it.
+pub fn response_object(object: impl FnOnce() -> Value) {
+    at_level(Level::RequestResponse, |state| {
+        state.response_object = state.trimmed(object())
+    });
+}
+
+fn at_level(level: Level, change: impl FnOnce(&mut State)) {
+    let Some(record) = current() else { return };
+    let mut state = record.state.lock();
+    if state
+        .selection
+        .is_some_and(|selection| selection.level >= level)
+    {
+        change(&mut state);
+    }
+}
+
+impl Record {
+    /// Starts a record. Nothing is written yet.
+    pub fn new(log: &Arc<Log>, request: Request, info: Arc<RequestInfo>) -> Arc<Self> {
+        let state = Mutex::new(State {
+            info,
+            ..State::default()
+        });
+        Arc::new(Self {
+            request,
+            log: Arc::clone(log),
+            state,
+        })
+    }
+
+    /// Runs `future` with this record as the [`current`] one.
+    pub fn scope<F: Future>(self: Arc<Self>, future: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, future)
+    }
+
+    /// Sets the authenticated user.
+    pub fn authenticated(&self, user: &Arc<User>) {
+        self.state.lock().user = Some(Arc::clone(user));
+    }
+
+    /// Sets the impersonated user.
+    pub fn impersonated(&self, user: &Arc<User>) {
+        self.state.lock().impersonated = Some(Arc::clone(user));
+    }
+
+    /// Sets verb and target, which a gRPC call has in its message, and writes the stage RequestReceived.
+    pub fn received(&self, info: &Arc<RequestInfo>) {
+        let mut state = self.state.lock();
+        state.info = Arc::clone(info);
+        self.write(&mut state, Stage::RequestReceived);
+    }
+
+    /// Verb and target, as far as known.
+    pub fn info(&self) -> Arc<RequestInfo> {
+        Arc::clone(&self.state.lock().info)
+    }
+
+    /// Sets the latest authorization decision.
+    pub fn authorized(&self, decision: Decision) {
+        self.state.lock().decision = Some(decision);
+    }
+
+    /// Makes the last stage Panic.
+    pub fn panicked(&self) {
+        self.state.lock().panicked = true;
+    }
+
+    /// Sets the response's code. For a watch or a stream it writes the stage ResponseStarted.
+    pub fn responded(&self, code: u16, long_running: bool) {
+        let mut state = self.state.lock();
+        state.code = Some(code);
+        if long_running {
+            self.write(&mut state, Stage::ResponseStarted);
+        }
+    }
+
+    fn write(&self, state: &mut State, stage: Stage) {
+        if self.log.queues.is_empty() {
+            return;
+        }
+        let (policy, user) = (self.log.policy.as_ref(), state.user.as_deref());
+        let select = || {
+            policy.map_or(Selection::DEFAULT, |policy| {
+                policy.select(user, &state.info)
+            })
+        };
+        let selection = *state.selection.get_or_insert_with(select);
+        let routine = policy.is_none()
+            && state.impersonated.is_none()
+            && policy::is_routine(user, &state.info, state.code.unwrap_or_default());
+        if routine || !selection.logs(stage) {
+            return;
+        }
+        let mut json = self.event(state, selection.level, stage).to_string();
+        if json.len() > EVENT_BYTES_MAX {
+            (state.request_object, state.response_object) = (None, None);
+            state
+                .annotations
+                .insert("audit.k8s.io/truncated".to_owned(), "true".into());
+            json = self.event(state, selection.level, stage).to_string();
+        }
+        self.log.send(&json);
+    }
+
+    fn event(&self, state: &State, level: Level, stage: Stage) -> Value {
+        let (request, info) = (&self.request, &state.info);
+        let mut event = json!({
+            "kind": "Event",
+            "apiVersion": "audit.k8s.io/v1",
+            "level": level,
+            "auditID": request.id,
+            "stage": stage,
+            "requestURI": request.uri,
+            "verb": info.verb,
+            "user": state.user.as_deref().map_or_else(|| json!({}), user_info),
+            "sourceIPs": request.source.as_slice(),
+            "userAgent": request.user_agent,
+            "requestReceivedTimestamp": format!("{:.6}", request.received),
+            "stageTimestamp": format!("{:.6}", Timestamp::now()),
+        });
+        let mut annotations = state.annotations.clone();
+        if let Some(decision) = &state.decision {
+            let verdict = if decision.is_allowed() {
+                "allow"
+            } else {
+                "forbid"
+            };
+            annotations.insert("authorization.k8s.io/decision".to_owned(), verdict.into());
+            annotations.insert(
+                "authorization.k8s.io/reason".to_owned(),
+                decision.reason().into(),
+            );
+        }
+        for (field, value) in [
+            (
+                "impersonatedUser",
+                state.impersonated.as_deref().map(user_info),
+            ),
+            (
+                "objectRef",
+                info.is_resource_request
+                    .then(|| object_ref(info, &state.created_name)),
+            ),
+            (
+                "responseStatus",
+                state.code.map(|code| json!({"metadata": {}, "code": code})),
+            ),
+            ("requestObject", state.request_object.clone()),
+            ("responseObject", state.response_object.clone()),
+            (
+                "annotations",
+                (!annotations.is_empty()).then(|| annotations.into()),
+            ),
+        ] {
+            if let Some(value) = value {
+                event[field] = value;
+            }
+        }
+        event
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        let mut state = self.state.lock();
+        state.code.get_or_insert(CANCELED);
+        let stage = if state.panicked {
+            Stage::Panic
+        } else {
+            Stage::ResponseComplete
+        };
+        self.write(&mut state, stage);
+    }
+}
+
+impl State {
+    fn trimmed(&self, mut body: Value) -> Option<Value> {
+        let trim = |object: &mut Value| {
+            if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+                metadata.shift_remove("managedFields");
+            }
+        };
+        if self.selection?.omit_managed_fields {
+            trim(&mut body);
+            if let Some(Value::Array(items)) = body.get_mut("items") {
+                items.iter_mut().for_each(trim);
+            }
+        }
+        (!body.is_null()).then_some(body)
+    }
+}
+
+fn object_ref(info: &RequestInfo, created_name: &str) -> Value {
+    let fields: [(&str, &str); 6] = [
+        ("resource", &info.resource),
+        ("namespace", &info.namespace),
+        (
+            "name",
+            if info.name.is_empty() {
+                created_name
+            } else {
+                &info.name
+            },
+        ),
+        ("apiGroup", &info.api_group),
+        ("apiVersion", &info.api_version),
+        ("subresource", &info.subresource),
+    ];
+    let present = fields.into_iter().filter(|(_, value)| !value.is_empty());
+    Value::Object(
+        present
+            .map(|(name, value)| (name.to_owned(), value.into()))
+            .collect(),
+    )
+}

@@ -1,0 +1,168 @@
+//! An issuer's signing keys (RFC 7517), fetched through OpenID discovery when a token needs them.
+//!
+//! Invariant: only RSA and ECDSA signatures count, and only by a key of the matching type that the issuer publishes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use aws_lc_rs::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublicKey};
+use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::outbound::{self, Client, Destination, Options, Trust};
+
+/// How long a key that the issuer has withdrawn may still be accepted, while the issuer can be reached.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
+/// Tokens with unknown keys cause no more fetches than this.
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(5);
+const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+
+pub(super) struct KeySet {
+    issuer: String,
+    discovery_url: String,
+    trust: Trust,
+    keys: ArcSwap<Vec<Value>>,
+    /// When the last fetch ended. Locked during a fetch, so that concurrent requests share it.
+    fetched: Mutex<Option<Instant>>,
+}
+
+impl KeySet {
+    pub(super) fn new(
+        issuer: &str,
+        discovery_url: String,
+        trust: Trust,
+    ) -> Result<Self, outbound::Error> {
+        let set = Self {
+            issuer: issuer.to_owned(),
+            discovery_url,
+            trust,
+            keys: ArcSwap::default(),
+            fetched: Mutex::default(),
+        };
+        set.client(&set.discovery_url)?;
+        Ok(set)
+    }
+
+    pub(super) async fn verify(
+        &self,
+        header: &Value,
+        signed: &[u8],
+        signature: &[u8],
+    ) -> Result<(), String> {
+        let is_valid = || {
+            self.keys
+                .load()
+                .iter()
+                .any(|key| verify(key, header, signed, signature).is_some())
+        };
+        // One request pays for the periodic refresh; the others go on with the known keys.
+        if let Ok(mut fetched) = self.fetched.try_lock() {
+            self.refresh(&mut fetched, REFRESH_INTERVAL).await;
+        }
+        if is_valid() {
+            return Ok(());
+        }
+        self.refresh(&mut *self.fetched.lock().await, FETCH_INTERVAL_MIN)
+            .await;
+        match is_valid() {
+            true => Ok(()),
+            false if self.keys.load().is_empty() => {
+                Err("the issuer's keys are unavailable".to_owned())
+            }
+            false => Err("the signature matches none of the issuer's keys".to_owned()),
+        }
+    }
+
+    async fn refresh(&self, fetched: &mut Option<Instant>, age_max: Duration) {
+        if fetched.is_some_and(|at| at.elapsed() < age_max) {
+            return;
+        }
+        match self.fetch().await {
+            Ok(keys) => self.keys.store(Arc::new(keys)),
+            Err(error) => tracing::warn!(
+                error,
+                issuer = self.issuer,
+                "cannot fetch the OIDC issuer's keys"
+            ),
+        }
+        *fetched = Some(Instant::now());
+    }
+
+    async fn fetch(&self) -> Result<Vec<Value>, String> {
+        let discovery = self.get(&self.discovery_url).await?;
+        if discovery["issuer"] != self.issuer {
+            return Err(format!(
+                "its discovery document names the issuer {}",
+                discovery["issuer"]
+            ));
+        }
+        let set = self
+            .get(discovery["jwks_uri"].as_str().ok_or("it has no jwks_uri")?)
+            .await?;
+        Ok(set["keys"]
+            .as_array()
+            .ok_or("its key set has no keys")?
+            .clone())
+    }
+
+    async fn get(&self, url: &str) -> Result<Value, String> {
+        let body = async { self.client(url)?.get(TIMEOUT, DOCUMENT_BYTES_MAX).await }.await;
+        serde_json::from_slice(&body.map_err(|error| error.to_string())?)
+            .map_err(|error| format!("{url}: {error}"))
+    }
+
+    fn client(&self, url: &str) -> Result<Client, outbound::Error> {
+        Client::new(
+            Destination::url(url)?,
+            Options {
+                trust: self.trust.clone(),
+                ..Options::default()
+            },
+        )
+    }
+}
+
+fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Option<()> {
+    let applies = header.get("kid").is_none_or(|id| key["kid"] == *id)
+        && key
+            .get("alg")
+            .is_none_or(|algorithm| header["alg"] == *algorithm)
+        && key.get("use").is_none_or(|usage| usage == "sig")
+        && header.get("crit").is_none();
+    if !applies {
+        return None;
+    }
+    let part = |name: &str| super::decode(key[name].as_str()?);
+    let rsa = |parameters| {
+        // Some issuers write the modulus with a sign byte.
+        let n: Vec<u8> = part("n")?
+            .into_iter()
+            .skip_while(|byte| *byte == 0)
+            .collect();
+        RsaPublicKeyComponents { n, e: part("e")? }
+            .verify(parameters, signed, signature)
+            .ok()
+    };
+    let ecdsa = |algorithm: &'static algorithms::EcdsaVerificationAlgorithm| {
+        // SEC 1's uncompressed point.
+        let point = [vec![4], part("x")?, part("y")?].concat();
+        UnparsedPublicKey::new(algorithm, point)
+            .verify(signed, signature)
+            .ok()
+    };
+    match (key["kty"].as_str()?, header["alg"].as_str()?) {
+        ("RSA", "RS256") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA256),
+        ("RSA", "RS384") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA384),
+        ("RSA", "RS512") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA512),
+        ("RSA", "PS256") => rsa(&algorithms::RSA_PSS_2048_8192_SHA256),
+        ("RSA", "PS384") => rsa(&algorithms::RSA_PSS_2048_8192_SHA384),
+        ("RSA", "PS512") => rsa(&algorithms::RSA_PSS_2048_8192_SHA512),
+        ("EC", "ES256") => ecdsa(&algorithms::ECDSA_P256_SHA256_FIXED),
+        ("EC", "ES384") => ecdsa(&algorithms::ECDSA_P384_SHA384_FIXED),
+        ("EC", "ES512") => ecdsa(&algorithms::ECDSA_P521_SHA512_FIXED),
+        _ => None,
+    }
+}

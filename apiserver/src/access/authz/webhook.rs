@@ -1,0 +1,59 @@
+//! Asks a webhook about requests on which the node authorizer and RBAC have no opinion.
+//!
+//! Invariant: only a clear `allowed: true` allows; a failed call or a contradictory answer does not.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{Attributes, Decision};
+use crate::access::webhook::ReviewWebhook;
+
+/// Upstream's defaults.
+const ALLOWED_TTL: Duration = Duration::from_secs(300);
+const DENIED_TTL: Duration = Duration::from_secs(30);
+
+pub(super) async fn authorize(webhook: &ReviewWebhook, attributes: &Attributes<'_>) -> Decision {
+    let ttl = |status: &Value| {
+        if status["allowed"] == true {
+            ALLOWED_TTL
+        } else {
+            DENIED_TTL
+        }
+    };
+    let Some(status) = webhook.ask(&review(attributes), ttl).await else {
+        return Decision::NoOpinion(
+            "the authorization webhook failed; see the API server's log".to_owned(),
+        );
+    };
+    let reason = status["reason"].as_str().unwrap_or_default().to_owned();
+    match (status["denied"] == true, status["allowed"] == true) {
+        (true, _) => Decision::Deny(reason),
+        (false, true) => Decision::Allow(reason),
+        (false, false) => Decision::NoOpinion(reason),
+    }
+}
+
+fn review(attributes: &Attributes<'_>) -> Value {
+    let Attributes {
+        user,
+        verb,
+        group,
+        version,
+        resource,
+        subresource,
+        namespace,
+        name,
+        path,
+        ..
+    } = attributes;
+    let mut spec =
+        json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+    if attributes.is_resource_request {
+        spec["resourceAttributes"] = json!({"verb": verb, "group": group, "version": version, "resource": resource,
+            "subresource": subresource, "namespace": namespace, "name": name});
+    } else {
+        spec["nonResourceAttributes"] = json!({"verb": verb, "path": path});
+    }
+    json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec})
+}

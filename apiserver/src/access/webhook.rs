@@ -1,0 +1,164 @@
+//! What the authentication, authorization and audit webhooks share: their kubeconfig file, and cached reviews.
+//!
+//! Invariant: the cache holds digests of the questions, never a token, and no failed call.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use corten_api::decode::{self, Encoding};
+use parking_lot::Mutex;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::outbound::{Client, Destination, Identity, Options, Trust};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+/// Upstream's size of the authorization cache.
+const CACHE_ENTRIES_MAX: usize = 8192;
+/// Token reviews precede flow control, so strangers could otherwise open any number of connections.
+const CALLS_MAX: usize = 64;
+
+/// A webhook that answers TokenReviews or SubjectAccessReviews.
+pub struct ReviewWebhook {
+    client: Client,
+    calls: Semaphore,
+    cache: Mutex<HashMap<[u8; 32], Cached>>,
+}
+
+struct Cached {
+    status: Arc<Value>,
+    expires: Instant,
+}
+
+impl ReviewWebhook {
+    pub fn new(client: Client) -> Self {
+        Self {
+            client,
+            calls: Semaphore::new(CALLS_MAX),
+            cache: Mutex::default(),
+        }
+    }
+
+    /// The `status` of the answer, which is cached for `ttl` of it. `None`, and a warning, if the call fails.
+    pub(super) async fn ask(
+        &self,
+        review: &Value,
+        ttl: fn(&Value) -> Duration,
+    ) -> Option<Arc<Value>> {
+        let body = review.to_string();
+        let key: [u8; 32] = Sha256::digest(&body).into();
+        if let Some(cached) = self
+            .cache
+            .lock()
+            .get(&key)
+            .filter(|cached| cached.expires > Instant::now())
+        {
+            return Some(Arc::clone(&cached.status));
+        }
+        let status = match Box::pin(self.call(body)).await {
+            Ok(status) => Arc::new(status),
+            Err(error) => {
+                tracing::warn!(
+                    error,
+                    kind = review["kind"].as_str(),
+                    "the review webhook failed"
+                );
+                return None;
+            }
+        };
+        let mut cache = self.cache.lock();
+        if cache.len() >= CACHE_ENTRIES_MAX {
+            cache.clear();
+        }
+        cache.insert(
+            key,
+            Cached {
+                status: Arc::clone(&status),
+                expires: Instant::now() + ttl(&status),
+            },
+        );
+        Some(status)
+    }
+
+    async fn call(&self, body: String) -> Result<Value, String> {
+        let permit = tokio::time::timeout(TIMEOUT, self.calls.acquire()).await;
+        let _permit = permit.map_err(|_| "too many calls are in flight")?;
+        let answer = self
+            .client
+            .post_json(body.into(), TIMEOUT, RESPONSE_BYTES_MAX)
+            .await;
+        let answer: Value =
+            serde_json::from_slice(&answer.map_err(|error| error.to_string())?).unwrap_or_default();
+        Ok(answer
+            .get("status")
+            .ok_or("the response is not a review")?
+            .clone())
+    }
+}
+
+/// A client for the current context of a kubeconfig. Relative paths in it start at `dir`.
+pub fn client(kubeconfig: &str, dir: &Path) -> Result<Client, String> {
+    // The parser's message could quote a credential.
+    let config =
+        decode::parse(kubeconfig.as_bytes(), Encoding::Yaml).map_err(|_| "it is not valid YAML")?;
+    let context = entry(&config, "context", &config["current-context"]);
+    let cluster = entry(&config, "cluster", &context["cluster"]);
+    let user = entry(&config, "user", &context["user"]);
+    if let Some(field) = ["exec", "auth-provider", "username"]
+        .iter()
+        .find(|field| !user[**field].is_null())
+    {
+        return Err(format!(
+            "{field} is not supported; use a client certificate or a token"
+        ));
+    }
+    let read = |parent: &Value, field: &str| {
+        let data = match (
+            parent[format!("{field}-data")].as_str(),
+            parent[field].as_str(),
+        ) {
+            (Some(data), _) => base64::prelude::BASE64_STANDARD
+                .decode(data)
+                .map_err(|error| error.to_string()),
+            (None, Some(path)) => std::fs::read(dir.join(path)).map_err(|error| error.to_string()),
+            (None, None) => return Ok(None),
+        };
+        data.map(Some).map_err(|error| format!("{field}: {error}"))
+    };
+    let token_file =
+        read(user, "tokenFile")?.map(|token| String::from_utf8_lossy(&token).trim().to_owned());
+    let options = Options {
+        trust: match read(cluster, "certificate-authority")? {
+            Some(pem) => Trust::Bundle(pem),
+            None if cluster["insecure-skip-tls-verify"] == true => Trust::Any,
+            None => Trust::System,
+        },
+        identity: match (read(user, "client-certificate")?, read(user, "client-key")?) {
+            (Some(cert), Some(key)) => Some(Identity::Pem { cert, key }),
+            (None, None) => None,
+            _ => return Err("client-certificate and client-key go together".to_owned()),
+        },
+        bearer_token: token_file.or(user["token"].as_str().map(str::to_owned)),
+        ..Options::default()
+    };
+    let server = cluster["server"]
+        .as_str()
+        .ok_or("its current context names no server")?;
+    Destination::url(server)
+        .and_then(|url| Client::new(url, options))
+        .map_err(|error| error.to_string())
+}
+
+/// The context, cluster or user of this name; null if there is none.
+fn entry<'a>(config: &'a Value, kind: &str, name: &Value) -> &'a Value {
+    let mut entries = config[format!("{kind}s")].as_array().into_iter().flatten();
+    entries
+        .find(|entry| entry["name"] == *name)
+        .map_or(&Value::Null, |entry| &entry[kind])
+}

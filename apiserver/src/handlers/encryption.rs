@@ -1,0 +1,73 @@
+//! `/encryption`: the steps of a key rotation, which `corten encryption` calls on each server.
+//!
+//! ```text
+//! GET  /encryption            the primary key, and the number of Secrets per key
+//! POST /encryption/keys       adds the key in the body (base64) to this server's key file
+//! POST /encryption/primary    makes that key this server's primary key
+//! POST /encryption/rewrite    moves Secrets to the primary key
+//! ```
+//!
+//! Invariant: keys travel only to the server. They appear in no response, log or audit event, and never in the store.
+
+use corten_api::status::Status;
+use http::{Request, Response};
+
+use crate::access::user::{Caller, GROUP_MASTERS};
+use crate::handlers::rest::body;
+use crate::http::request::Body;
+use crate::http::respond;
+use crate::storage::Store;
+use crate::storage::crypt::{CryptError, KeyChange};
+
+/// The prefix of these paths.
+pub const PATH: &str = "/encryption";
+
+/// Serves an authorized request. Changes of keys also need the group `system:masters`.
+pub async fn serve(
+    store: &Store,
+    caller: &Caller,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
+    let change = match (
+        caller.info.verb.as_str(),
+        caller.info.path.strip_prefix(PATH),
+    ) {
+        ("get", Some("")) => return census(store, false).await,
+        ("post", Some("/rewrite")) => return census(store, true).await,
+        ("post", Some("/keys")) => KeyChange::Add,
+        ("post", Some("/primary")) => KeyChange::MakePrimary,
+        _ => return Err(Status::no_such_path()),
+    };
+    if !caller.user.in_group(GROUP_MASTERS) {
+        return Err(Status::forbidden(
+            None,
+            "",
+            "only system:masters may change encryption keys",
+        ));
+    }
+    let (key, store) = (body::read(request.into_body()).await?, store.clone());
+    let changed = tokio::task::spawn_blocking(move || {
+        let keys = store.crypt().root_keys.as_ref();
+        let keys =
+            keys.ok_or_else(|| Status::bad_request("this server has no encryption key file"))?;
+        keys.change(change, &String::from_utf8_lossy(&key))
+            .map_err(|error| match error {
+                CryptError::KeyFile(_) => Status::internal(error),
+                CryptError::NoKey => Status::bad_request("add the key to every server first"),
+                _ => Status::bad_request(error.to_string()),
+            })
+    });
+    changed.await.map_err(Status::internal)??;
+    Ok(respond::json(&serde_json::json!({})))
+}
+
+async fn census(store: &Store, rewrite: bool) -> Result<Response<Body>, Status> {
+    if let Some(kms) = &store.crypt().kms {
+        kms.refresh()
+            .await
+            .map_err(|error| Status::service_unavailable(error.to_string()))?;
+    }
+    Ok(respond::json(&serde_json::json!(
+        store.census(rewrite).await?
+    )))
+}

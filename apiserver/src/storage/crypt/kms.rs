@@ -1,0 +1,146 @@
+//! The client of a KMS v2 plugin. The plugin wraps one seed per server start and key ID; no read or write waits for it
+//! once that seed is unwrapped.
+//!
+//! Invariant: a seed encrypts nothing until the plugin has shown that it can unwrap it again.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use corten_proto::plugins::kms::key_management_service_client::KeyManagementServiceClient;
+use corten_proto::plugins::kms::{DecryptRequest, EncryptRequest, StatusRequest};
+use parking_lot::RwLock;
+use prost::Message;
+use tonic::transport::{Channel, Endpoint};
+
+use super::{CryptError, KeyBytes};
+
+/// Upstream's default for each call.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Every value carries its wrapped seed. Upstream allows 1 KiB each for key ID and ciphertext, and 32 KiB of annotations.
+const WRAPPED_BYTES_MAX: usize = 48 << 10;
+
+/// A plugin, and the seeds that it has unwrapped. A wrapped seed is a `DecryptRequest` in base64.
+pub struct Kms {
+    client: KeyManagementServiceClient<Channel>,
+    /// The wrapped seed for writes.
+    current: RwLock<String>,
+    /// By wrapped form. It grows by one per API server start or key change.
+    seeds: RwLock<HashMap<String, KeyBytes>>,
+}
+
+impl Kms {
+    /// For a plugin at `unix:///path`. Connects at the first call.
+    pub fn new(endpoint: &str) -> Result<Self, String> {
+        if !endpoint.starts_with("unix:///") {
+            return Err("it must start with unix:///".to_owned());
+        }
+        let endpoint =
+            Endpoint::from_shared(endpoint.to_owned()).map_err(|error| error.to_string())?;
+        let client = KeyManagementServiceClient::new(endpoint.timeout(TIMEOUT).connect_lazy());
+        Ok(Self {
+            client,
+            current: RwLock::default(),
+            seeds: RwLock::default(),
+        })
+    }
+
+    /// Checks the plugin's health, and makes a new seed if its key ID has changed.
+    pub async fn refresh(&self) -> Result<(), CryptError> {
+        let id = self.status().await?;
+        if key_id(&self.current.read()) == id {
+            return Ok(());
+        }
+        let seed = rand::random::<KeyBytes>();
+        let request = EncryptRequest {
+            plaintext: seed.to_vec().into(),
+            uid: uuid::Uuid::new_v4().to_string(),
+        };
+        let response = self
+            .client
+            .clone()
+            .encrypt(request)
+            .await
+            .map_err(|status| unavailable(status.message()))?
+            .into_inner();
+        let request = DecryptRequest {
+            ciphertext: response.ciphertext,
+            key_id: response.key_id,
+            annotations: response.annotations,
+            uid: String::new(),
+        };
+        let wrapped = BASE64_STANDARD.encode(request.encode_to_vec());
+        if request.key_id != id || wrapped.len() > WRAPPED_BYTES_MAX {
+            return Err(unavailable(
+                "its response is too large, or has another key ID than its status",
+            ));
+        }
+        self.unwrap_seed(&wrapped).await?;
+        if self.seed(&wrapped) != Some(seed) {
+            return Err(unavailable("it cannot decrypt what it has encrypted"));
+        }
+        *self.current.write() = wrapped;
+        Ok(())
+    }
+
+    /// Whether there is a seed for writes.
+    pub fn is_ready(&self) -> bool {
+        !self.current.read().is_empty()
+    }
+
+    pub(super) fn current(&self) -> Result<(String, KeyBytes), CryptError> {
+        let wrapped = self.current.read().clone();
+        let seed = self
+            .seed(&wrapped)
+            .ok_or_else(|| unavailable("it has not answered yet"))?;
+        Ok((wrapped, seed))
+    }
+
+    pub(super) fn seed(&self, wrapped: &str) -> Option<KeyBytes> {
+        self.seeds.read().get(wrapped).copied()
+    }
+
+    /// Any failure of the plugin is an error: skipping the value would make a Secret look deleted during an outage.
+    pub(super) async fn unwrap_seed(&self, wrapped: &str) -> Result<(), CryptError> {
+        if self.seed(wrapped).is_some() {
+            return Ok(());
+        }
+        let Some(mut request) = decode(wrapped) else {
+            return Ok(());
+        };
+        request.uid = uuid::Uuid::new_v4().to_string();
+        let response = self.client.clone().decrypt(request).await;
+        let response = response.map_err(|status| {
+            unavailable(&format!("key {}: {}", key_id(wrapped), status.message()))
+        })?;
+        let seed = KeyBytes::try_from(&response.get_ref().plaintext[..]);
+        let seed = seed.map_err(|_| unavailable("it returned a seed of the wrong length"))?;
+        self.seeds.write().insert(wrapped.to_owned(), seed);
+        Ok(())
+    }
+
+    /// The current key ID of a healthy plugin.
+    async fn status(&self) -> Result<String, CryptError> {
+        let response = self.client.clone().status(StatusRequest {}).await;
+        let status = response
+            .map_err(|status| unavailable(status.message()))?
+            .into_inner();
+        match (status.version.as_str(), status.healthz.as_str()) {
+            ("v2" | "v2beta1", "ok") if !status.key_id.is_empty() => Ok(status.key_id),
+            _ => Err(unavailable(&format!("{status:?}"))),
+        }
+    }
+}
+
+/// The ID of the KMS key that wrapped a seed; empty if the text is malformed.
+pub(super) fn key_id(wrapped: &str) -> String {
+    decode(wrapped).unwrap_or_default().key_id
+}
+
+fn decode(wrapped: &str) -> Option<DecryptRequest> {
+    DecryptRequest::decode(BASE64_STANDARD.decode(wrapped).ok()?.as_slice()).ok()
+}
+
+fn unavailable(reason: &str) -> CryptError {
+    CryptError::KmsUnavailable(reason.to_owned())
+}

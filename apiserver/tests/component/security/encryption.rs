@@ -1,0 +1,193 @@
+//! Key rotation and KMS, with several servers on one store.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use corten_apiserver::Config;
+use corten_apiserver::http::request::full;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_proto::etcd::etcdserverpb::{RangeRequest, kv_client::KvClient};
+use corten_proto::plugins::kms;
+use kms::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
+use serde_json::json;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use super::{SECRETS, create_secret};
+use crate::harness::{Api, request, until};
+
+async fn server(store: &Channel, settings: impl FnOnce(&mut Config)) -> Api {
+    let api = Api::build(settings, Some(store.clone())).await;
+    until("ready", async || {
+        (api.admin.handle("/readyz", None)?.status() == 200).then_some(())
+    })
+    .await;
+    api
+}
+
+async fn post(api: &Api, user: &str, step: &str, key: &str) -> u16 {
+    let path = format!("/encryption/{step}");
+    let request = request("POST", &path, "text/plain", full(key.to_owned()));
+    api.send(user, request).await.code
+}
+
+/// The server lists this many Secrets, and the store has none of them in plaintext.
+async fn assert_readable_and_encrypted(api: &Api, store: &Channel, count: usize) {
+    let list = api
+        .rest("admin", "GET", SECRETS, None)
+        .await
+        .json()
+        .to_string();
+    assert_eq!(list.matches("aHVudGVyMg").count(), count, "{list}");
+    let range = RangeRequest {
+        key: "/registry/secrets/".into(),
+        range_end: "/registry/secrets0".into(),
+        ..Default::default()
+    };
+    let stored = KvClient::new(store.clone())
+        .range(range)
+        .await
+        .expect("a range")
+        .into_inner()
+        .kvs;
+    assert_eq!(stored.len(), count);
+    assert!(!format!("{stored:?}").contains("aHVudGVyMg"));
+}
+
+#[tokio::test]
+async fn after_a_rotation_the_new_key_alone_reads_all_secrets() {
+    let (store, dir) = (
+        corten_store::memory::channel(),
+        tempfile::tempdir().unwrap(),
+    );
+    let (file, [old, new]) = (
+        dir.path().join("key"),
+        [1, 2].map(|byte| BASE64_STANDARD.encode([byte; 32])),
+    );
+    create_secret(&server(&store, |_| {}).await, "plaintext").await;
+    std::fs::write(&file, &old).unwrap();
+    let api = server(&store, |config| {
+        config.encryption_key_file = Some(file.clone())
+    })
+    .await;
+    api.ready().await;
+    // More than one page of the rewrite.
+    for number in 0..70 {
+        create_secret(&api, &format!("s{number}")).await;
+    }
+    assert_eq!(post(&api, "jane", "keys", &new).await, 403);
+    assert_eq!(post(&api, "admin", "keys", "short").await, 400);
+    assert_eq!(post(&api, "admin", "primary", &new).await, 400);
+    for step in ["keys", "keys", "primary", "primary", "rewrite"] {
+        assert_eq!(post(&api, "admin", step, &new).await, 200, "{step}");
+    }
+    assert_eq!(
+        std::fs::read_to_string(&file).unwrap(),
+        format!("{new}\n{old}\n")
+    );
+    std::fs::write(&file, &new).unwrap();
+    let restarted = server(&store, |config| config.encryption_key_file = Some(file)).await;
+    assert_readable_and_encrypted(&restarted, &store, 71).await;
+}
+
+#[tokio::test]
+async fn servers_share_secrets_through_a_kms_and_outlast_its_outage() {
+    let (store, dir) = (
+        corten_store::memory::channel(),
+        tempfile::tempdir().unwrap(),
+    );
+    let socket = dir.path().join("kms.sock");
+    let key = Plugin::start(&socket);
+    let settings = |config: &mut Config| {
+        config.security.encryption_kms_endpoint = Some(format!("unix://{}", socket.display()))
+    };
+    let (first, second) = (
+        server(&store, settings).await,
+        server(&store, settings).await,
+    );
+    create_secret(&first, "a").await;
+    assert_readable_and_encrypted(&second, &store, 1).await;
+
+    key.store(DOWN, Ordering::SeqCst);
+    create_secret(&first, "b").await;
+    assert_readable_and_encrypted(&second, &store, 2).await;
+    let third = Api::build(settings, Some(store.clone())).await;
+    assert_eq!(post(&third, "admin", "rewrite", "").await, 503);
+    assert_ne!(third.admin.handle("/readyz", None).unwrap().status(), 200);
+
+    key.store(2, Ordering::SeqCst);
+    third.ready().await;
+    assert_eq!(post(&third, "admin", "rewrite", "").await, 200);
+    assert_eq!(
+        first.rest("admin", "GET", "/encryption", None).await.json()["secrets"],
+        json!({"kms:2": 2})
+    );
+    assert_readable_and_encrypted(&first, &store, 2).await;
+}
+
+/// The key with which the plugin fails every call.
+const DOWN: u8 = 0;
+
+/// A plugin whose key is one byte, which is also its ID and travels in an annotation.
+struct Plugin(Arc<AtomicU8>);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+impl Plugin {
+    fn start(socket: &Path) -> Arc<AtomicU8> {
+        let key = Arc::new(AtomicU8::new(1));
+        let listener = tokio::net::UnixListener::bind(socket).expect("a socket");
+        let server = tonic::transport::Server::builder()
+            .add_service(KeyManagementServiceServer::new(Self(Arc::clone(&key))));
+        spawn(
+            "kms",
+            TaskKind::Background,
+            server.serve_with_incoming(tokio_stream::wrappers::UnixListenerStream::new(listener)),
+        );
+        key
+    }
+
+    fn key(&self) -> Result<u8, Status> {
+        Some(self.0.load(Ordering::SeqCst))
+            .filter(|key| *key != DOWN)
+            .ok_or_else(|| Status::unknown("down"))
+    }
+}
+
+#[tonic::async_trait]
+impl KeyManagementService for Plugin {
+    async fn status(&self, _: Request<kms::StatusRequest>) -> Answer<kms::StatusResponse> {
+        Ok(Response::new(kms::StatusResponse {
+            version: "v2".into(),
+            healthz: "ok".into(),
+            key_id: self.key()?.to_string(),
+        }))
+    }
+
+    async fn encrypt(&self, request: Request<kms::EncryptRequest>) -> Answer<kms::EncryptResponse> {
+        let key = self.key()?;
+        Ok(Response::new(kms::EncryptResponse {
+            ciphertext: xor(&request.get_ref().plaintext, key),
+            key_id: key.to_string(),
+            annotations: [("key.example.org".to_owned(), vec![key].into())].into(),
+        }))
+    }
+
+    async fn decrypt(&self, request: Request<kms::DecryptRequest>) -> Answer<kms::DecryptResponse> {
+        self.key()?;
+        let request = request.get_ref();
+        Ok(Response::new(kms::DecryptResponse {
+            plaintext: xor(
+                &request.ciphertext,
+                request.annotations["key.example.org"][0],
+            ),
+        }))
+    }
+}
+
+fn xor(data: &[u8], key: u8) -> Bytes {
+    data.iter().map(|byte| byte ^ key).collect()
+}

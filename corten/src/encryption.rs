@@ -1,0 +1,147 @@
+//! `corten encryption`: shows and rotates the key that encrypts Secrets in the store.
+//!
+//! The new key goes to each API server over TLS, never through the store, where the old key would reveal it. Invariant: no
+//! server encrypts with a key before all servers have it, so an interrupted rotation can simply be run again.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use corten_apiserver::storage::crypt::Census;
+use http::{Method, Request};
+use serde_json::Value;
+
+use crate::cluster::{Member, ports, url};
+use crate::host::certificates::SUPER_ADMIN;
+use crate::host::config::Installation;
+use crate::install::Progress;
+use crate::{https, membership, token};
+
+/// Longer than the API server's own limit, so that its error arrives.
+const TIMEOUT: Duration = Duration::from_secs(70);
+
+/// Reports each server's primary key, and the number of Secrets per key. Fails if a server cannot be reached.
+pub async fn status(installation: &Installation, progress: Progress<'_>) -> Result<()> {
+    let mut last = Census::default();
+    for server in servers(installation).await? {
+        last = census(installation, &server, Method::GET, "").await?;
+        progress(
+            "server",
+            &format!("{} encrypts with {}", server.name, last.primary),
+        );
+    }
+    for (key, count) in last.secrets {
+        progress("secrets", &format!("{count} with {key}"));
+    }
+    Ok(())
+}
+
+/// Makes a new primary key, or adopts the KMS's current one, and encrypts all Secrets with it. Old keys stay in the key
+/// files, because backups need them.
+pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Result<()> {
+    let all = servers(installation).await?;
+    let mut with_kms = 0;
+    for server in &all {
+        let primary = census(installation, server, Method::GET, "").await?.primary;
+        with_kms += usize::from(primary.starts_with("kms:"));
+    }
+    ensure!(
+        with_kms == 0 || with_kms == all.len(),
+        "only some servers use a KMS; configure all alike"
+    );
+    if with_kms == 0 {
+        let key = BASE64_STANDARD.encode(rand::random::<[u8; 32]>());
+        for step in ["/keys", "/primary"] {
+            refuse_joining_servers(installation, &all).await?;
+            for server in &all {
+                call(installation, server, Method::POST, step, &key).await?;
+            }
+        }
+        progress(
+            "keys",
+            "all servers have a new key; copy encryption.key to your safe place again",
+        );
+    }
+    let first = all.first().context("the store lists no member")?;
+    loop {
+        let mut census = census(installation, first, Method::POST, "/rewrite").await?;
+        if census.rewritten == 0 {
+            let count = census.secrets.remove(&census.primary).unwrap_or_default();
+            progress("secrets", &format!("{count} with {}", census.primary));
+            ensure!(
+                census.secrets.is_empty(),
+                "the keys of these Secrets are missing: {:?}",
+                census.secrets
+            );
+            return Ok(());
+        }
+    }
+}
+
+/// A server token holds a copy of the key file, so a server that joins with an older token would lack the new key.
+async fn refuse_joining_servers(installation: &Installation, known: &[Member]) -> Result<()> {
+    for [id, kind, _] in token::list(&installation.client()?).await? {
+        ensure!(
+            kind != "server",
+            "a server may be joining; let it finish, or run `corten token delete {id}`"
+        );
+    }
+    let members = installation.store().members().await?;
+    let is_known = |member| {
+        known
+            .iter()
+            .any(|server| membership::peer_ip(member) == Some(server.ip))
+    };
+    ensure!(
+        members.iter().all(is_known),
+        "a server is joining; run this again when it has finished"
+    );
+    Ok(())
+}
+
+async fn servers(installation: &Installation) -> Result<Vec<Member>> {
+    Ok(membership::addresses(
+        &installation.store().members().await?,
+    ))
+}
+
+async fn census(
+    installation: &Installation,
+    server: &Member,
+    method: Method,
+    path: &str,
+) -> Result<Census> {
+    Ok(serde_json::from_value(
+        call(installation, server, method, path, "").await?,
+    )?)
+}
+
+async fn call(
+    installation: &Installation,
+    server: &Member,
+    method: Method,
+    path: &str,
+    body: &str,
+) -> Result<Value> {
+    let exchange = async {
+        let mut tls =
+            (*corten_base::tls::client_config(&installation.pki().tls(SUPER_ADMIN))?).clone();
+        tls.alpn_protocols.clear();
+        let uri = format!("{}/encryption{path}", url(server.ip, ports::API));
+        let request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .body(body.to_owned().into())?;
+        let response =
+            tokio::time::timeout(TIMEOUT, https::send(request, Some(tls.into()))).await??;
+        let answer: Value = serde_json::from_slice(response.body())?;
+        ensure!(response.status().is_success(), "{}", answer["message"]);
+        Ok(answer)
+    };
+    Box::pin(exchange).await.with_context(|| {
+        format!(
+            "the API server of {} failed; repair it and run this again",
+            server.name
+        )
+    })
+}
