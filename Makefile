@@ -66,12 +66,12 @@ e2e-certificates: setup-test ## Four hosts with certificates of 60 seconds, for 
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_install -- --ignored --nocapture ten_minutes
 
 e2e-upgrade: setup-test ## Upgrade, roll back and upgrade six hosts under load, with short and with default gates
-	@$(ENV); cargo test --workspace --locked --test cli --test e2e_upgrade -- --ignored --nocapture --test-threads 1 its_rollback time_targets
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_upgrade -- --ignored --nocapture --test-threads 1 its_rollback time_targets cut_off
+
+e2e-runbooks: setup-test ## Cause the faults that the runbooks describe, and run their commands
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_runbooks -- --ignored --test-threads 1
 
 # SEED= and COUNT= vary the random cases. The servers' logs stay in debug/upstream-logs/ of the target directory.
-e2e-runbooks: setup-test ## Cause the faults that the runbooks describe, and run their commands
-	@$(ENV); cargo test --workspace --locked --test cli --test e2e_runbooks -- --ignored
-
 e2e-upstream: setup-test ## Compare responses, validation and apply with upstream's; run its kube-apiserver on the store
 	@xtask/setup/oracle.sh
 	@xtask/setup/kube-apiserver.sh

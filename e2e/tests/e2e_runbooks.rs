@@ -16,6 +16,11 @@ use corten_e2e::wait::until;
 
 /// Marks the commands of a page that may fail at first.
 const REPEAT: &str = "# repeat until it succeeds";
+/// The lab's host for the pages' `w1`.
+const WORKER: &str = "h5";
+/// The pages use ssh only to run `corten` on another host.
+const FUNCTIONS: &str = r#"corten() { "$CORTEN" "$@"; }
+ssh() { corten lab --dir "$HOME/.." --name "${HOME##*/}" exec "$1" -- "$CORTEN" "${@:3}"; }"#;
 
 #[test]
 #[ignore = "takes over three minutes; run it with `make e2e-runbooks`"]
@@ -23,6 +28,57 @@ fn the_runbooks_work_as_written() {
     let cluster = Cluster::install("runbooks", 3, 0, &[]).expect("a cluster");
     // A panic makes the cluster print its logs.
     scenario(&cluster).expect("the scenario");
+}
+
+#[test]
+#[ignore = "takes two minutes; run it with `make e2e-runbooks`"]
+fn the_pages_on_hosts_and_security_work_as_written() {
+    let cluster = Cluster::bare("pages", 5).expect("hosts");
+    life_of_a_cluster(&cluster).expect("the scenario");
+}
+
+fn life_of_a_cluster(cluster: &Cluster) -> Result<()> {
+    follow(cluster, "install", "Steps")?;
+    shell(
+        cluster,
+        "h1",
+        "kubectl create secret generic kept --from-literal key=value",
+    )?;
+    for (page, heading) in [
+        ("hosts", "Operate a host"),
+        ("hosts", "Backups"),
+        ("hosts", "The virtual IP"),
+        ("../security", "Rotate the encryption key"),
+        ("../cis-benchmark", "Checks that pass"),
+        ("hosts", "Remove a host"),
+        ("certificates", "Certificates"),
+        ("certificates", "`admin.kubeconfig` has leaked"),
+    ] {
+        follow(cluster, page, heading)?;
+    }
+    shell(
+        cluster,
+        "h1",
+        "corten token create node | ssh w1 corten join --token-file -",
+    )?;
+    cluster.lab().kill_host(WORKER, None)?;
+    follow(cluster, "host-lost", "A host is lost")?;
+    cluster.lab().kill_host("h2", None)?;
+    has_the_secret_and_accepts_writes(cluster, "h1")?;
+    follow(
+        cluster,
+        "replace-a-member",
+        "On hosts set up by `init` and `join`",
+    )?;
+    // Not through the virtual IP: the new server must have the rotated key itself.
+    repeat(
+        cluster,
+        "h4",
+        "kubectl --server https://$HOST_IP:6443 get secret kept",
+    )?;
+    follow(cluster, "store-users", "Enable authentication")?;
+    has_the_secret_and_accepts_writes(cluster, "h3")?;
+    follow(cluster, "certificates", "The API gets another name")
 }
 
 fn scenario(cluster: &Cluster) -> Result<()> {
@@ -160,10 +216,14 @@ fn repeat(cluster: &Cluster, host: &str, command: &str) -> Result<()> {
 
 /// Runs a command in the shell that the index describes; returns its standard output.
 fn shell(cluster: &Cluster, host: &str, command: &str) -> Result<String> {
+    let host = &host.replace("w1", WORKER);
     let root = cluster.layout(host)?.root;
     let setup = code("README", "Set up your shell")?.join("\n");
-    let mut script = format!("corten() {{ \"$CORTEN\" \"$@\"; }}\n{setup}\n{command}");
-    for path in ["/etc/corten", "/var/lib/corten"] {
+    let [a, b, c] = cluster.lab().plan().subnet;
+    let mut script = format!("{FUNCTIONS}\n{setup}\n{command}")
+        .replace(" w1", &format!(" {WORKER}"))
+        .replace("10.0.0.100", &format!("{a}.{b}.{c}.100"));
+    for path in ["/etc/corten", "/var/lib/corten", "/run/corten"] {
         script = script.replace(path, &format!("$CORTEN_ROOT{path}"));
     }
     for (host, number) in cluster.lab().plan().hosts.iter().zip(1..) {

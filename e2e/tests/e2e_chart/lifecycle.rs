@@ -19,6 +19,34 @@ fn data_and_containers_survive_upgrade_and_rollback_with_helm_4() {
     Release::test("chart4", "helm-4", lifecycle);
 }
 
+#[test]
+#[ignore = "another lab: make e2e-chart"]
+fn with_claims_and_a_load_balancer_the_cluster_survives_a_reinstallation() {
+    Release::test("chartlb", "helm-4", |release| {
+        let [a, b, c] = release.cluster.lab().plan().subnet;
+        let pool = format!("--from-literal=default={a}.{b}.{c}.200-{a}.{b}.{c}.200");
+        release.cluster.kubectl(&[
+            "-n",
+            "kube-system",
+            "create",
+            "configmap",
+            "load-balancer-pools",
+            &pool,
+        ])?;
+        let defaults = "--set address=,service.type=LoadBalancer,store.persistence.type=claim,store.persistence.size=2Gi";
+        release.install(defaults)?;
+        eventually("ok", || {
+            release.fetch_kubeconfig()?;
+            release.hosted("get --raw /readyz")
+        })?;
+        release.join_and_deploy()?;
+        release.helm("test", "")?;
+        release.uninstall("secret/a-pki secret/a-state")?;
+        release.install(defaults)?;
+        release.scale_web(2)
+    });
+}
+
 fn lifecycle(release: &Release) -> Result<()> {
     release.management("label namespace team pod-security.kubernetes.io/enforce=restricted")?;
     release.install("")?;

@@ -49,6 +49,53 @@ fn a_single_host_recovers_from_a_bad_daemon_and_a_bad_api_server() {
     single_host(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
+#[test]
+#[ignore = "waits for the timeouts of a silent host: make e2e-upgrade"]
+fn an_upgrade_outlasts_a_full_disk_and_a_host_that_is_cut_off() {
+    let cluster = Cluster::bare("upgcut", 3).expect("hosts");
+    full_disk_and_partition(&cluster)
+        .unwrap_or_else(|error| panic!("{error:#}\n{}", status(&cluster)));
+}
+
+fn full_disk_and_partition(cluster: &Cluster) -> Result<()> {
+    let hosts = &HOSTS[..SERVERS];
+    let (old, new) = install(cluster, hosts, true)?;
+    new.install(cluster, hosts)?;
+    let upgrade = [&["upgrade", &new.version], &QUICK[..]].concat();
+
+    step("h3 has no room for the link to the new release");
+    let links = cluster.layout("h3")?.links_dir().display().to_string();
+    let fill = format!(
+        "cp -a {links} {links}.copy && mount -t tmpfs -o size=1m,nr_inodes=32 none {links} && cp -a {links}.copy/. {links} && \
+         rm -r {links}.copy && ! touch $(seq -f {links}/filler%g 32)"
+    );
+    cluster.on("h3", &["sh", "-c", &fill])?;
+    contains(&cluster.corten_fails("h1", &upgrade)?, "No space left")?;
+    all_run(cluster, hosts, &old)?;
+    cluster.on("h3", &["umount", &links])?;
+
+    step("h3 is cut off during the next attempt, and comes back");
+    cluster.corten(
+        "h1",
+        &[&upgrade[..], &["--on-failure=pause", "--no-wait"]].concat(),
+    )?;
+    wait_for_status(cluster, &format!("{:<13}{}", new.version, old.version))?;
+    cluster.lab().cut("h3")?;
+    until("the upgrade halts", 2 * TIMEOUT, || {
+        let status = status(cluster);
+        status.contains("Halted").then_some(()).ok_or(status)
+    })?;
+    cluster.kubectl(&["create", "configmap", "during-the-cut"])?;
+    cluster.lab().heal("h3")?;
+    until("the upgrade resumes", TIMEOUT, || {
+        cluster
+            .corten("h1", &["upgrade", "resume"])
+            .map_err(|error| error.to_string())
+    })?;
+    cluster.get("configmap", "during-the-cut")?;
+    all_run(cluster, hosts, &new)
+}
+
 /// Returns how long the bad release took from the command to being gone, and the longest write.
 fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Duration)> {
     let (old, new) = install(cluster, &HOSTS, !options.is_empty())?;
