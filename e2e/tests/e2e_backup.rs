@@ -175,6 +175,11 @@ fn restore(cluster: &Cluster, backups: &str) -> Result<()> {
     for host in MEMBERS {
         cluster.lab().start_host(host, Some(Role::Store))?;
     }
+    let mode = cluster.on(
+        "h1",
+        &["stat", "-c%a", &data_dir(&config_of(cluster, "h1")?)?],
+    )?;
+    ensure!(mode.trim() == "700", "others can read the store: {mode}");
     // Objects written after the backup must also disappear from the API servers' caches.
     shows(cluster, &["a-before"])?;
     create(cluster, "c-restored")?;

@@ -7,6 +7,7 @@ pub(crate) mod inquiry;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use corten_proto::corten::store::v1 as pb;
@@ -182,6 +183,10 @@ pub fn stored_identity(dir: &Path) -> Result<Option<(u64, u64)>, IdentityError> 
 
 pub(crate) fn save(dir: &Path, identity: Identity, name: &str) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
+    // It fails for a volume that belongs to another user, whose choice of mode then stands.
+    if let Err(error) = std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700)) {
+        tracing::info!(%error, "cannot restrict the data directory to its owner");
+    }
     let message = pb::Identity {
         format: FORMAT,
         cluster_id: identity.cluster,
