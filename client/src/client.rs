@@ -30,6 +30,10 @@ const MESSAGE_LIMIT: usize = 256 << 20;
 #[derive(Clone, Debug)]
 pub struct Client {
     calls: ResourcesClient<Channel>,
+    /// The channel of `calls`, for REST requests.
+    pub(crate) channel: Channel,
+    /// `None` if the caller supplied the channel.
+    connector: Option<Arc<connect::Connector>>,
     /// A separate channel, so that a slow watch reader cannot exhaust the HTTP/2 flow-control window of unary calls.
     watches: ResourcesClient<Channel>,
     timeout: Duration,
@@ -171,10 +175,21 @@ impl DeleteOptions {
 impl Client {
     /// A client over mTLS. It connects on the first call, and fails over to the next server when a connection breaks.
     pub fn connect(config: &ClientConfig) -> Result<Self> {
-        Ok(Self::over(
-            connect::channel(config)?,
-            connect::channel(config)?,
-        ))
+        let calls = connect::connector(config)?;
+        let watches = connect::channel(connect::connector(config)?);
+        Ok(Self {
+            connector: Some(Arc::clone(&calls)),
+            ..Self::over(connect::channel(calls), watches)
+        })
+    }
+
+    /// Moves this handle's unary calls to a new connection, to the next server. For callers that cannot wait until
+    /// keep-alive pings detect a lost server. Clones keep their connection.
+    pub fn reconnect(&mut self) {
+        if let Some(connector) = &self.connector {
+            self.channel = connect::channel(Arc::clone(connector));
+            self.calls = stub(self.channel.clone());
+        }
     }
 
     /// A client over the caller's channel, such as an in-process one.
@@ -183,9 +198,10 @@ impl Client {
     }
 
     fn over(calls: Channel, watches: Channel) -> Self {
-        let stub = |channel| ResourcesClient::new(channel).max_decoding_message_size(MESSAGE_LIMIT);
         Self {
-            calls: stub(calls),
+            calls: stub(calls.clone()),
+            channel: calls,
+            connector: None,
             watches: stub(watches),
             timeout: DEFAULT_TIMEOUT,
             field_manager: Arc::from("corten"),
@@ -349,6 +365,10 @@ impl Client {
     ) -> Result<WatchStream> {
         WatchStream::open(self, target, options, from).await
     }
+}
+
+fn stub(channel: Channel) -> ResourcesClient<Channel> {
+    ResourcesClient::new(channel).max_decoding_message_size(MESSAGE_LIMIT)
 }
 
 fn one<K: Object>(namespace: &str, name: &str) -> Result<Target> {

@@ -56,7 +56,8 @@ impl Server {
     }
 }
 
-struct Connector {
+#[derive(Debug)]
+pub(crate) struct Connector {
     servers: Vec<Server>,
     servers_file: Option<PathBuf>,
     next: AtomicUsize,
@@ -91,8 +92,8 @@ impl Connector {
     }
 }
 
-/// A channel that connects at the first call and again whenever the connection broke.
-pub(crate) fn channel(config: &ClientConfig) -> Result<Channel> {
+/// Checks the configuration and loads its certificates.
+pub(crate) fn connector(config: &ClientConfig) -> Result<Arc<Connector>> {
     let servers = config
         .servers
         .iter()
@@ -113,12 +114,16 @@ pub(crate) fn channel(config: &ClientConfig) -> Result<Channel> {
         .map_err(|error| Error::Config(error.to_string()))?;
     let mut tls = rustls::ClientConfig::clone(&tls);
     tls.alpn_protocols = vec![b"h2".to_vec()];
-    let connector = Arc::new(Connector {
+    Ok(Arc::new(Connector {
         next: AtomicUsize::new(rand::random::<u16>().into()),
         servers,
         servers_file: config.servers_file.clone(),
         tls: Arc::new(tls),
-    });
+    }))
+}
+
+/// A channel that connects at the first call and again whenever the connection broke.
+pub(crate) fn channel(connector: Arc<Connector>) -> Channel {
     // The URI only names the authority of requests: the connector picks the server and speaks TLS itself.
     let endpoint = Endpoint::from_static("http://corten-apiserver")
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -130,7 +135,7 @@ pub(crate) fn channel(config: &ClientConfig) -> Result<Channel> {
         let connector = Arc::clone(&connector);
         async move { connector.connect().await.map(TokioIo::new) }
     });
-    Ok(endpoint.connect_with_connector_lazy(service))
+    endpoint.connect_with_connector_lazy(service)
 }
 
 #[cfg(test)]

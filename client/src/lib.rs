@@ -16,6 +16,7 @@ pub mod object;
 mod outage;
 pub mod queue;
 pub mod raw;
+pub mod rest;
 pub mod runner;
 pub mod servers;
 pub mod watch;

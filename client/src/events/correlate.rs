@@ -17,8 +17,9 @@ const SIMILAR_WINDOW: Duration = Duration::from_secs(600);
 /// Token bucket per object: this burst, then one event every five minutes.
 const SPAM_BURST: f64 = 25.0;
 const SPAM_REFILL: Duration = Duration::from_secs(300);
-/// Entries per map; when full, the older half is forgotten.
-const ENTRIES_MAX: usize = 4_096;
+/// Entries per map and writer; when full, the older half is forgotten. So all writers together remember at least as
+/// many as client-go.
+const ENTRIES_MAX: usize = 2 * 4_096 / super::WRITERS;
 /// How long the server keeps an Event: a repeat after that is a new one.
 const EVENT_TTL: Duration = Duration::from_secs(3_600);
 

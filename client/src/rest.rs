@@ -1,0 +1,70 @@
+//! REST reads over the client's HTTP/2 connection, for what gRPC does not carry: discovery and the metrics APIs.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
+use tonic::codegen::Body as _;
+use tower::ServiceExt;
+
+use crate::client::Client;
+use crate::error::{Error, Result};
+
+/// An aggregated API server is not trusted to bound its responses.
+const BODY_BYTES_MAX: usize = 64 << 20;
+
+impl Client {
+    /// GETs a path with its query and returns the JSON body. Use [`escape`] for the parts that users control. A status
+    /// other than 2xx is an error.
+    pub async fn get_path(&self, path: &str) -> Result<Bytes> {
+        let started = tokio::time::Instant::now();
+        let result = tokio::time::timeout(self.timeout(), self.fetch(path)).await;
+        let result = result.unwrap_or_else(|_| Err(Error::timeout(format_args!("get {path}"))));
+        self.metrics
+            .observe("get", result.as_ref().err(), started.elapsed());
+        result
+    }
+
+    async fn fetch(&self, path: &str) -> Result<Bytes> {
+        let request = http::Request::get(path)
+            .header(http::header::ACCEPT, "application/json")
+            .body(tonic::body::Body::empty())
+            .map_err(|error| Error::Encode {
+                what: path.to_owned(),
+                reason: error.to_string(),
+            })?;
+        let response = self.channel.clone().oneshot(request).await;
+        let response = response.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        let (head, mut body) = response.into_parts();
+        let mut bytes = Vec::new();
+        while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+            if bytes.len() > BODY_BYTES_MAX {
+                let reason = format!("the response exceeds {BODY_BYTES_MAX} bytes");
+                return Err(Error::Decode {
+                    what: path.to_owned(),
+                    reason,
+                });
+            }
+        }
+        if head.status.is_success() {
+            return Ok(bytes.into());
+        }
+        let mut status: Status = serde_json::from_slice(&bytes).unwrap_or_default();
+        status.code = Some(head.status.as_u16().into());
+        status
+            .message
+            .get_or_insert_with(|| head.status.to_string());
+        Err(Error::from_status(status))
+    }
+}
+
+/// Percent-encodes one path segment or query value.
+pub fn escape(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}
