@@ -6,6 +6,7 @@
 //!
 //! Invariant: no component has its own copy of a rule, so API server, scheduler, controllers and node agent agree.
 
+pub mod fence;
 pub mod host_port;
 pub mod int_or_percent;
 pub mod ip;

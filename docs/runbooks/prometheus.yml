@@ -31,6 +31,14 @@ scrape_configs:
     file_sd_configs: [{files: [servers.yml, workers.yml]}]
     # kube-prometheus selects the kubelet's series by this label.
     relabel_configs: [{target_label: metrics_path, replacement: /metrics}]
+  # Container usage comes from the node agent's own port.
+  - job_name: cadvisor
+    metrics_path: /metrics/cadvisor
+    scheme: https
+    tls_config: *tls
+    file_sd_configs: [{files: [servers.yml, workers.yml]}]
+    relabel_configs:
+      - {source_labels: [__address__], regex: '(.*):10262', target_label: __address__, replacement: '$1:10250'}
   - job_name: kube-proxy
     metrics_path: /metrics/proxy
     scheme: https

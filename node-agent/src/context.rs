@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus, Service};
 
 use crate::cgroup::Cgroups;
 use crate::check::ProbeCounts;
+use crate::fence::Fence;
 use crate::host::Capacity;
 use crate::metrics::Metrics;
 use crate::pod::types::{Now, Severity};
@@ -80,6 +81,7 @@ pub struct NodeContext {
     pub origin: Instant,
     pub probes: ProbeCounts,
     pub metrics: Metrics,
+    pub fence: Arc<Fence>,
     pub runtime: Arc<dyn ContainerRuntime>,
     pub images: Arc<dyn ImageService>,
     pub volumes: Arc<dyn VolumeService>,

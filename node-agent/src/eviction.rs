@@ -158,6 +158,7 @@ impl Evictor {
             text(chosen.requested),
         );
         tracing::warn!(pod = %PodRef::of(&chosen.pod), message, "evicting a pod");
+        self.context.metrics.operations.evicted(resource);
         chosen.worker.send(Event::Evicted { message }).await;
         Some(chosen.worker.clone())
     }

@@ -92,6 +92,7 @@ pub fn usage() -> ContainerStats {
         memory_usage_bytes: count(used),
         memory_working_set_bytes: count(used - meminfo("Inactive(file):")),
         memory_rss_bytes: count(meminfo("AnonPages:")),
+        memory_cache_bytes: count(meminfo("Cached:")),
         page_faults: counter("pgfault"),
         major_page_faults: counter("pgmajfault"),
         pids: count(ids.all - ids.left),

@@ -9,6 +9,7 @@ pub mod config;
 pub mod context;
 pub mod disk;
 pub mod eviction;
+pub mod fence;
 pub mod metrics;
 pub mod pressure;
 pub mod usage;

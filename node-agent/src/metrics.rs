@@ -1,9 +1,13 @@
 //! The agent's own metrics, under the kubelet's names. Resource usage is in `server::stats`.
 
+pub(crate) mod certificates;
+mod operations;
+
 use std::fmt;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ContainerState, Pod};
+use corten_api::rules::pod::{condition, is_terminal};
+use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, Pod};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -11,6 +15,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use self::operations::Operations;
 use crate::traits::PodAccess;
 
 /// In seconds. The SLO reads 5; the larger ones are for image pulls.
@@ -21,12 +26,14 @@ const POD_START_BUCKETS: [f64; 12] = [
 /// What pod workers record.
 pub struct Metrics {
     pub(crate) pod_start_seconds: Histogram,
+    pub(crate) operations: Operations,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
         Self {
             pod_start_seconds: Histogram::new(POD_START_BUCKETS),
+            operations: Operations::default(),
         }
     }
 }
@@ -38,6 +45,7 @@ impl Metrics {
             "Time from admitting a pod until it runs, image pulls included",
             self.pod_start_seconds.clone(),
         );
+        self.operations.register(registry);
         let node = node.to_owned();
         registry.register_collector(Box::new(PodCollector { node, pods }));
     }
@@ -58,7 +66,13 @@ impl fmt::Debug for PodCollector {
 impl Collector for PodCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (mut pods, mut running, mut exited) = (0_i64, 0_i64, 0_i64);
+        let (mut desired, mut actual) = (0_i64, 0_i64);
         for view in self.pods.pods() {
+            let volumes = volume_count(&view.pod);
+            desired += volumes * i64::from(!is_terminal(&view.pod));
+            // The sandbox is created after the volumes and removed before them.
+            let sandbox = condition(&view.pod, "PodReadyToStartContainers");
+            actual += volumes * i64::from(sandbox.is_some_and(|it| it.status == "True"));
             pods += i64::from(states(&view.pod).any(|state| state.running.is_some()));
             for state in states(&view.pod) {
                 running += i64::from(state.running.is_some());
@@ -76,11 +90,29 @@ impl Collector for PodCollector {
         for (state, count) in [("running", running), ("exited", exited)] {
             ConstGauge::new(count).encode(family.encode_family(&[("container_state", state)])?)?;
         }
+        let (name, help) = ("volume_manager_total_volumes", "Volumes of pods by state");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (state, count) in [
+            ("desired_state_of_world", desired),
+            ("actual_state_of_world", actual),
+        ] {
+            ConstGauge::new(count).encode(family.encode_family(&[("state", state)])?)?;
+        }
         Ok(())
     }
 }
 
+fn volume_count(pod: &Pod) -> i64 {
+    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
+    i64::try_from(volumes.map_or(0, Vec::len)).unwrap_or(0)
+}
+
 fn states(pod: &Pod) -> impl Iterator<Item = &ContainerState> {
+    container_statuses(pod).filter_map(|container| container.state.as_ref())
+}
+
+/// The statuses of init, app and ephemeral containers.
+pub(crate) fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status
         .iter()
         .flat_map(|status| {
@@ -92,5 +124,4 @@ fn states(pod: &Pod) -> impl Iterator<Item = &ContainerState> {
         })
         .flatten()
         .flatten()
-        .filter_map(|container| container.state.as_ref())
 }

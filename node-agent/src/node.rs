@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::fence::Fence;
 use crate::host::Capacity;
 use crate::pressure::Pressures;
 use crate::spec::generate::HostFacts;
@@ -41,6 +42,7 @@ pub struct NodeReporter {
     pub facts: HostFacts,
     /// The node's pressure conditions.
     pub pressures: watch::Receiver<Pressures>,
+    pub fence: Arc<Fence>,
     pub runtime: String,
     pub handlers: Vec<String>,
     pub images: Arc<dyn ImageService>,
@@ -74,7 +76,13 @@ impl NodeReporter {
         self.seen.send_replace(Some(Arc::new(node)));
         tokio::join!(
             self.keep_status(shutdown.clone()),
-            lease::keep(&self.client, &self.name, &uid, shutdown.clone()),
+            lease::keep(
+                &self.client,
+                &self.name,
+                &uid,
+                &self.fence,
+                shutdown.clone()
+            ),
         );
     }
 

@@ -42,6 +42,8 @@ pub struct StartRequest {
     pub stdin_once: bool,
     pub log_path: PathBuf,
     pub cgroup_path: String,
+    /// Set for the containers of fenced pods.
+    pub deadline_file: Option<PathBuf>,
 }
 
 /// What became of a start.
@@ -189,6 +191,7 @@ impl OciRuntime {
             staged,
             users,
             cover: self.cover_for(runtime),
+            deadline_file: request.deadline_file.clone(),
         })
     }
 

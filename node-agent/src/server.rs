@@ -1,5 +1,5 @@
 //! The agent's HTTPS server on port 10250: logs, exec, attach and port-forward for the API server, on kubelet's paths. Only
-//! the API server's certificate is let in; people are authorised there, not here.
+//! the API server's certificate is let in; people are authorised there, not here. `scrapers` may also read metrics.
 //!
 //! ```text
 //!  TLS (client certificate) ── route ──┬── logs          a stream of bytes
@@ -8,12 +8,14 @@
 //!                                      └── portForward   SPDY/3.1, plain or through WebSocket ── the pod's namespace
 //! ```
 
+mod cadvisor;
 mod logs;
 mod netns;
 mod port_forward;
 mod query;
 mod remote;
 mod route;
+mod scrapers;
 mod spdy;
 mod stats;
 mod upgrade;
@@ -21,7 +23,7 @@ mod websocket;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corten_base::admin::AdminServer;
@@ -35,6 +37,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::server::TlsStream;
 
+use self::scrapers::Peer;
+pub use self::scrapers::Scrapers;
 use crate::traits::PodAccess;
 
 /// Connections at once: each exec or port-forward holds one, the API server is the only client.
@@ -53,6 +57,7 @@ const ALLOWED_GROUP: &str = "system:masters";
 pub struct AgentServer {
     access: Arc<dyn PodAccess>,
     admin: AdminServer,
+    scrapers: Option<Arc<Scrapers>>,
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
 }
@@ -68,9 +73,17 @@ impl AgentServer {
         Ok(Self {
             access,
             admin,
+            scrapers: None,
             listener: TcpListener::bind(addr).await?,
             tls,
         })
+    }
+
+    /// Also serves metrics to the clients that `scrapers` authorizes.
+    #[must_use]
+    pub fn with_scrapers(mut self, scrapers: Scrapers) -> Self {
+        self.scrapers = Some(Arc::new(scrapers));
+        self
     }
 
     /// The bound address.
@@ -85,27 +98,36 @@ impl AgentServer {
         // A separate limit, so that unauthorized clients cannot lock the API server out.
         let unauthorized = Arc::new(Semaphore::new(UNAUTHORIZED_CONNECTIONS_MAX));
         while let Some((stream, peer)) = listener.next().await {
-            let allowed = is_allowed(&stream);
+            let certificate = identity(&stream);
+            let allowed = certificate.as_ref().is_some_and(|(user, groups)| {
+                user == ALLOWED_USER || groups.iter().any(|group| group == ALLOWED_GROUP)
+            });
             let pool = if allowed { &slots } else { &unauthorized };
             let Ok(slot) = Arc::clone(pool).try_acquire_owned() else {
                 tracing::warn!(%peer, allowed, "too many connections; refusing one");
                 continue;
             };
+            let client = Arc::new(Peer {
+                certificate,
+                slot: OnceLock::new(),
+            });
             let router = route::Router {
                 access: Arc::clone(&self.access),
                 admin: self.admin.clone(),
                 allowed,
+                scrapers: self.scrapers.clone(),
+                peer: Arc::clone(&client),
             };
             spawn("agent-connection", TaskKind::Connection, async move {
+                let mut serving = Box::pin(serve(stream, router));
                 if allowed {
-                    serve(stream, router).await;
-                } else if tokio::time::timeout(UNAUTHORIZED_LIFETIME, serve(stream, router))
-                    .await
-                    .is_err()
-                {
-                    tracing::debug!(%peer, "closed an unauthorized connection");
+                    return serving.await;
                 }
+                let ended = tokio::time::timeout(UNAUTHORIZED_LIFETIME, &mut serving).await;
                 drop(slot);
+                if ended.is_err() && client.slot.get().is_some() {
+                    serving.await;
+                }
             });
         }
         Ok(())
@@ -122,7 +144,11 @@ async fn serve(stream: TlsStream<TcpStream>, router: route::Router) {
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT);
-    builder.http2().timer(TokioTimer::new());
+    // Pings free the slot of a scraper that vanished.
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(HEAD_TIMEOUT);
     let served = builder
         .serve_connection_with_upgrades(TokioIo::new(stream), service)
         .await;
@@ -131,15 +157,11 @@ async fn serve(stream: TlsStream<TcpStream>, router: route::Router) {
     }
 }
 
-fn is_allowed(stream: &TlsStream<TcpStream>) -> bool {
-    let certificates = stream.get_ref().1.peer_certificates();
-    let Some(leaf) = certificates.and_then(|chain| chain.first()) else {
-        return false;
-    };
-    peer_identity(leaf).is_ok_and(|identity| {
-        identity.common_name == ALLOWED_USER
-            || identity.organizations.iter().any(|o| o == ALLOWED_GROUP)
-    })
+/// User and groups of the client certificate.
+fn identity(stream: &TlsStream<TcpStream>) -> Option<(String, Vec<String>)> {
+    let leaf = stream.get_ref().1.peer_certificates()?.first()?;
+    let identity = peer_identity(leaf).ok()?;
+    Some((identity.common_name, identity.organizations))
 }
 
 #[cfg(test)]

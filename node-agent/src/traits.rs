@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::usage::NodeUsage;
+use crate::usage::{Extra, NodeUsage};
 
 /// Names one pod for logs, directories and clean-up; survives the pod object itself.
 #[derive(
@@ -420,8 +420,8 @@ pub trait PodAccess: Send + Sync + 'static {
         container_id: &str,
         request: &StreamRequest,
     ) -> Result<StreamSession, AccessError>;
-    /// Resource usage of the node and its pods. Disk usage is slow to measure and included only if `disk` is set.
-    async fn usage(&self, disk: bool) -> NodeUsage;
+    /// Resource usage of the node and its pods.
+    async fn usage(&self, extra: Extra) -> NodeUsage;
     /// The probe counters in Prometheus text format.
     fn probes(&self) -> String;
 }

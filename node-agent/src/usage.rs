@@ -1,13 +1,15 @@
 //! Reads the CPU, memory, network and disk usage of the node and its pods from cgroups and /proc. `server::stats`
 //! formats it.
 
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
+pub mod rates;
+
+use std::time::Instant;
 
 use jiff::Timestamp;
-use parking_lot::Mutex;
 
+use self::rates::{Rate, Rates};
 use crate::cgroup::ContainerStats;
+use crate::cgroup::counters::Details;
 use crate::context::NodeContext;
 use crate::disk::PodDisk;
 use crate::host;
@@ -15,22 +17,24 @@ use crate::pressure::Availability;
 use crate::traits::{PodRef, PodView};
 use crate::worker::container_of;
 
-/// Rates are averages over at least this long.
-const WINDOW: Duration = Duration::from_secs(10);
-
 /// One control group.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CgroupUsage {
     pub stats: ContainerStats,
-    /// Average nanocores since the previous sample; `None` for the first.
-    pub nano_cores: Option<u64>,
+    /// `None` in the cgroup's first seconds.
+    pub rate: Option<Rate>,
     pub memory_limit_bytes: Option<u64>,
 }
 
 /// One running container.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ContainerUsage {
     pub name: String,
+    /// The cgroup's path; its last part is the container's ID.
+    pub cgroup: String,
+    pub image: String,
+    /// Devices are named by path here, as in `/dev/sda`.
+    pub details: Option<Details>,
     pub started_at: Timestamp,
     pub used: CgroupUsage,
 }
@@ -39,9 +43,13 @@ pub struct ContainerUsage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub received_bytes: u64,
+    pub received_packets: u64,
     pub receive_errors: u64,
+    pub receive_drops: u64,
     pub sent_bytes: u64,
+    pub sent_packets: u64,
     pub send_errors: u64,
+    pub send_drops: u64,
 }
 
 /// One pod of which something runs.
@@ -69,56 +77,42 @@ pub struct NodeUsage {
     pub process_ids: Availability,
 }
 
-/// Remembers what was used before, by control group.
-#[derive(Default)]
-pub struct Rates(Mutex<HashMap<String, Sample>>);
-
-#[derive(Clone, Copy)]
-struct Sample {
-    at: Instant,
-    cpu_nanos: u64,
-    rate: Option<u64>,
+/// What to read besides CPU, memory and network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extra {
+    Nothing,
+    /// Walks the pods' files, which is slow.
+    Disk,
+    /// [`ContainerUsage::details`].
+    Details,
 }
 
-impl Rates {
-    /// A cgroup's average nanocores since its previous sample.
-    fn of(&self, group: &str, cpu_nanos: u64, now: Instant) -> Option<u64> {
-        let mut known = self.0.lock();
-        let fresh = Sample {
-            at: now,
-            cpu_nanos,
-            rate: None,
-        };
-        let sample = known.entry(group.to_owned()).or_insert(fresh);
-        let passed = now.saturating_duration_since(sample.at);
-        if passed >= WINDOW {
-            let used = u128::from(cpu_nanos.saturating_sub(sample.cpu_nanos));
-            let rate = used * 1_000_000_000 / passed.as_nanos().max(1);
-            *sample = Sample {
-                rate: u64::try_from(rate).ok(),
-                ..fresh
-            };
+/// Records the CPU counters of the node and of all that runs on it. Blocking.
+pub fn sample(context: &NodeContext, rates: &Rates, pods: &[PodView]) {
+    rates.record("", host::usage().cpu_usage_nanos, Instant::now());
+    let record =
+        |group: &str| rates.record(group, context.cgroups.cpu_nanos(group), Instant::now());
+    for view in pods
+        .iter()
+        .filter(|view| view.containers.iter().any(|c| c.running))
+    {
+        let group = context.pod_cgroup(&view.pod_ref.uid);
+        record(&group);
+        for container in view.containers.iter().filter(|c| c.running) {
+            record(&format!("{group}/{}", container.id));
         }
-        sample.rate
     }
-
-    /// Drops the samples of cgroups that are no longer read.
-    fn forget(&self, now: Instant) {
-        let old = |sample: &Sample| now.saturating_duration_since(sample.at) > WINDOW * 360;
-        self.0.lock().retain(|_, sample| !old(sample));
-    }
+    rates.forget(Instant::now());
 }
 
-/// Reads everything. Blocking, with `disk` for as long as the pods have files.
-pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], disk: bool) -> NodeUsage {
-    let now = Instant::now();
-    rates.forget(now);
+/// Reads the current usage. Blocking.
+pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], extra: Extra) -> NodeUsage {
     let used = |group: &str| {
         let stats = context.cgroups.stats(group);
         let limit = context.cgroups.limits(group).memory_bytes;
         CgroupUsage {
             stats,
-            nano_cores: rates.of(group, stats.cpu_usage_nanos, now),
+            rate: rates.of(group, stats.cpu_usage_nanos, Instant::now()),
             memory_limit_bytes: limit.and_then(|bytes| u64::try_from(bytes).ok()),
         }
     };
@@ -137,10 +131,14 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], disk: bool) 
                 let table = std::fs::read_to_string(format!("/proc/{}/net/dev", started.pid));
                 traffic = table.ok().and_then(|table| traffic_of(&table, "eth0"));
             }
+            let cgroup = format!("{group}/{}", container.id);
             containers.push(ContainerUsage {
                 name: container.name.clone(),
                 started_at: started.started_at,
-                used: used(&format!("{group}/{}", container.id)),
+                used: used(&cgroup),
+                image: image_of(view, &container.name),
+                details: (extra == Extra::Details).then(|| details(context, &cgroup)),
+                cgroup,
             });
         }
         let status = view.pod.status.as_ref();
@@ -151,7 +149,7 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], disk: bool) 
             used: used(&group),
             containers,
             traffic,
-            disk: disk.then(|| PodDisk::measure(context, &view.pod)),
+            disk: (extra == Extra::Disk).then(|| PodDisk::measure(context, &view.pod)),
         })
     };
     let (space, inodes) = host::disk_and_inodes(&context.data_dir);
@@ -162,7 +160,7 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], disk: bool) 
         booted_at: host::booted_at(),
         used: CgroupUsage {
             stats: whole,
-            nano_cores: rates.of("", whole.cpu_usage_nanos, now),
+            rate: rates.of("", whole.cpu_usage_nanos, Instant::now()),
             memory_limit_bytes: u64::try_from(host::memory_bytes()).ok(),
         },
         pods: pods.iter().filter_map(of_pod).collect(),
@@ -170,6 +168,27 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], disk: bool) 
         inodes,
         process_ids: host::process_ids(),
     }
+}
+
+fn image_of(view: &PodView, container: &str) -> String {
+    let status =
+        crate::metrics::container_statuses(&view.pod).find(|status| status.name == container);
+    status
+        .map(|status| status.image.clone())
+        .unwrap_or_default()
+}
+
+fn details(context: &NodeContext, cgroup: &str) -> Details {
+    let path_of = |number: &str| {
+        let link = std::fs::read_link(format!("/sys/dev/block/{number}")).ok()?;
+        Some(format!("/dev/{}", link.file_name()?.display()))
+    };
+    let mut details = context.cgroups.details(cgroup);
+    let devices = std::mem::take(&mut details.io).into_iter();
+    details.io = devices
+        .map(|(number, io)| (path_of(&number).unwrap_or(number), io))
+        .collect();
+    details
 }
 
 /// One interface of a table like `/proc/net/dev`.
@@ -183,31 +202,19 @@ fn traffic_of(table: &str, interface: &str) -> Option<Traffic> {
     // Eight columns for each direction: bytes, packets, errors, ...
     Some(Traffic {
         received_bytes: *numbers.first()?,
+        received_packets: *numbers.get(1)?,
         receive_errors: *numbers.get(2)?,
+        receive_drops: *numbers.get(3)?,
         sent_bytes: *numbers.get(8)?,
+        sent_packets: *numbers.get(9)?,
         send_errors: *numbers.get(10)?,
+        send_drops: *numbers.get(11)?,
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_rate_is_the_average_since_the_last_sample() {
-        let rates = Rates::default();
-        let start = Instant::now();
-        let at = |seconds: u64, cpu_millis: u64| {
-            let now = start + Duration::from_secs(seconds);
-            rates.of("/pod", cpu_millis * 1_000_000, now)
-        };
-        assert_eq!(at(0, 1000), None);
-        assert_eq!(at(5, 9000), None, "too soon");
-        assert_eq!(at(20, 11_000), Some(500_000_000));
-        assert_eq!(at(21, 99_000), Some(500_000_000));
-        rates.forget(start + Duration::from_secs(36_000));
-        assert_eq!(at(36_000, 0), None);
-    }
 
     #[test]
     fn counters_of_an_interface() {
@@ -220,6 +227,9 @@ mod tests {
             receive_errors: 1,
             sent_bytes: 6789,
             send_errors: 2,
+            received_packets: 20,
+            sent_packets: 30,
+            ..Traffic::default()
         };
         assert_eq!(traffic_of(table, "eth0"), Some(expected));
         assert_eq!(traffic_of(table, "eth1"), None);

@@ -105,6 +105,8 @@ pub fn start(
     let (sender, events) = mpsc::channel(MAILBOX);
     let (view_sender, view) = watch::channel(None);
     let pod_ref = PodRef::of(&pod);
+    let runs_unguarded = || layout::runs_unguarded(&context.pod_dir(&pod_ref.uid), &pod_ref.uid);
+    context.fence.guard(&pod, runs_unguarded);
     let handle = WorkerHandle {
         pod_ref: pod_ref.clone(),
         first: pod.clone(),
@@ -254,6 +256,7 @@ impl Worker {
             self.publisher.delete(&self.shared.pod_ref).await;
         }
         layout::erase(&self.shared).await;
+        self.shared.context.fence.forget(&self.shared.pod_ref.uid);
         self.shared.context.probes.forget(&self.shared.pod_ref);
         self.view.send_replace(None);
         tracing::info!(pod = %self.shared.pod_ref, "pod is gone");

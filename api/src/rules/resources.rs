@@ -157,7 +157,8 @@ fn with_pod_level_and_overhead<'a>(
     totals
 }
 
-fn status_with_resources<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStatus> {
+/// The status of an app or init container, if it reports the actual resources.
+pub fn status_with_resources<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStatus> {
     let status = pod.status.as_ref()?;
     let lists = status
         .container_statuses

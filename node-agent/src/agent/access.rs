@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use corten_base::shutdown::Shutdown;
 
 use super::Workers;
 use crate::context::NodeContext;
 use crate::runtime::{Container, RuntimeError};
 use crate::traits::{AccessError, PodAccess, PodView, StreamRequest, StreamSession};
-use crate::usage::{self, NodeUsage, Rates};
+use crate::usage::rates::{self, Rates};
+use crate::usage::{self, Extra, NodeUsage};
 use crate::worker::container_of;
 
 pub(super) struct Access {
@@ -18,6 +20,21 @@ pub(super) struct Access {
 }
 
 impl Access {
+    /// Samples CPU counters until `shutdown`, so that the first request for usage already gets rates.
+    pub(super) async fn sample_usage(self: Arc<Self>, shutdown: Shutdown) {
+        loop {
+            let access = Arc::clone(&self);
+            let sample = move || usage::sample(&access.context, &access.rates, &access.pods());
+            // A missed sample only widens the next window.
+            let _ = tokio::task::spawn_blocking(sample).await;
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => return,
+                () = tokio::time::sleep(rates::INTERVAL) => {}
+            }
+        }
+    }
+
     fn container(&self, id: &str) -> Result<Container, AccessError> {
         for pod in self.views() {
             if let Some(found) = pod.containers.iter().find(|container| container.id == id) {
@@ -97,9 +114,9 @@ impl PodAccess for Access {
             .map_err(access_error)
     }
 
-    async fn usage(&self, disk: bool) -> NodeUsage {
+    async fn usage(&self, extra: Extra) -> NodeUsage {
         let (context, rates, pods) = (self.context.clone(), self.rates.clone(), self.pods());
-        let read = move || usage::read(&context, &rates, &pods, disk);
+        let read = move || usage::read(&context, &rates, &pods, extra);
         let work = tokio::task::spawn_blocking(read);
         work.await.unwrap_or_default()
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use corten_base::admin::AdminServer;
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsFiles, server_config};
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
@@ -27,12 +28,13 @@ use crate::context::NodeContext;
 use crate::eviction::Evictor;
 use crate::host;
 use crate::images::{Collector, Images, ImagesConfig, Thresholds};
+use crate::metrics::certificates::Certificates;
 use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteReconciler};
 use crate::node::{NodeReporter, taints};
 use crate::pressure::{Limits, Pressures};
 use crate::runtime::{OciRuntime, OciSettings, binary};
 use crate::sandbox::{DnsSettings, share_mounts_of};
-use crate::server::AgentServer;
+use crate::server::{AgentServer, Scrapers};
 use crate::spec::sysctls::Allowed;
 use crate::traits::{ImageService, ObjectSource, PodNetwork, VolumeService};
 use crate::volumes::Volumes;
@@ -101,16 +103,7 @@ impl Agent {
         let taints = taints(&config.register_taints).map_err(|e| setting("register_taints")(&e))?;
         let runtimes = config.resolved_runtimes();
         let workers = super::Workers::default();
-        let access = Arc::new(Access {
-            context: context.clone(),
-            workers: workers.clone(),
-            rates: Arc::default(),
-        });
-        let admin = admin(&client, &access);
-        let tls = tls(&config, &name, &addresses)?;
-        let server = AgentServer::bind(config.listen, tls, access, admin.clone())
-            .await
-            .map_err(|error| BuildError::Listen(config.listen, error))?;
+        let (server, admin) = servers(&config, &client, &context, &workers, &caches).await?;
         let port = server
             .local_addr()
             .map_or(config.listen.port(), |address| address.port());
@@ -129,6 +122,7 @@ impl Agent {
             allocatable: context.allocatable.clone(),
             facts: context.host.clone(),
             pressures,
+            fence: context.fence.clone(),
             runtime: runtime_name(&runtimes),
             handlers: runtimes.into_keys().collect(),
             images: services.images,
@@ -151,6 +145,38 @@ impl Agent {
             caches,
         })
     }
+}
+
+/// Binds the HTTPS server, and samples the usage that it serves until `stop`.
+async fn servers(
+    config: &Config,
+    client: &Client,
+    context: &Arc<NodeContext>,
+    workers: &super::Workers,
+    stop: &Shutdown,
+) -> Result<(AgentServer, AdminServer), BuildError> {
+    let access = Arc::new(Access {
+        context: context.clone(),
+        workers: workers.clone(),
+        rates: Arc::default(),
+    });
+    let admin = admin(client, &access);
+    let certificates = Certificates {
+        client: config.client.cert.clone(),
+        server: config.tls_cert.clone(),
+    };
+    admin.with_registry(|registry| registry.register_collector(Box::new(certificates)));
+    let tls = tls(config, &context.node_name, &context.host_ips)?;
+    let server = AgentServer::bind(config.listen, tls, access.clone(), admin.clone())
+        .await
+        .map_err(|error| BuildError::Listen(config.listen, error))?
+        .with_scrapers(Scrapers::new(client, &context.node_name));
+    spawn(
+        "usage",
+        TaskKind::Background,
+        access.sample_usage(stop.clone()),
+    );
+    Ok((server, admin))
 }
 
 fn admin(client: &Client, access: &Arc<Access>) -> AdminServer {
@@ -382,6 +408,7 @@ fn context(
         origin: Instant::now(),
         probes: ProbeCounts::default(),
         metrics: crate::metrics::Metrics::default(),
+        fence: crate::fence::Fence::new(&config.run_dir),
         runtime: Arc::new(OciRuntime::new(settings, cgroups)),
         images: services.images.clone(),
         volumes: services.volumes.clone(),

@@ -1,35 +1,64 @@
-//! The node's heartbeat: renews its Lease in kube-node-lease every ten seconds.
+//! The node's heartbeat: renews its Lease in kube-node-lease every ten seconds, or every second while it has fenced pods.
+//!
+//! Invariant: a renewal names the resourceVersion that it read, so it cannot overwrite a revocation.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use corten_api::rules::fence::FenceState;
 use corten_base::shutdown::Shutdown;
+use corten_client::client::ListOptions;
 use corten_client::{Client, Error};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
+
+use crate::fence::Fence;
+use crate::supervisor::fence::now;
 
 const NAMESPACE: &str = "kube-node-lease";
 const RENEW: Duration = Duration::from_secs(10);
+const RENEW_FENCED: Duration = Duration::from_secs(1);
+/// Leaves time to try two more API servers before the fencing deadline.
+const TIMEOUT_FENCED: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(500);
 /// The lease's `leaseDurationSeconds`.
 const DURATION_SECONDS: i32 = 40;
 
 /// Renews until `shutdown`.
-pub(super) async fn keep(client: &Client, node: &str, uid: &str, shutdown: Shutdown) {
+pub(super) async fn keep(
+    client: &Client,
+    node: &str,
+    uid: &str,
+    fence: &Fence,
+    shutdown: Shutdown,
+) {
+    let mut fenced_client = client.clone().with_timeout(TIMEOUT_FENCED);
     let mut held: Option<Lease> = None;
     loop {
-        let pause = match renew(client, node, uid, held.take()).await {
+        let (guarded, sent) = (fence.guarded(), now());
+        let (client, interval) = match guarded.is_empty() {
+            true => (client, RENEW),
+            false => (&fenced_client, RENEW_FENCED),
+        };
+        let pause = match renew(client, node, uid, &guarded, held.take()).await {
             Ok(lease) => {
+                fence.extend(&FenceState::of(&lease).guarded, sent);
                 held = Some(lease);
-                RENEW
+                interval
             }
             Err(error) => {
                 tracing::warn!(%error, "the node's lease was not renewed");
+                if error.is_retryable() {
+                    fenced_client.reconnect();
+                }
                 RETRY
             }
         };
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
+            () = fence.added.notified() => {}
             () = tokio::time::sleep(pause) => {}
         }
     }
@@ -39,35 +68,63 @@ async fn renew(
     client: &Client,
     node: &str,
     uid: &str,
+    guarded: &BTreeSet<String>,
     held: Option<Lease>,
 ) -> Result<Lease, Error> {
     let known = match held {
         Some(lease) => Some(lease),
         None => client.get_opt::<Lease>(NAMESPACE, node).await?,
     };
-    match known {
-        Some(mut lease) => {
-            lease.spec = Some(spec(node));
-            client.update(&lease).await
-        }
-        None => {
-            let lease = Lease {
-                metadata: ObjectMeta {
-                    name: Some(node.to_owned()),
-                    namespace: Some(NAMESPACE.to_owned()),
-                    owner_references: Some(vec![OwnerReference {
-                        api_version: "v1".to_owned(),
-                        kind: "Node".to_owned(),
-                        name: node.to_owned(),
-                        uid: uid.to_owned(),
-                        ..OwnerReference::default()
-                    }]),
-                    ..ObjectMeta::default()
-                },
-                spec: Some(spec(node)),
-            };
-            client.create(&lease).await
-        }
+    let exists = known.is_some();
+    let mut lease = known.unwrap_or_else(|| new_lease(node, uid));
+    let mut revoked = FenceState::of(&lease).revoked;
+    // A deleted Lease took its revocations along, so the pods themselves must tell.
+    if !revoked.is_subset(guarded) || !(exists || guarded.is_empty()) {
+        let here = ListOptions::default().fields(&format!("spec.nodeName={node}"));
+        let pods = client.list::<Pod>(&here).await?.items;
+        let existing = pods
+            .into_iter()
+            .filter_map(|pod| pod.metadata.uid)
+            .collect();
+        revoked = still_revoked(&revoked, guarded, &existing);
+    }
+    lease.spec = Some(spec(node));
+    FenceState {
+        guarded: guarded - &revoked,
+        revoked,
+        fenced: false,
+    }
+    .write(&mut lease);
+    match exists {
+        true => client.update(&lease).await,
+        false => client.create(&lease).await,
+    }
+}
+
+/// A revocation lasts until the pod is gone from both the API and this node. One that only the node has is revoked too.
+fn still_revoked(
+    revoked: &BTreeSet<String>,
+    guarded: &BTreeSet<String>,
+    existing: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    &(revoked & existing) | &(guarded - existing)
+}
+
+fn new_lease(node: &str, uid: &str) -> Lease {
+    Lease {
+        metadata: ObjectMeta {
+            name: Some(node.to_owned()),
+            namespace: Some(NAMESPACE.to_owned()),
+            owner_references: Some(vec![OwnerReference {
+                api_version: "v1".to_owned(),
+                kind: "Node".to_owned(),
+                name: node.to_owned(),
+                uid: uid.to_owned(),
+                ..OwnerReference::default()
+            }]),
+            ..ObjectMeta::default()
+        },
+        spec: None,
     }
 }
 
@@ -77,5 +134,21 @@ fn spec(node: &str) -> LeaseSpec {
         lease_duration_seconds: Some(DURATION_SECONDS),
         renew_time: Some(MicroTime(jiff::Timestamp::now())),
         ..LeaseSpec::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_lasts_until_the_pod_is_gone_everywhere() {
+        let set = |uids: &str| uids.split(' ').map(str::to_owned).collect::<BTreeSet<_>>();
+        let revoked = still_revoked(
+            &set("both api node gone"),
+            &set("both node healthy deleted"),
+            &set("both api healthy"),
+        );
+        assert_eq!(revoked, set("both api node deleted"));
     }
 }

@@ -10,8 +10,10 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 
 use super::query::{Query, decode};
-use super::{logs, port_forward, stats, upgrade};
+use super::scrapers::{self, Peer, Scrapers};
+use super::{cadvisor, logs, port_forward, stats, upgrade};
 use crate::traits::{AccessError, ContainerView, PodAccess, PodView, StreamRequest};
+use crate::usage::Extra;
 
 /// A streamed or buffered response body.
 pub(super) type Body = BoxBody<Bytes, std::io::Error>;
@@ -21,11 +23,14 @@ pub(super) type Body = BoxBody<Bytes, std::io::Error>;
 pub(super) struct Router {
     pub(super) access: Arc<dyn PodAccess>,
     pub(super) admin: AdminServer,
+    /// Whether the client certificate opens every path.
     pub(super) allowed: bool,
+    pub(super) scrapers: Option<Arc<Scrapers>>,
+    pub(super) peer: Arc<Peer>,
 }
 
 /// An error response: status code and message.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct HttpError(pub(super) StatusCode, pub(super) String);
 
 impl From<AccessError> for HttpError {
@@ -65,15 +70,25 @@ impl Router {
         {
             return response.map(|body| body.map_err(|never| match never {}).boxed());
         }
-        if !self.allowed {
-            return text(
-                StatusCode::FORBIDDEN,
-                "this port is for the API server: send its client certificate\n",
-            );
+        if let Err(HttpError(code, message)) = self.authorize(&path, request.headers()).await {
+            return text(code, message);
         }
         match self.dispatch(&path, request).await {
             Ok(response) => response,
             Err(HttpError(code, message)) => text(code, message),
+        }
+    }
+
+    async fn authorize(&self, path: &str, headers: &http::HeaderMap) -> Result<(), HttpError> {
+        match (&self.scrapers, scrapers::subresource(path)) {
+            _ if self.allowed => Ok(()),
+            (Some(scrapers), Some(subresource)) => {
+                scrapers.authorize(&self.peer, headers, subresource).await
+            }
+            _ => Err(HttpError(
+                StatusCode::FORBIDDEN,
+                "this path is for the API server: send its client certificate\n".to_owned(),
+            )),
         }
     }
 
@@ -123,13 +138,18 @@ impl Router {
                 Ok(response.map(|body| body.map_err(|never| match never {}).boxed()))
             }
             ["metrics", "resource"] => {
-                let usage = self.access.usage(false).await;
+                let usage = self.access.usage(Extra::Nothing).await;
                 Ok(typed(stats::TEXT_FORMAT, stats::resource_metrics(&usage)))
+            }
+            ["metrics", "cadvisor"] => {
+                let usage = self.access.usage(Extra::Details).await;
+                Ok(typed(stats::TEXT_FORMAT, cadvisor::page(&usage)))
             }
             ["metrics", "probes"] => Ok(typed(stats::TEXT_FORMAT, self.access.probes())),
             ["stats", "summary"] => {
                 let disk = !query.flag(&["only_cpu_and_memory"]);
-                let usage = self.access.usage(disk).await;
+                let extra = if disk { Extra::Disk } else { Extra::Nothing };
+                let usage = self.access.usage(extra).await;
                 let summary = stats::summary(&usage).to_string();
                 Ok(typed("application/json", summary))
             }

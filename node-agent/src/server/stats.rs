@@ -14,21 +14,21 @@ use crate::usage::{CgroupUsage, NodeUsage, PodUsage};
 pub(super) const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// One sample: labels, value and optional timestamp.
-type Sample = (String, f64, Option<Timestamp>);
+pub(super) type Sample = (String, f64, Option<Timestamp>);
 
 /// Lines of one metric.
-fn metric(out: &mut String, name: &str, kind: &str, help: &str, samples: Vec<Sample>) {
+pub(super) fn metric(out: &mut String, name: &str, kind: &str, help: &str, samples: Vec<Sample>) {
     if samples.is_empty() {
         return;
     }
-    let _ = writeln!(out, "# HELP {name} [STABLE] {help}\n# TYPE {name} {kind}");
+    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
     for (labels, value, at) in samples {
         let at = at.map_or_else(String::new, |at| format!(" {}", at.as_millisecond()));
         let _ = writeln!(out, "{name}{labels} {value}{at}");
     }
 }
 
-fn seconds(nanos: u64) -> f64 {
+pub(super) fn seconds(nanos: u64) -> f64 {
     std::time::Duration::from_nanos(nanos).as_secs_f64()
 }
 
@@ -36,7 +36,7 @@ fn seconds(nanos: u64) -> f64 {
     clippy::cast_precision_loss,
     reason = "Prometheus knows no other numbers"
 )]
-fn number(value: u64) -> f64 {
+pub(super) fn number(value: u64) -> f64 {
     value as f64
 }
 
@@ -184,8 +184,10 @@ fn of_pod(pod: &PodUsage, at: &str, disk: &dyn Fn(DiskUsage) -> Value) -> Value 
 fn of_group(used: &CgroupUsage, at: &str) -> Map<String, Value> {
     let stats = used.stats;
     let mut cpu = json!({"time": at, "usageCoreNanoSeconds": stats.cpu_usage_nanos});
-    if let Some(rate) = used.nano_cores {
-        cpu["usageNanoCores"] = json!(rate);
+    if let Some(rate) = used.rate {
+        cpu["usageNanoCores"] = json!(rate.nano_cores);
+        // Not a field of the kubelet: the API server reports it as the window in metrics.k8s.io.
+        cpu["windowMillis"] = json!(u64::try_from(rate.window.as_millis()).ok());
     }
     let mut memory = json!({"time": at, "usageBytes": stats.memory_usage_bytes,
         "workingSetBytes": stats.memory_working_set_bytes, "rssBytes": stats.memory_rss_bytes,
@@ -217,7 +219,7 @@ mod tests {
                 memory_working_set_bytes: 4096,
                 ..ContainerStats::default()
             },
-            nano_cores: None,
+            rate: None,
             memory_limit_bytes: Some(10_000),
         };
         let pod_ref = PodRef {
@@ -234,6 +236,7 @@ mod tests {
                 name: "c".to_owned(),
                 started_at: second,
                 used,
+                ..ContainerUsage::default()
             }],
             traffic: None,
             disk: Some(PodDisk::default()),

@@ -104,7 +104,7 @@ impl PodAccess for TwoPods {
         })
     }
 
-    async fn usage(&self, _: bool) -> crate::usage::NodeUsage {
+    async fn usage(&self, _: crate::usage::Extra) -> crate::usage::NodeUsage {
         crate::usage::NodeUsage::default()
     }
 

@@ -86,10 +86,13 @@ fn spec_of(machine: &PodMachine, name: &str) -> Option<ContainerSpec> {
 
 /// Runs a task whose result is one event.
 fn run(shared: &Arc<Shared>, work: impl Future<Output = Event> + Send + 'static) {
-    let sender = shared.sender.clone();
+    let shared = shared.clone();
     tasks::spawn("pod-action", TaskKind::Background, async move {
+        let started = std::time::Instant::now();
+        let event = work.await;
+        shared.context.metrics.operations.action(&event, started);
         // The worker may have ended; then nobody needs to know.
-        let _ = sender.send(work.await).await;
+        let _ = shared.sender.send(event).await;
     });
 }
 
@@ -218,8 +221,10 @@ fn cgroup_of_pod(
     cgroup: &str,
     limits: &crate::cgroup::GroupLimits,
 ) -> std::io::Result<()> {
-    shared.context.cgroups.create(cgroup)?;
-    shared.context.cgroups.limit(cgroup, limits)
+    shared.context.metrics.operations.cgroup("create", || {
+        shared.context.cgroups.create(cgroup)?;
+        shared.context.cgroups.limit(cgroup, limits)
+    })
 }
 
 pub(super) fn network_request(

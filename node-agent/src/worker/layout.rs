@@ -179,7 +179,8 @@ pub(super) async fn erase(shared: &Shared) {
     }
     super::subpath::unmount_all(&shared.pod_dir().join("subpaths"));
     let cgroup = shared.context.pod_cgroup(&shared.pod_ref.uid);
-    if let Err(error) = shared.context.cgroups.remove(&cgroup) {
+    let destroy = || shared.context.cgroups.remove(&cgroup);
+    if let Err(error) = shared.context.metrics.operations.cgroup("destroy", destroy) {
         tracing::warn!(pod = %shared.pod_ref, %error, "the pod's cgroup was not removed");
     }
     let dir = shared.pod_dir();
@@ -197,6 +198,16 @@ pub(super) async fn erase(shared: &Shared) {
             _ => {}
         }
     }
+}
+
+/// Whether a container of the pod runs without a fencing deadline.
+pub(crate) fn runs_unguarded(pod_dir: &Path, uid: &str) -> bool {
+    attempts(&pod_dir.join("containers"))
+        .iter()
+        .any(|(name, attempt)| {
+            let dir = container_of(pod_dir, uid, name, *attempt).dir;
+            dir.exit().is_none() && dir.spec().is_ok_and(|spec| spec.deadline_file.is_none())
+        })
 }
 
 /// All runs under `containers/`, by name and attempt.

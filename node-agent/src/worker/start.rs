@@ -85,7 +85,18 @@ pub(super) fn spawn(shared: Arc<Shared>, request: Request) {
     tasks::spawn("container-start", TaskKind::Background, async move {
         let (name, attempt) = (request.spec.name.clone(), request.attempt);
         let span = trace::run("agent", "start container", &shared.pod_ref);
-        match start(&shared, &request).instrument(span).await {
+        let begun = std::time::Instant::now();
+        let outcome = start(&shared, &request).instrument(span).await;
+        let succeeded = match &outcome {
+            Ok(StartOutcome::Ended(exit)) => exit.start_error.is_none(),
+            other => other.is_ok(),
+        };
+        shared
+            .context
+            .metrics
+            .operations
+            .runtime("start_container", succeeded, begun);
+        match outcome {
             Ok(StartOutcome::Running(started)) => {
                 let container = shared.container(&name, attempt);
                 let event = Event::Started {
@@ -139,6 +150,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
                 .map_err(|error| create(&error))?;
         }
     }
+    let deadline_file = shared.context.fence.permit(&shared.pod_ref.uid).await?;
     let config = configuration(shared, request, &container).await?;
     super::policy_gate::wait(shared, &request.ips).await?;
     let log_path = shared
@@ -161,6 +173,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
         stdin: request.spec.stdin == Some(true),
         stdin_once: request.spec.stdin_once == Some(true),
         log_path,
+        deadline_file,
         container,
     };
     shared

@@ -3,6 +3,7 @@
 //! host's cgroup mounts are never changed.
 
 mod convert;
+pub mod counters;
 mod read;
 pub mod resize;
 
@@ -38,6 +39,7 @@ pub struct ContainerStats {
     pub memory_working_set_bytes: u64,
     /// Excludes the page cache.
     pub memory_rss_bytes: u64,
+    pub memory_cache_bytes: u64,
     pub page_faults: u64,
     pub major_page_faults: u64,
     pub pids: u64,
@@ -323,50 +325,6 @@ impl Cgroups {
         names.dedup();
         names
     }
-
-    /// Usage counters of the cgroup.
-    pub fn stats(&self, path: &str) -> ContainerStats {
-        let number = |controller: &str, name: &str| {
-            self.file(controller, path, name).map_or(0, |file| {
-                std::fs::read_to_string(file)
-                    .ok()
-                    .and_then(|t| t.trim().parse().ok())
-                    .unwrap_or(0)
-            })
-        };
-        let keyed = |controller: &str, name: &str, key: &str| {
-            self.file(controller, path, name)
-                .map_or(0, |file| keyed_value(&file, key))
-        };
-        let (cpu, memory, inactive) = if self.is_v2() {
-            (
-                keyed("cpu", "cpu.stat", "usage_usec") * 1000,
-                number("memory", "memory.current"),
-                keyed("memory", "memory.stat", "inactive_file"),
-            )
-        } else {
-            (
-                number("cpuacct", "cpuacct.usage"),
-                number("memory", "memory.usage_in_bytes"),
-                keyed("memory", "memory.stat", "total_inactive_file"),
-            )
-        };
-        let (rss, faults, major) = if self.is_v2() {
-            ("anon", "pgfault", "pgmajfault")
-        } else {
-            ("total_rss", "total_pgfault", "total_pgmajfault")
-        };
-        let memory_stat = |key: &str| keyed("memory", "memory.stat", key);
-        ContainerStats {
-            cpu_usage_nanos: cpu,
-            memory_usage_bytes: memory,
-            memory_working_set_bytes: memory.saturating_sub(inactive),
-            memory_rss_bytes: memory_stat(rss),
-            page_faults: memory_stat(faults),
-            major_page_faults: memory_stat(major),
-            pids: number("pids", "pids.current"),
-        }
-    }
 }
 
 /// v1 cpuset cgroups start empty and refuse processes until they have CPUs and memory nodes.
@@ -437,7 +395,10 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
 }
 
 fn keyed_value(file: &Path, key: &str) -> u64 {
-    let text = std::fs::read_to_string(file).unwrap_or_default();
+    value_of(&std::fs::read_to_string(file).unwrap_or_default(), key)
+}
+
+fn value_of(text: &str, key: &str) -> u64 {
     text.lines()
         .filter_map(|line| line.split_once(' '))
         .find(|(name, _)| *name == key)

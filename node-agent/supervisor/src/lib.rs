@@ -15,6 +15,7 @@ pub mod record;
 
 pub mod cgroup;
 pub mod cri_log;
+pub mod fence;
 pub mod launch;
 pub mod mounts;
 pub mod namespaces;

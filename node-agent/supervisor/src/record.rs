@@ -44,6 +44,9 @@ pub struct SuperviseSpec {
     pub users: Option<Users>,
     /// A mount point to hide from the runtime (crun refuses hybrid cgroup layouts).
     pub cover: Option<PathBuf>,
+    /// For a fenced pod, the file with the time at which the container is killed.
+    #[serde(default)]
+    pub deadline_file: Option<PathBuf>,
 }
 
 /// Written once the container runs.

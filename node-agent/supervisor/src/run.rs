@@ -22,7 +22,7 @@ use crate::record::{
     ContainerDir, ExitRecord, SOCKET, StartedRecord, SuperviseSpec, boot_id, process_start_ticks,
 };
 use crate::staged;
-use crate::{launch, mounts};
+use crate::{fence, launch, mounts};
 
 /// How long output may keep coming after the first process is gone (others may hold the pipes).
 const DRAIN: Duration = Duration::from_secs(2);
@@ -141,6 +141,9 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
     };
     // Before `start`: from here on a crash must find the process that may run.
     dir.write_started(&started)?;
+    if let Some(file) = &spec.deadline_file {
+        fence::enforce(file.clone(), cgroups.clone(), spec.cgroup_path.clone())?;
+    }
     launch::start(spec)?;
     Ok(Running {
         spec: spec.clone(),

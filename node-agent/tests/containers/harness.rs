@@ -117,6 +117,7 @@ impl Node {
             origin: Instant::now(),
             probes: corten_node_agent::check::ProbeCounts::default(),
             metrics: corten_node_agent::metrics::Metrics::default(),
+            fence: corten_node_agent::fence::Fence::new(&dir.join("run")),
             runtime: Arc::new(OciRuntime::new(settings, cgroups)),
             images: Arc::new(DirectoryImage(dir.join("image"))),
             volumes: Arc::new(PlainVolumes),

@@ -1,0 +1,177 @@
+//! Lets metrics-server and Prometheus read `/metrics` and `/stats` directly. As with the kubelet, a TokenReview
+//! authenticates and a SubjectAccessReview for `nodes/metrics` or `nodes/stats` authorizes.
+//!
+//! Invariant: no other path is opened this way, and a review that fails denies.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use corten_client::{Client, Error, Target};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::route::HttpError;
+
+/// The kubelet's lifetime of a token review; a revoked token or role works this much longer.
+const ALLOWED_TTL: Duration = Duration::from_secs(120);
+/// Short, because a scraper often starts before its RoleBinding exists.
+const DENIED_TTL: Duration = Duration::from_secs(5);
+const DECISIONS_MAX: usize = 1_024;
+/// Concurrent reviews, so that invalid tokens cannot use up the node's share of the API server.
+const REVIEWS_MAX: usize = 2;
+const CONNECTIONS_MAX: usize = 64;
+/// Certificates of this group read metrics without a review, so also while the API is down.
+const MONITORING_GROUP: &str = "system:monitoring";
+
+/// The SHA-256 of subresource and credentials.
+type Key = [u8; 32];
+/// A decision and when it expires.
+type Cached = (Instant, Result<(), HttpError>);
+
+/// Reviews scrapers and caches the decisions.
+pub struct Scrapers {
+    client: Client,
+    node: String,
+    decisions: Mutex<HashMap<Key, Cached>>,
+    reviews: Semaphore,
+    connections: Arc<Semaphore>,
+}
+
+/// A connection that is not the API server's.
+pub(super) struct Peer {
+    /// User and groups of the client certificate.
+    pub(super) certificate: Option<(String, Vec<String>)>,
+    /// Set by the first authorized request; the connection may then stay open.
+    pub(super) slot: OnceLock<OwnedSemaphorePermit>,
+}
+
+/// The subresource of `nodes` that guards a path; `None` if scrapers cannot read it.
+pub(super) fn subresource(path: &str) -> Option<&'static str> {
+    let first = path.strip_prefix('/')?.split('/').next()?;
+    ["metrics", "stats"].into_iter().find(|name| *name == first)
+}
+
+impl Scrapers {
+    pub fn new(client: &Client, node: &str) -> Self {
+        Self {
+            client: client.clone(),
+            node: node.to_owned(),
+            decisions: Mutex::default(),
+            reviews: Semaphore::new(REVIEWS_MAX),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+        }
+    }
+
+    /// Fails with 401, 403, or 503 if the API server cannot be asked.
+    pub(super) async fn authorize(
+        &self,
+        peer: &Peer,
+        headers: &HeaderMap,
+        subresource: &str,
+    ) -> Result<(), HttpError> {
+        let mut groups = peer.certificate.iter().flat_map(|(_, groups)| groups);
+        if !(subresource == "metrics" && groups.any(|group| group == MONITORING_GROUP)) {
+            self.decide(peer, bearer(headers), subresource).await?;
+        }
+        if let Ok(slot) = Arc::clone(&self.connections).try_acquire_owned() {
+            drop(peer.slot.set(slot));
+        }
+        Ok(())
+    }
+
+    async fn decide(
+        &self,
+        peer: &Peer,
+        token: Option<&str>,
+        subresource: &str,
+    ) -> Result<(), HttpError> {
+        let key: Key =
+            Sha256::digest(json!([subresource, peer.certificate, token]).to_string()).into();
+        let cached = self.decisions.lock().get(&key).cloned();
+        if let Some((_, decision)) = cached.filter(|(until, _)| Instant::now() < *until) {
+            return decision;
+        }
+        let _permit = self.reviews.acquire().await;
+        let decision = self.review(peer, token, subresource).await;
+        let ttl = if decision.is_ok() {
+            ALLOWED_TTL
+        } else {
+            DENIED_TTL
+        };
+        let now = Instant::now();
+        let mut decisions = self.decisions.lock();
+        decisions.retain(|_, (until, _)| now < *until);
+        if decisions.len() < DECISIONS_MAX {
+            decisions.insert(key, (now + ttl, decision.clone()));
+        }
+        decision
+    }
+
+    async fn review(
+        &self,
+        peer: &Peer,
+        token: Option<&str>,
+        subresource: &str,
+    ) -> Result<(), HttpError> {
+        let unauthorized = || HttpError(StatusCode::UNAUTHORIZED, "Unauthorized".to_owned());
+        let user = match (&peer.certificate, token) {
+            (Some((name, groups)), _) => json!({"username": name, "groups": groups}),
+            (None, Some(token)) => {
+                let status = self
+                    .post(
+                        "authentication.k8s.io",
+                        "TokenReview",
+                        json!({"token": token}),
+                    )
+                    .await?;
+                if status["authenticated"] != true {
+                    return Err(unauthorized());
+                }
+                status["user"].clone()
+            }
+            (None, None) => return Err(unauthorized()),
+        };
+        let spec = json!({
+            "user": user["username"], "uid": user["uid"], "groups": user["groups"], "extra": user["extra"],
+            "resourceAttributes": {
+                "verb": "get", "version": "v1", "resource": "nodes", "subresource": subresource, "name": self.node,
+            },
+        });
+        let status = self
+            .post("authorization.k8s.io", "SubjectAccessReview", spec)
+            .await?;
+        if status["allowed"] == true {
+            return Ok(());
+        }
+        let name = user["username"].as_str().unwrap_or_default();
+        let message =
+            format!("Forbidden (user={name}, verb=get, resource=nodes, subresource={subresource})");
+        Err(HttpError(StatusCode::FORBIDDEN, message))
+    }
+
+    /// Creates a review and returns its status.
+    async fn post(&self, group: &str, kind: &str, spec: Value) -> Result<Value, HttpError> {
+        let target = Target::resource(group, "v1", &format!("{}s", kind.to_lowercase()));
+        let review = json!({"apiVersion": target.api_version(), "kind": kind, "spec": spec});
+        let reply = self.client.create_raw(&target, review.to_string()).await;
+        let reply = reply.map_err(|error: Error| {
+            tracing::debug!(%error, kind, "a scraper's review failed");
+            HttpError(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("the {kind} failed"),
+            )
+        })?;
+        let review: Value = serde_json::from_slice(&reply).unwrap_or_default();
+        Ok(review["status"].clone())
+    }
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}

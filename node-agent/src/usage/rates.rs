@@ -1,0 +1,83 @@
+//! CPU rates from periodic samples of cgroup counters. Pure. A restarted container has a new cgroup, so a rate never
+//! spans a restart.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// The sampling interval.
+pub const INTERVAL: Duration = Duration::from_secs(5);
+/// Samples per cgroup. A rate is taken from the oldest, which gives a window of 10 to 15 s.
+const SAMPLES: usize = 3;
+/// A shorter window would mostly show scheduling noise.
+const WINDOW_MIN: Duration = Duration::from_secs(2);
+
+/// Average CPU use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rate {
+    pub nano_cores: u64,
+    pub window: Duration,
+}
+
+/// Recent CPU counters in nanoseconds, by cgroup.
+#[derive(Default)]
+pub struct Rates(Mutex<HashMap<String, VecDeque<(Instant, u64)>>>);
+
+impl Rates {
+    pub(super) fn record(&self, group: &str, cpu_nanos: u64, now: Instant) {
+        // A failed read gives 0, from which the next rate would be huge.
+        if cpu_nanos == 0 {
+            return;
+        }
+        let mut all = self.0.lock();
+        let samples = all.entry(group.to_owned()).or_default();
+        if samples.len() == SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back((now, cpu_nanos));
+    }
+
+    /// The rate up to `now`, when the counter is `cpu_nanos`.
+    pub(super) fn of(&self, group: &str, cpu_nanos: u64, now: Instant) -> Option<Rate> {
+        let (at, before) = *self.0.lock().get(group)?.front()?;
+        let window = Some(now.saturating_duration_since(at)).filter(|it| *it >= WINDOW_MIN)?;
+        let used = u128::from(cpu_nanos.checked_sub(before)?);
+        let nano_cores = u64::try_from(used * 1_000_000_000 / window.as_nanos()).ok()?;
+        Some(Rate { nano_cores, window })
+    }
+
+    /// Drops the cgroups that are no longer sampled.
+    pub(super) fn forget(&self, now: Instant) {
+        let recent = |(at, _): &(Instant, u64)| now.saturating_duration_since(*at) < INTERVAL * 2;
+        self.0
+            .lock()
+            .retain(|_, samples| samples.back().is_some_and(recent));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_covers_the_last_samples_and_is_never_negative() {
+        let (rates, start) = (Rates::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let rate = |seconds, nanos| {
+            rates
+                .of("a", nanos, at(seconds))
+                .map(|rate| rate.nano_cores)
+        };
+        rates.record("a", 100, at(0));
+        assert_eq!(rate(1, 200), None, "the window is too short");
+        assert_eq!(rate(4, 500), Some(100));
+        for seconds in [5, 10, 15] {
+            rates.record("a", 1000, at(seconds));
+        }
+        assert_eq!(rate(17, 1120), Some(10));
+        assert_eq!(rate(17, 5), None, "the counter was reset");
+        rates.forget(at(60));
+        assert_eq!(rate(60, 2000), None);
+    }
+}
