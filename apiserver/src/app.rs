@@ -29,6 +29,7 @@ use crate::access::tokens::Tokens;
 use crate::access::user::User;
 use crate::bootstrap::endpoints::Advertised;
 use crate::config::{Checked, Config};
+use crate::handlers::resource_metrics::{self, ResourceMetrics};
 use crate::handlers::rest::{self, Api};
 use crate::handlers::streaming::{Agents, Streaming};
 use crate::objects::Objects;
@@ -134,7 +135,7 @@ impl Server {
             authorizer: Arc::clone(&authorizer),
             audit,
             admin: admin.clone(),
-            rest: rest_handler(Api::new(Arc::clone(&registry))),
+            rest: rest_handler(&registry, agents.clone()),
             grpc: grpc_handler(routes),
             streaming: Streaming {
                 objects,
@@ -203,8 +204,13 @@ impl Server {
     }
 }
 
-fn rest_handler(api: Api) -> Handler {
+fn rest_handler(registry: &Arc<Registry>, agents: Option<Agents>) -> Handler {
+    let api = Api::new(Arc::clone(registry));
+    let metrics = ResourceMetrics::new(Arc::clone(registry), agents);
     Arc::new(move |caller, request| {
+        if caller.info.api_group == resource_metrics::GROUP {
+            return Box::pin(Arc::clone(&metrics).serve(caller, request));
+        }
         let api = api.clone();
         Box::pin(async move { rest::handle(&api, &caller, request).await })
     })

@@ -6,6 +6,7 @@ pub mod discovery;
 pub mod encryption;
 pub mod grpc;
 pub mod openapi;
+pub mod resource_metrics;
 pub mod rest;
 pub mod streaming;
 pub(crate) mod version;

@@ -164,6 +164,7 @@ const ROLES: &[Role] = &[
          get list watch | storage.k8s.io | storageclasses
          watch create update patch | core,events.k8s.io | events",
     ),
+    Role { name: "corten:metrics-reader", aggregates_to: Some("view"), collects: false, rules: "get list watch | metrics.k8s.io | nodes pods" },
     role("corten:controllers", CONTROLLERS),
     role("corten:proxy", PROXY),
 ];
@@ -313,6 +314,7 @@ const CONTROLLERS: &str = "\
 delete deletecollection get list patch update watch | * | *
 create | core | configmaps endpoints events namespaces nodes persistentvolumeclaims persistentvolumes pods pods/binding pods/eviction replicationcontrollers secrets serviceaccounts serviceaccounts/token services
 create | apps | controllerrevisions daemonsets deployments replicasets statefulsets
+create | autoscaling.k8s.io | verticalpodautoscalercheckpoints
 create | batch | cronjobs jobs
 create | discovery.k8s.io | endpointslices
 create | events.k8s.io | events

@@ -75,6 +75,9 @@ static DOCUMENTS: LazyLock<Documents> = LazyLock::new(|| {
             );
         }
     }
+    for (path, document) in super::resource_metrics::discovery::documents() {
+        add(path, &document);
+    }
     let aggregated = |core| Encoded::of(&documents::aggregated(kinds, AGGREGATED, core));
     Documents {
         classic,

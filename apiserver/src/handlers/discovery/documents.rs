@@ -8,6 +8,8 @@ use corten_api::kinds::{Group, Kinds, ResourceDescriptor, Subresource};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::handlers::resource_metrics::discovery as metrics;
+
 /// Bytes of a hash that are shown.
 const HASH_BYTES: usize = 8;
 
@@ -30,7 +32,8 @@ pub(super) fn group_list(kinds: &Kinds) -> Value {
         .groups()
         .into_iter()
         .filter(|group| !group.name.is_empty());
-    let groups: Vec<Value> = groups.map(|group| group_fields(&group)).collect();
+    let mut groups: Vec<Value> = groups.map(|group| group_fields(&group)).collect();
+    groups.push(metrics::group());
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
@@ -157,6 +160,7 @@ pub(super) fn aggregated(kinds: &Kinds, document_version: &str, core: bool) -> V
             };
             json!({"metadata": metadata, "versions": group.versions.iter().map(version).collect::<Vec<_>>()})
         })
+        .chain((!core).then(metrics::aggregated_group))
         .collect();
     json!({
         "kind": "APIGroupDiscoveryList",

@@ -7,9 +7,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corten_api::status::Status;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{TlsError, TlsFiles, client_config};
+use http_body_util::{BodyExt, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -18,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::http::request::Body;
+use crate::http::request::{Body, empty};
 
 /// Limits how long a client waits for a dead host.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,6 +36,7 @@ const ADDRESS_TYPES: [&str; 5] = [
 ];
 
 /// Dials agents.
+#[derive(Clone)]
 pub struct Agents {
     connector: TlsConnector,
 }
@@ -54,6 +57,28 @@ impl Agents {
         Ok(Self {
             connector: TlsConnector::from(Arc::new(config)),
         })
+    }
+
+    /// GETs `path` from the agent of `node`. Fails unless the response is 2xx and at most `limit` bytes long.
+    pub(crate) async fn get(
+        &self,
+        name: &str,
+        node: &Value,
+        path: &str,
+        limit: usize,
+    ) -> Result<Bytes, Status> {
+        let Connection { mut sender, host } = self.connect(name, node).await?;
+        let request = http::Request::get(path).header(http::header::HOST, host);
+        let request = request.body(empty()).map_err(Status::internal)?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(Status::internal)?;
+        if !response.status().is_success() {
+            return Err(super::refusal(response).await);
+        }
+        let body = Limited::new(response.into_body(), limit).collect().await;
+        Ok(body.map_err(Status::internal)?.to_bytes())
     }
 
     pub(super) async fn connect(&self, name: &str, node: &Value) -> Result<Connection, Status> {

@@ -1,0 +1,164 @@
+//! `metrics.k8s.io/v1beta1`, for `kubectl top` and the autoscalers. Nothing is stored: a request selects nodes or pods
+//! from the watch cache and asks their node agents. An APIService of this name takes precedence.
+//!
+//! Invariant: a node that does not answer is left out and fails no list, and a node reports only on its own pods.
+
+pub(crate) mod discovery;
+mod objects;
+mod scrape;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use corten_api::meta::GroupResource;
+use corten_api::status::Status;
+use http::header::ACCEPT;
+use http::{HeaderMap, Request, Response};
+use serde_json::{Value, json};
+
+use self::scrape::Scraper;
+use super::streaming::Agents;
+use crate::access::user::Caller;
+use crate::http::accept::Accept;
+use crate::http::request::{Body, RequestInfo};
+use crate::http::respond;
+use crate::registry::{ListOptions, Registry, Target};
+use crate::storage::cache::Item;
+
+/// The API group.
+pub const GROUP: &str = "metrics.k8s.io";
+const VERSION: &str = "v1beta1";
+const API_VERSION: &str = "metrics.k8s.io/v1beta1";
+
+/// The handler of the group's resources.
+pub struct ResourceMetrics {
+    registry: Arc<Registry>,
+    /// `None` if the server has no certificate for node agents.
+    scraper: Option<Arc<Scraper>>,
+}
+
+impl ResourceMetrics {
+    pub fn new(registry: Arc<Registry>, agents: Option<Agents>) -> Arc<Self> {
+        Arc::new(Self {
+            registry,
+            scraper: agents.map(Scraper::new),
+        })
+    }
+
+    /// Serves an authorized get or list, as JSON or as a Table.
+    pub async fn serve(self: Arc<Self>, caller: Caller, request: Request<Body>) -> Response<Body> {
+        let (head, _) = request.into_parts();
+        match self.document(&caller.info, &head.headers).await {
+            Ok(json) => respond::json_bytes(json.into()),
+            Err(status) => respond::status(&status),
+        }
+    }
+
+    async fn document(&self, info: &RequestInfo, headers: &HeaderMap) -> Result<String, Status> {
+        let kind = match info.resource.as_str() {
+            _ if info.api_version != VERSION || !info.subresource.is_empty() => None,
+            "nodes" if info.namespace.is_empty() => Some("NodeMetrics"),
+            "pods" => Some("PodMetrics"),
+            _ => None,
+        };
+        let kind = kind.ok_or_else(Status::no_such_path)?;
+        let as_table = wants_table(headers)?;
+        let selected = self.select(info).await?;
+        let mut items = self.measure(kind, &selected).await?.peekable();
+        if info.verb == "get" && items.peek().is_none() {
+            let resource = GroupResource::new(GROUP, kind.to_lowercase());
+            return Err(Status::not_found(&resource, &info.name));
+        }
+        if as_table {
+            return Ok(objects::table(items).to_string());
+        }
+        // Encoded one by one: as one tree, the pods of a large cluster would take ten times the memory.
+        let items = Vec::from_iter(items.map(|item| item.to_string())).join(",");
+        Ok(match info.verb.as_str() {
+            "get" => items,
+            _ => format!(
+                r#"{{"kind":"{kind}List","apiVersion":"{API_VERSION}","metadata":{{}},"items":[{items}]}}"#
+            ),
+        })
+    }
+
+    /// The Nodes or Pods that the request names.
+    async fn select(&self, info: &RequestInfo) -> Result<Vec<Arc<Item>>, Status> {
+        let target = |name| Target::of("", &info.resource, &info.namespace, name);
+        match info.verb.as_str() {
+            "get" => Ok(vec![
+                self.registry.item(&target(&info.name)?, Some("0")).await?,
+            ]),
+            "list" => {
+                let options = ListOptions {
+                    label_selector: info.label_selector.clone().unwrap_or_default(),
+                    field_selector: info.field_selector.clone().unwrap_or_default(),
+                    resource_version: Some("0".to_owned()),
+                    ..ListOptions::default()
+                };
+                Ok(self.registry.list(&target("")?, &options).await?.items)
+            }
+            verb => Err(Status::method_not_allowed(
+                &GroupResource::new(GROUP, info.resource.clone()),
+                verb,
+            )),
+        }
+    }
+
+    /// The metrics objects of those of `items` that have a sample.
+    async fn measure<'a>(
+        &self,
+        kind: &'static str,
+        items: &'a [Arc<Item>],
+    ) -> Result<impl Iterator<Item = Value> + use<'a>, Status> {
+        let scraper = self.scraper.as_ref().ok_or_else(|| {
+            Status::service_unavailable("this server has no certificate to reach node agents with")
+        })?;
+        let node_of = move |item: &'a Item| match kind {
+            "NodeMetrics" => &*item.name,
+            _ => item.field("spec.nodeName").unwrap_or_default(),
+        };
+        let names: BTreeSet<&str> = items.iter().map(|item| node_of(item)).collect();
+        let nodes = self.registry.caches().builtin("", "nodes").snapshot();
+        let start = |name: &'a str| Some((name, scraper.summary(nodes.get("", name)?)));
+        let pending: Vec<_> = names.into_iter().filter_map(start).collect();
+        let mut summaries = HashMap::new();
+        for (name, summary) in pending {
+            summaries.insert(name, summary.await);
+        }
+        Ok(items.iter().filter_map(move |item| {
+            let summary = summaries.get(node_of(item))?.as_ref()?;
+            let mut object = match kind {
+                "NodeMetrics" => summary.node()?,
+                _ => summary.pod(&item.uid)?,
+            };
+            object["metadata"] = metadata(item, &object["timestamp"]);
+            Some(object)
+        }))
+    }
+}
+
+fn metadata(item: &Item, created: &Value) -> Value {
+    let mut metadata = json!({"name": item.name, "creationTimestamp": created});
+    if !item.namespace.is_empty() {
+        metadata["namespace"] = json!(item.namespace);
+    }
+    for (key, value) in &item.labels {
+        metadata["labels"][&**key] = json!(value);
+    }
+    metadata
+}
+
+fn wants_table(headers: &HeaderMap) -> Result<bool, Status> {
+    let Some(accept) = Accept::read(headers, &ACCEPT) else {
+        return Ok(false);
+    };
+    let found = accept.choose(&[("application/json", ())], |range, ()| {
+        match range.parameter("as") {
+            "" => Some(false),
+            "Table" if range.parameter("v") == "v1" => Some(true),
+            _ => None,
+        }
+    });
+    found.ok_or_else(|| Status::not_acceptable(["application/json"]))
+}

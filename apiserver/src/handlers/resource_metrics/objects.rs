@@ -1,0 +1,155 @@
+//! Turns a node agent's `/stats/summary` into NodeMetrics and PodMetrics, and those into a Table. Pure.
+
+use corten_api::quantity::{Format, Quantity};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::API_VERSION;
+
+/// For agents of the previous release, which do not report theirs.
+const WINDOW_DEFAULT_MILLIS: u32 = 10_000;
+
+/// The fields of a summary that are needed.
+#[derive(Deserialize)]
+pub(super) struct Summary {
+    node: Stats,
+    pods: Vec<PodStats>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodStats {
+    pod_ref: PodRef,
+    containers: Vec<Stats>,
+}
+
+#[derive(Deserialize)]
+struct PodRef {
+    uid: String,
+}
+
+/// Of a container or of the node.
+#[derive(Deserialize)]
+struct Stats {
+    #[serde(default)]
+    name: String,
+    cpu: Cpu,
+    memory: Memory,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Cpu {
+    time: Timestamp,
+    usage_nano_cores: Option<u64>,
+    window_millis: Option<u32>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Memory {
+    working_set_bytes: u64,
+}
+
+impl Summary {
+    /// NodeMetrics without metadata; `None` before the first CPU rate.
+    pub(super) fn node(&self) -> Option<Value> {
+        let mut object = self.node.header("NodeMetrics");
+        object["usage"] = self.node.usage()?;
+        Some(object)
+    }
+
+    /// PodMetrics without metadata; `None` until each running container has a CPU rate, as a partial sum is too low.
+    pub(super) fn pod(&self, uid: &str) -> Option<Value> {
+        let containers = &self
+            .pods
+            .iter()
+            .find(|pod| pod.pod_ref.uid == uid)?
+            .containers;
+        let longest = containers
+            .iter()
+            .max_by_key(|stats| stats.cpu.window_millis)?;
+        let entry = |stats: &Stats| Some(json!({"name": stats.name, "usage": stats.usage()?}));
+        let mut object = longest.header("PodMetrics");
+        object["containers"] = containers.iter().map(entry).collect::<Option<_>>()?;
+        Some(object)
+    }
+}
+
+impl Stats {
+    fn header(&self, kind: &str) -> Value {
+        let seconds = f64::from(self.cpu.window_millis.unwrap_or(WINDOW_DEFAULT_MILLIS)) / 1000.0;
+        json!({
+            "kind": kind, "apiVersion": API_VERSION, "metadata": {},
+            "timestamp": self.cpu.time, "window": format!("{seconds}s"),
+        })
+    }
+
+    fn usage(&self) -> Option<Value> {
+        let cpu: Quantity = format!("{}n", self.cpu.usage_nano_cores?).parse().ok()?;
+        let memory = Quantity::new(
+            self.memory.working_set_bytes.try_into().ok()?,
+            Format::BinarySi,
+        );
+        Some(json!({"cpu": cpu.to_string(), "memory": memory.to_string()}))
+    }
+}
+
+/// The Table of NodeMetrics or PodMetrics, with metrics-server's columns.
+pub(super) fn table(items: impl Iterator<Item = Value>) -> Value {
+    let row = |item: Value| {
+        let total = |resource: &str| {
+            let parts = item["containers"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .chain([&item]);
+            let parts = parts.filter_map(|part| Quantity::from_json(&part["usage"][resource]).ok());
+            parts.sum::<Quantity>().to_string()
+        };
+        json!({
+            "cells": [item["metadata"]["name"], total("cpu"), total("memory"), item["window"]],
+            "object": {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": item["metadata"]},
+        })
+    };
+    let columns = [
+        ("Name", "name"),
+        ("cpu", "quantity"),
+        ("memory", "quantity"),
+        ("Window", "duration"),
+    ];
+    let columns =
+        columns.map(|(name, format)| json!({"name": name, "type": "string", "format": format}));
+    json!({
+        "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {},
+        "columnDefinitions": columns, "rows": items.map(row).collect::<Value>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_has_metrics_once_all_of_its_containers_have_a_rate() {
+        let stats = |rate: Option<u64>| {
+            let cpu = json!({"time": "2026-01-01T00:00:00Z", "usageNanoCores": rate, "windowMillis": 12_500});
+            json!({"name": "c", "cpu": cpu, "memory": {"workingSetBytes": 1 << 20}})
+        };
+        let summary = json!({"node": stats(None), "pods": [
+            {"podRef": {"uid": "a"}, "containers": [stats(Some(5_000_000)), stats(Some(0))]},
+            {"podRef": {"uid": "b"}, "containers": [stats(Some(1)), stats(None)]},
+        ]});
+        let summary: Summary = serde_json::from_value(summary).unwrap();
+        assert_eq!(
+            [summary.node(), summary.pod("b"), summary.pod("c")],
+            [None, None, None]
+        );
+        let table = table(summary.pod("a").into_iter());
+        assert_eq!(
+            table["rows"][0]["cells"],
+            json!([null, "5m", "2Mi", "12.5s"])
+        );
+    }
+}
