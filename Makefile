@@ -78,6 +78,11 @@ e2e-upstream: setup-test ## Compare responses, validation and apply with upstrea
 	@$(ENV); cargo build --workspace --locked --bin corten-store --bin corten-apiserver --test upstream; \
 	  CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --test upstream -- --ignored --nocapture --test-threads 1
 	@$(ENV); cargo test --workspace --locked --test cluster -- --ignored upstream
+	@$(ENV); CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --lib -- --ignored --nocapture autoscaler
+
+.PHONY: e2e-failover
+e2e-failover: setup-test ## Fenced failover while API servers, store and controllers hang
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_scale -- --ignored --nocapture
 
 e2e-chart: setup-test ## The Helm chart's tests, with Helm 3 and the procedures of its runbook
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_chart -- --include-ignored --test-threads=1

@@ -29,6 +29,7 @@ pub(crate) use starter::Starter;
 const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::accounttoken::cleaner::start,
     crate::accounttoken::start,
+    crate::autoscaler::horizontal::start,
     crate::bootstraptoken::start,
     crate::certificates::approver::serving::start,
     crate::certificates::approver::start,
@@ -46,6 +47,7 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::jobttl::start,
     crate::namespace::start,
     crate::node::eviction::start,
+    crate::node::fence::start,
     crate::node::ipam::start,
     crate::node::lifecycle::start,
     crate::node::podgc::start,

@@ -10,6 +10,7 @@ mod ownership;
 mod services;
 
 pub mod accounttoken;
+mod autoscaler;
 mod bootstraptoken;
 pub mod certificates;
 pub mod cronjob;

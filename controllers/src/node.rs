@@ -1,7 +1,8 @@
-//! Nodes: five controllers over the same caches.
+//! Nodes: six controllers over the same caches.
 //!
 //! - `lifecycle` detects missing heartbeats, taints nodes by condition, and marks unreachable nodes' pods not ready;
 //! - `eviction` deletes pods that do not tolerate a node's `NoExecute` taints;
+//! - `fence` replaces the fenced pods of a lost node within seconds;
 //! - `ipam` allocates pod CIDRs;
 //! - `podgc` removes pods that no node will ever report on;
 //! - `role` labels the hosts of the control plane.
@@ -9,6 +10,7 @@
 //! Invariant: the age of a heartbeat or a taint is measured from when this process saw it, never by another host's clock.
 
 pub mod eviction;
+pub(crate) mod fence;
 pub mod ipam;
 pub mod lifecycle;
 pub mod podgc;

@@ -175,7 +175,7 @@ impl Controller for PodCollector {
 }
 
 /// Force-deletes a pod. With `cut_off`, marks it disrupted and failed first, so that its owner sees the reason.
-fn remove(pod: &Pod, cut_off: Option<&str>, now: Timestamp, plan: &mut Plan) {
+pub(super) fn remove(pod: &Pod, cut_off: Option<&str>, now: Timestamp, plan: &mut Plan) {
     if let Some(message) = cut_off.filter(|_| !rules::pod::is_terminal(pod)) {
         let mark = pods::disruption_target("DeletionByPodGC", message, now);
         let mut failed = pods::with_condition(pod, mark).unwrap_or_else(|| pod.clone());

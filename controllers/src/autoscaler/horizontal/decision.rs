@@ -1,0 +1,289 @@
+//! One reconcile of an autoscaler: the new size, its status and its events. Reasons are upstream's, since alerts and
+//! tools match on them. Invariant: while any metric fails, metrics cause no scale-down.
+
+use std::sync::Arc;
+
+use corten_client::events::EventKind;
+use corten_client::runner::{Action, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::autoscaling::v2::{
+    HorizontalPodAutoscaler as Hpa, HorizontalPodAutoscalerSpec, HorizontalPodAutoscalerStatus,
+    MetricStatus,
+};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::behavior::{History, tolerated};
+use super::metric::{Reading, describe, evaluate};
+use super::replicas::Calculator;
+use crate::autoscaler::set_condition;
+use crate::autoscaler::targets::Workload;
+
+const ABLE: &str = "AbleToScale";
+const ACTIVE: &str = "ScalingActive";
+const LIMITED: &str = "ScalingLimited";
+
+/// Reason and message.
+pub(super) type SelectorError = (&'static str, String);
+
+/// What was read for one reconcile.
+pub(super) struct Observation {
+    pub(super) workload: Workload,
+    pub(super) pods: Result<Vec<Arc<Pod>>, SelectorError>,
+    /// One per metric of the spec, if there are pods and [`Decision::needs_metrics`].
+    pub(super) readings: Vec<Result<Reading, String>>,
+}
+
+/// A change of size to write.
+pub(super) struct Rescale {
+    from: i32,
+    pub(super) to: i32,
+    reason: String,
+}
+
+/// Collects the status and events of one reconcile.
+pub(super) struct Decision {
+    pub(super) spec: HorizontalPodAutoscalerSpec,
+    pub(super) status: HorizontalPodAutoscalerStatus,
+    /// Type, reason and message.
+    pub(super) events: Vec<(EventKind, String, String)>,
+    now: Timestamp,
+}
+
+impl Decision {
+    pub(super) fn new(hpa: &Hpa, now: Timestamp) -> Self {
+        Self {
+            spec: hpa.spec.clone().unwrap_or_default(),
+            status: hpa.status.clone().unwrap_or_default(),
+            events: Vec::new(),
+            now,
+        }
+    }
+
+    /// The target's scale could not be read.
+    pub(super) fn no_scale(&mut self, error: &str) {
+        self.warn("FailedGetScale", error);
+        let message =
+            format!("the HPA controller was unable to get the target's current scale: {error}");
+        self.set(ABLE, false, "FailedGetScale", &message);
+    }
+
+    pub(super) fn needs_metrics(&self, workload: &Workload) -> bool {
+        (self.min()..=self.spec.max_replicas).contains(&workload.replicas)
+    }
+
+    /// Returns the change to write, whose result goes to [`Decision::rescaled`].
+    pub(super) fn decide(
+        &mut self,
+        observation: &Observation,
+        history: &mut History,
+    ) -> Option<Rescale> {
+        let from = observation.workload.replicas;
+        let message = "the HPA controller was able to get the target's current scale";
+        self.set(ABLE, true, "SucceededGetScale", message);
+        history.begin(from, self.now);
+        self.status.current_replicas = Some(from).filter(|count| *count != 0);
+        self.status.current_metrics = None;
+        let (to, reason) = if self.needs_metrics(&observation.workload) {
+            let proposed = self.propose(observation);
+            let (proposal, metric) = proposed
+                .inspect_err(|error| self.warn("FailedComputeMetricsReplicas", error))
+                .ok()?;
+            let stable = self.stabilize(from, proposal, history);
+            let reason = match stable > from {
+                true => format!("{metric} above target"),
+                false => "All metrics below target".to_owned(),
+            };
+            (self.limit(from, stable, history), reason)
+        } else if from == 0 {
+            let message = "scaling is disabled since the replica count of the target is zero";
+            self.set(ACTIVE, false, "ScalingDisabled", message);
+            (0, String::new())
+        } else if from < self.min() {
+            (
+                self.min(),
+                "Current number of replicas below Spec.MinReplicas".to_owned(),
+            )
+        } else {
+            (
+                self.spec.max_replicas,
+                "Current number of replicas above Spec.MaxReplicas".to_owned(),
+            )
+        };
+        if to == from {
+            self.status.desired_replicas = from;
+            return None;
+        }
+        Some(Rescale { from, to, reason })
+    }
+
+    pub(super) fn rescaled(
+        &mut self,
+        Rescale { from, to, reason }: &Rescale,
+        error: Option<String>,
+        history: &mut History,
+    ) {
+        let summary = format!("New size: {to}; reason: {reason}");
+        if let Some(error) = error {
+            self.warn("FailedRescale", &format!("{summary}; error: {error}"));
+            let message =
+                format!("the HPA controller was unable to update the target scale: {error}");
+            return self.set(ABLE, false, "FailedUpdateScale", &message);
+        }
+        history.changed(&self.spec, to - from, self.now);
+        self.status.desired_replicas = *to;
+        self.status.last_scale_time = Some(Time(self.now));
+        let message = format!("the HPA controller was able to update the target scale to {to}");
+        self.set(ABLE, true, "SucceededRescale", &message);
+        self.events
+            .push((EventKind::Normal, "SuccessfulRescale".to_owned(), summary));
+    }
+
+    /// The events, and the status if it changed.
+    pub(super) fn report(self, hpa: &Hpa) -> Plan {
+        let event = |(kind, reason, message): (_, String, String)| {
+            Action::event(hpa, kind, &reason, message)
+        };
+        let mut plan = Plan::of(self.events.into_iter().map(event));
+        if hpa.status.as_ref() != Some(&self.status) {
+            plan.push(Action::update_status(&Hpa {
+                status: Some(self.status),
+                ..hpa.clone()
+            }));
+        }
+        plan
+    }
+
+    /// The largest proposal of all metrics, and the name of that metric.
+    fn propose(&mut self, observation: &Observation) -> Result<(i32, String), String> {
+        let pods = observation.pods.as_ref().map_err(|(reason, message)| {
+            self.warn(reason, message);
+            self.set(ACTIVE, false, reason, message);
+            message.clone()
+        })?;
+        let workload = &observation.workload;
+        let calculator = Calculator {
+            workload,
+            pods,
+            tolerated: tolerated(&self.spec),
+            now: self.now,
+        };
+        let (mut proposals, mut failures) = (Vec::new(), Vec::new());
+        for (spec, reading) in self
+            .spec
+            .metrics
+            .iter()
+            .flatten()
+            .zip(&observation.readings)
+        {
+            let reading = reading.as_ref().map_err(String::clone);
+            let status = match reading.and_then(|reading| evaluate(spec, reading, &calculator)) {
+                Ok((replicas, status)) => {
+                    proposals.push((replicas.max(0), describe(spec)));
+                    status
+                }
+                Err(error) => {
+                    let message = format!("failed to get {}: {error}", describe(spec));
+                    failures.push((format!("FailedGet{}Metric", spec.type_), message));
+                    // kubectl pairs statuses with metrics by position.
+                    MetricStatus::default()
+                }
+            };
+            self.status
+                .current_metrics
+                .get_or_insert_default()
+                .push(status);
+        }
+        for (reason, message) in &failures {
+            self.warn(reason, message);
+        }
+        let largest = proposals
+            .into_iter()
+            .rev()
+            .max_by_key(|(replicas, _)| *replicas);
+        if let Some((replicas, metric)) = largest
+            && (failures.is_empty() || replicas >= workload.replicas)
+        {
+            let message =
+                format!("the HPA was able to successfully calculate a replica count from {metric}");
+            self.set(ACTIVE, true, "ValidMetricFound", &message);
+            return Ok((replicas, metric));
+        }
+        let (reason, first) = failures.first().ok_or("the autoscaler has no metrics")?;
+        self.set(
+            ACTIVE,
+            false,
+            reason,
+            &format!("the HPA was unable to compute the replica count: {first}"),
+        );
+        let (invalid, all) = (failures.len(), observation.readings.len());
+        Err(format!(
+            "invalid metrics ({invalid} invalid out of {all}), first error is: {first}"
+        ))
+    }
+
+    fn stabilize(&mut self, current: i32, proposal: i32, history: &mut History) -> i32 {
+        let stable = history.stabilize(&self.spec, current, proposal, self.now);
+        let (reason, message) = match stable.cmp(&proposal) {
+            std::cmp::Ordering::Equal => {
+                ("ReadyForNewScale", "recommended size matches current size")
+            }
+            std::cmp::Ordering::Less => (
+                "ScaleUpStabilized",
+                "a lower recommendation is still in the window",
+            ),
+            std::cmp::Ordering::Greater => (
+                "ScaleDownStabilized",
+                "a higher recommendation is still in the window",
+            ),
+        };
+        self.set(ABLE, true, reason, message);
+        stable
+    }
+
+    /// Applies the rate limits and the bounds.
+    fn limit(&mut self, current: i32, wanted: i32, history: &History) -> i32 {
+        let (lowest, highest) = history
+            .reachable(&self.spec, current, self.now)
+            .into_inner();
+        let size = wanted.clamp(lowest.max(self.min()), highest.min(self.spec.max_replicas));
+        let (reason, why) = match size < wanted {
+            _ if size == wanted => ("DesiredWithinRange", "within the acceptable range"),
+            true if size == self.spec.max_replicas => {
+                ("TooManyReplicas", "more than the maximum replica count")
+            }
+            true => (
+                "ScaleUpLimit",
+                "increasing faster than the maximum scale rate",
+            ),
+            false if size == self.min() => {
+                ("TooFewReplicas", "less than the minimum replica count")
+            }
+            false => (
+                "ScaleDownLimit",
+                "decreasing faster than the maximum scale rate",
+            ),
+        };
+        self.set(
+            LIMITED,
+            size != wanted,
+            reason,
+            &format!("the desired replica count is {why}"),
+        );
+        size
+    }
+
+    fn min(&self) -> i32 {
+        self.spec.min_replicas.unwrap_or(1)
+    }
+
+    fn set(&mut self, kind: &str, holds: bool, reason: &str, message: &str) {
+        let conditions = self.status.conditions.get_or_insert_default();
+        set_condition(conditions, kind, holds, (reason, message), self.now);
+    }
+
+    fn warn(&mut self, reason: &str, message: &str) {
+        self.events
+            .push((EventKind::Warning, reason.to_owned(), message.to_owned()));
+    }
+}

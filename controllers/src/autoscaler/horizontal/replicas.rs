@@ -1,0 +1,281 @@
+//! The replica count that brings one metric to its target. All values are in thousandths.
+//!
+//! Where it rounds, and in which order it multiplies, is part of the behavior that users tuned their targets for.
+//! Invariant: pods that are starting or have no sample can only reduce a change, never cause one.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use corten_api::rules::pod::{condition, is_ready, long_running_containers, phase};
+use corten_api::rules::quantity::milli;
+use corten_api::rules::resources::{self, Field};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+
+use crate::autoscaler::targets::Workload;
+
+/// For this long after a pod's start, CPU samples count only if it was ready throughout their window.
+const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_secs(300);
+/// A pod that turned unready this soon after its start has never been ready.
+const INITIAL_READINESS: SignedDuration = SignedDuration::from_secs(30);
+const NO_PODS: &str = "no pods returned by selector while calculating replica count";
+
+/// One pod's value of a metric.
+pub(super) struct Sample {
+    pub(super) value: i64,
+    /// For CPU, when the sample's window began.
+    pub(super) cpu_since: Option<Timestamp>,
+}
+
+/// Samples by pod name.
+pub(super) type Samples<'a> = BTreeMap<&'a str, Sample>;
+type Values<'a> = BTreeMap<&'a str, i64>;
+
+/// The inputs that all metrics of an autoscaler share.
+pub(super) struct Calculator<'a> {
+    pub(super) workload: &'a Workload,
+    pub(super) pods: &'a [Arc<Pod>],
+    /// Ratios of usage to target that cause no change.
+    pub(super) tolerated: RangeInclusive<f64>,
+    pub(super) now: Timestamp,
+}
+
+/// The pods by whether their samples can be used.
+#[derive(Default)]
+struct Groups<'a> {
+    /// Includes samples of pods that the cache does not have.
+    values: Values<'a>,
+    ready: usize,
+    unready: Vec<&'a str>,
+    missing: Vec<&'a str>,
+}
+
+impl<'a> Calculator<'a> {
+    /// For a target in percent of the requests. Returns replicas, utilization and average usage.
+    pub(super) fn by_utilization(
+        &self,
+        samples: &Samples<'a>,
+        target: i32,
+        resource: &str,
+        container: Option<&str>,
+    ) -> Result<(i32, i32, i64), String> {
+        let groups = self.group(samples)?;
+        let of_pod = |pod: &'a Arc<Pod>| Ok((name(pod), request(pod, resource, container)?));
+        let requests = self
+            .pods
+            .iter()
+            .map(of_pod)
+            .collect::<Result<Values<'_>, String>>()?;
+        let measure = |values: &Values<'_>| {
+            let known = values
+                .iter()
+                .filter_map(|(pod, used)| Some((*used, *requests.get(pod)?)));
+            let (used, requested): (Vec<i64>, Vec<i64>) = known.unzip();
+            let percent = (sum(&used) * 100).checked_div(sum(&requested))?;
+            Some((
+                i32::try_from(percent).unwrap_or(i32::MAX),
+                mean(used.iter()),
+            ))
+        };
+        let (percent, average) =
+            measure(&groups.values).ok_or("no metrics returned matched known pods")?;
+        let ratio = |values: &Values<'_>| {
+            f64::from(measure(values).map_or(target, |it| it.0)) / f64::from(target)
+        };
+        let busy = |pod: &str| requests[pod].saturating_mul(target.max(100).into()) / 100;
+        Ok((self.propose(groups, ratio, busy), percent, average))
+    }
+
+    /// For a target on the average of the pods' values. Returns replicas and that average.
+    pub(super) fn by_average(
+        &self,
+        samples: &Samples<'a>,
+        target: i64,
+    ) -> Result<(i32, i64), String> {
+        let groups = self.group(samples)?;
+        let average = mean(groups.values.values());
+        let ratio = |values: &Values<'_>| mean(values.values()) as f64 / target as f64;
+        Ok((self.propose(groups, ratio, |_| target), average))
+    }
+
+    /// For a target on one value that is assumed to fall as pods are added.
+    pub(super) fn by_value(&self, value: i64, target: i64) -> Result<i32, String> {
+        let ratio = value as f64 / target as f64;
+        if self.workload.replicas == 0 {
+            return Ok(scaled(1, ratio));
+        }
+        if self.tolerated.contains(&ratio) {
+            return Ok(self.workload.replicas);
+        }
+        if self.pods.is_empty() {
+            return Err(format!("unable to calculate ready pods: {NO_PODS}"));
+        }
+        let serving = self
+            .pods
+            .iter()
+            .filter(|pod| phase(pod) == "Running" && is_ready(pod));
+        Ok(scaled(serving.count(), ratio))
+    }
+
+    /// For a target on each pod's share of one value. Returns replicas and the current share.
+    pub(super) fn by_share(&self, value: i64, target: i64) -> (i32, i64) {
+        let (value, target, pods) = (
+            value as f64,
+            target as f64,
+            f64::from(self.workload.observed),
+        );
+        let replicas = match self.tolerated.contains(&(value / (target * pods))) {
+            true => self.workload.observed,
+            false => scaled(1, value / target),
+        };
+        (replicas, (value / pods.max(1.0)).ceil() as i64)
+    }
+
+    /// `busy` is the value to assume for a pod without a sample before scaling down.
+    fn propose(
+        &self,
+        mut groups: Groups<'_>,
+        ratio_of: impl Fn(&Values<'_>) -> f64,
+        busy: impl Fn(&str) -> i64,
+    ) -> i32 {
+        let (current, measured) = (self.workload.replicas, ratio_of(&groups.values));
+        if self.tolerated.contains(&measured) {
+            return current;
+        }
+        let upward = measured > 1.0;
+        let assumed: Values<'_> = match upward {
+            true => groups
+                .missing
+                .iter()
+                .chain(&groups.unready)
+                .map(|pod| (*pod, 0))
+                .collect(),
+            false => groups.missing.iter().map(|pod| (*pod, busy(pod))).collect(),
+        };
+        if assumed.is_empty() {
+            return scaled(groups.ready, measured);
+        }
+        groups.values.extend(assumed);
+        let cautious = ratio_of(&groups.values);
+        let proposal = scaled(groups.values.len(), cautious);
+        match upward {
+            true if cautious > *self.tolerated.end() => proposal.max(current),
+            false if cautious < *self.tolerated.start() => proposal.min(current),
+            _ => current,
+        }
+    }
+
+    fn group(&self, samples: &Samples<'a>) -> Result<Groups<'a>, String> {
+        if self.pods.is_empty() {
+            return Err(NO_PODS.to_owned());
+        }
+        let values = samples
+            .iter()
+            .map(|(pod, sample)| (*pod, sample.value))
+            .collect();
+        let mut groups = Groups {
+            values,
+            ..Groups::default()
+        };
+        for pod in self.pods {
+            match samples.get(name(pod)) {
+                _ if pod.metadata.deletion_timestamp.is_some() || phase(pod) == "Failed" => {}
+                _ if phase(pod) == "Pending" => groups.unready.push(name(pod)),
+                None => groups.missing.push(name(pod)),
+                Some(Sample {
+                    cpu_since: Some(since),
+                    ..
+                }) if self.is_starting(pod, *since) => groups.unready.push(name(pod)),
+                Some(_) => {
+                    groups.ready += 1;
+                    continue;
+                }
+            }
+            groups.values.remove(name(pod));
+        }
+        if groups.values.is_empty() {
+            return Err(
+                "did not receive metrics for targeted pods (pods might be unready)".to_owned(),
+            );
+        }
+        Ok(groups)
+    }
+
+    /// Whether a CPU sample may show the pod's start-up rather than its load.
+    fn is_starting(&self, pod: &Pod, sampled_since: Timestamp) -> bool {
+        let started = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.start_time.as_ref());
+        let (Some(ready), Some(started)) = (condition(pod, "Ready"), started) else {
+            return true;
+        };
+        let changed = ready
+            .last_transition_time
+            .as_ref()
+            .map_or(Timestamp::MIN, |time| time.0);
+        let unready = ready.status == "False";
+        match self.now.duration_since(started.0) < CPU_INITIALIZATION {
+            true => unready || sampled_since < changed,
+            false => unready && changed.duration_since(started.0) < INITIAL_READINESS,
+        }
+    }
+}
+
+/// What the pod, or one of its containers, requests. During a resize, that is what it has now.
+fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i64, String> {
+    let pod_name = name(pod);
+    let Some(spec) = &pod.spec else { return Ok(0) };
+    let pod_level = spec
+        .resources
+        .as_ref()
+        .and_then(|all| all.requests.as_ref());
+    if only.is_none() && pod_level.is_some_and(|requests| !requests.is_empty()) {
+        let total = resources::desired(spec, Field::Requests).remove(resource);
+        let total = total.map(|quantity| quantity.milli_value());
+        return total
+            .ok_or_else(|| format!("missing pod-level request for {resource} in Pod {pod_name}"));
+    }
+    let read = |all: &Option<ResourceRequirements>| {
+        milli(&all.as_ref()?.requests.as_ref()?.get(resource)?.0)
+    };
+    let of = |Container {
+                  name,
+                  resources: desired,
+                  ..
+              }: &Container| {
+        let actual =
+            resources::status_with_resources(pod, name).and_then(|status| read(&status.resources));
+        let request = read(desired).map(|desired| actual.unwrap_or(desired));
+        request.ok_or_else(|| {
+            format!("missing request for {resource} in container {name} of Pod {pod_name}")
+        })
+    };
+    let mut containers = long_running_containers(spec);
+    let Some(only) = only else {
+        return containers.try_fold(0_i64, |total, container| {
+            Ok(total.saturating_add(of(container)?))
+        });
+    };
+    let found = containers.find(|container| container.name == only);
+    of(found.ok_or_else(|| format!("container {only} not found in Pod {pod_name}"))?)
+}
+
+fn name(pod: &Pod) -> &str {
+    pod.metadata.name.as_deref().unwrap_or_default()
+}
+
+/// Rounds up, and saturates.
+fn scaled(pods: usize, ratio: f64) -> i32 {
+    (ratio * pods as f64).ceil() as i32
+}
+
+fn sum<'a>(values: impl IntoIterator<Item = &'a i64>) -> i128 {
+    values.into_iter().map(|value| i128::from(*value)).sum()
+}
+
+fn mean<'a>(values: impl ExactSizeIterator<Item = &'a i64>) -> i64 {
+    let count = values.len().max(1) as i128;
+    (sum(values) / count) as i64
+}

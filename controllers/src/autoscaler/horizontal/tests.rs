@@ -1,0 +1,176 @@
+//! Decisions over a sequence of reconciles, without an API server.
+
+mod oracle;
+
+use jiff::SignedDuration;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::*;
+
+/// A time relative to the first reconcile, which is when Go's test clock starts.
+fn at(seconds: i64) -> Timestamp {
+    Timestamp::constant(946_684_800, 0) + SignedDuration::from_secs(seconds)
+}
+
+/// An autoscaler with its target.
+struct Simulation {
+    hpa: Hpa,
+    pods: Vec<Arc<Pod>>,
+    replicas: i32,
+    history: History,
+}
+
+impl Simulation {
+    fn new(spec: &Value, pods: &[Value], replicas: i32) -> Self {
+        Self {
+            hpa: Hpa {
+                spec: Deserialize::deserialize(spec).unwrap(),
+                ..Hpa::default()
+            },
+            pods: pods
+                .iter()
+                .map(|pod| Arc::new(Pod::deserialize(pod).unwrap()))
+                .collect(),
+            replicas,
+            history: History::default(),
+        }
+    }
+
+    /// Reconciles once. A step has `second`, `observed` replicas, `readings` with the items of each metric, and
+    /// `refused` if the write fails.
+    fn step(&mut self, step: &Value) -> Decision {
+        let reading = |items: &Value| match items.get(0) {
+            None => Err("no metrics".to_owned()),
+            Some(_) => Ok(Reading {
+                pods: Deserialize::deserialize(items).unwrap_or_default(),
+                values: Deserialize::deserialize(items).unwrap_or_default(),
+            }),
+        };
+        let observed = i32::deserialize(&step["observed"]).unwrap_or(self.replicas);
+        let observation = Observation {
+            workload: Workload {
+                replicas: self.replicas,
+                observed,
+                selector: String::new(),
+            },
+            pods: Ok(self.pods.clone()),
+            readings: step["readings"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(reading)
+                .collect(),
+        };
+        let mut decision = Decision::new(&self.hpa, at(step["second"].as_i64().unwrap()));
+        if let Some(rescale) = decision.decide(&observation, &mut self.history) {
+            let error = (step["refused"] == true).then(String::new);
+            self.replicas = if error.is_none() {
+                rescale.to
+            } else {
+                self.replicas
+            };
+            decision.rescaled(&rescale, error, &mut self.history);
+        }
+        self.hpa.status = Some(decision.status.clone());
+        decision
+    }
+
+    /// The size after a reconcile in which the first pods use so many millicores.
+    fn size_after(&mut self, second: i64, usage: &[i64]) -> i32 {
+        let item = |(n, used): (usize, &i64)| {
+            let containers = json!([{"name": "c", "usage": {"cpu": format!("{used}m")}}]);
+            json!({"metadata": {"name": format!("p{n}")}, "timestamp": at(second), "window": "12.5s", "containers": containers})
+        };
+        let items: Value = usage.iter().enumerate().map(item).collect();
+        self.step(&json!({"second": second, "readings": [items]}));
+        self.replicas
+    }
+}
+
+/// Pods that request one core and have been ready for an hour.
+fn pods(count: usize) -> Vec<Value> {
+    let pod = |n| {
+        json!({
+            "metadata": {"name": format!("p{n}")},
+            "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
+            "status": {"phase": "Running", "startTime": at(-3600),
+                "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": at(-3600)}]},
+        })
+    };
+    (0..count).map(pod).collect()
+}
+
+/// An autoscaler that aims at 50 % CPU.
+fn on_cpu(behavior: Option<Value>, pods: &[Value], replicas: i32) -> Simulation {
+    let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"averageUtilization": 50}}});
+    let spec = json!({"maxReplicas": 20, "metrics": [metric], "behavior": behavior});
+    Simulation::new(&spec, pods, replicas)
+}
+
+#[test]
+fn utilization_is_cut_to_whole_percents_before_the_tolerance_applies() {
+    assert_eq!(on_cpu(None, &pods(10), 10).size_after(0, &[559; 10]), 10);
+    assert_eq!(on_cpu(None, &pods(10), 10).size_after(0, &[560; 10]), 12);
+}
+
+#[test]
+fn without_behavior_the_size_doubles_and_stays_for_five_minutes() {
+    let mut simulation = on_cpu(None, &pods(1), 1);
+    let steps = [
+        (0, 50_000),
+        (15, 50_000),
+        (30, 50_000),
+        (45, 50_000),
+        (340, 1),
+        (350, 1),
+    ];
+    assert_eq!(
+        steps.map(|(second, used)| simulation.size_after(second, &[used])),
+        [4, 8, 16, 20, 20, 1]
+    );
+}
+
+#[test]
+fn a_policy_counts_from_the_size_at_the_start_of_its_period() {
+    let behavior =
+        json!({"scaleUp": {"policies": [{"type": "Pods", "value": 3, "periodSeconds": 60}]}});
+    let mut simulation = on_cpu(Some(behavior), &pods(1), 1);
+    let steps = [(0, 1000), (15, 9000), (30, 9000), (61, 9000)];
+    assert_eq!(
+        steps.map(|(second, used)| simulation.size_after(second, &[used])),
+        [2, 4, 4, 5]
+    );
+}
+
+#[test]
+fn starting_pods_of_a_rolling_update_cause_no_scale_up() {
+    let mut pods = pods(4);
+    assert_eq!(
+        on_cpu(None, &pods, 4).size_after(0, &[800, 800, 3000, 3000]),
+        8
+    );
+    for pod in &mut pods[2..] {
+        pod["status"]["startTime"] = json!(at(-10));
+        pod["status"]["conditions"][0]["lastTransitionTime"] = json!(at(-5));
+    }
+    assert_eq!(
+        on_cpu(None, &pods, 4).size_after(0, &[800, 800, 3000, 3000]),
+        4
+    );
+}
+
+#[test]
+fn pods_of_a_silent_node_count_as_busy_before_a_scale_down() {
+    let behavior = json!({"scaleDown": {"stabilizationWindowSeconds": 0}});
+    let size = |usage: &[i64]| on_cpu(Some(behavior.clone()), &pods(4), 4).size_after(0, usage);
+    assert_eq!([size(&[100; 4]), size(&[100; 2]), size(&[])], [1, 4, 4]);
+}
+
+#[test]
+fn during_a_resize_the_actual_request_counts() {
+    let mut pods = pods(1);
+    pods[0]["status"]["containerStatuses"] =
+        json!([{"name": "c", "resources": {"requests": {"cpu": "500m"}}}]);
+    assert_eq!(on_cpu(None, &pods, 1).size_after(0, &[500]), 2);
+}

@@ -1,0 +1,129 @@
+//! Finds the workload that an autoscaler refers to, of any kind, and its pods.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use corten_api::selector::LabelSelector;
+use corten_client::cache::Cache;
+use corten_client::rest::escape;
+use corten_client::{Client, Target};
+use k8s_openapi::api::autoscaling::v1::Scale;
+use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference as Reference;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::message_of;
+
+/// A workload as its scale subresource shows it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Workload {
+    /// `spec.replicas`.
+    pub(super) replicas: i32,
+    /// `status.replicas`.
+    pub(super) observed: i32,
+    pub(super) selector: String,
+}
+
+/// Reads from the API. Errors are messages for conditions and events.
+pub(super) struct Reader {
+    pub(super) client: Client,
+    /// Results of discovery, by group and kind.
+    resources: Mutex<HashMap<(String, String), Target>>,
+}
+
+impl Reader {
+    pub(super) fn new(client: &Client) -> Self {
+        Self {
+            client: client.clone(),
+            resources: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+        let json = self.client.get_path(path).await.map_err(message_of)?;
+        serde_json::from_slice(&json).map_err(|error| format!("invalid response: {error}"))
+    }
+
+    /// The scale subresource and its content.
+    pub(super) async fn scale(
+        &self,
+        namespace: &str,
+        reference: &Reference,
+    ) -> Result<(Target, Workload), String> {
+        let resource = self.resource(reference).await?;
+        let target = resource
+            .in_namespace(namespace)
+            .named(&reference.name)
+            .sub("scale");
+        let json = self.client.get_raw(&target).await.map_err(|error| {
+            // A custom resource may no longer be served in this version.
+            self.resources.lock().remove(&group_kind(reference));
+            message_of(error)
+        })?;
+        let scale: Scale = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
+        let status = scale.status.unwrap_or_default();
+        let workload = Workload {
+            replicas: scale.spec.and_then(|spec| spec.replicas).unwrap_or(0),
+            observed: status.replicas,
+            selector: status.selector.unwrap_or_default(),
+        };
+        Ok((target, workload))
+    }
+
+    /// The resource of a kind, in the first version that serves it. As upstream, the reference's version is ignored.
+    pub(super) async fn resource(&self, reference: &Reference) -> Result<Target, String> {
+        let key = group_kind(reference);
+        if let Some(known) = self.resources.lock().get(&key) {
+            return Ok(known.clone());
+        }
+        let (group, kind) = &key;
+        let unknown = format!("no matches for kind {kind:?} in group {group:?}");
+        let root = match group.as_str() {
+            "" => "/api".to_owned(),
+            group => format!("/apis/{}", escape(group)),
+        };
+        let versions = self.versions(&root).await;
+        for version in versions.map_err(|error| format!("{unknown}: {error}"))? {
+            let list: Value = self.get(&format!("{root}/{}", escape(&version))).await?;
+            let resources = list["resources"].as_array().into_iter().flatten();
+            let of_kind = resources.filter(|resource| resource["kind"] == **kind);
+            let mut names = of_kind.filter_map(|resource| resource["name"].as_str());
+            if let Some(name) = names.find(|name| !name.contains('/')) {
+                let target = Target::resource(group, &version, name);
+                self.resources.lock().insert(key.clone(), target.clone());
+                return Ok(target);
+            }
+        }
+        Err(unknown)
+    }
+
+    /// The versions at `/api` or `/apis/GROUP`, the preferred one first.
+    pub(super) async fn versions(&self, root: &str) -> Result<Vec<String>, String> {
+        let group: Value = self.get(root).await?;
+        let name = |entry: &Value| Some(entry.as_str().or(entry["version"].as_str())?.to_owned());
+        Ok(group["versions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(name)
+            .collect())
+    }
+}
+
+pub(super) fn group_kind(reference: &Reference) -> (String, String) {
+    let api_version = reference.api_version.as_deref().unwrap_or_default();
+    let (group, _) = api_version.split_once('/').unwrap_or_default();
+    (group.to_owned(), reference.kind.clone())
+}
+
+pub(super) fn select(
+    pods: &Cache<Pod>,
+    namespace: &str,
+    selector: &LabelSelector,
+) -> Vec<Arc<Pod>> {
+    let mut selected = pods.list_namespace(namespace);
+    selected.retain(|pod| selector.matches(&pod.metadata.labels));
+    selected
+}

@@ -1,0 +1,298 @@
+//! Fenced failover: replaces the guarded pods of a node that stopped renewing its Lease. Watches Nodes and their Leases;
+//! writes the Lease, the node's taint, and deletes pods. The attach controller detaches volumes from tainted nodes.
+//!
+//! ```text
+//! Lease unchanged for 11 s ─▶ revoke pods in the Lease ─▶ taint the node ─▶ fail and delete the pods
+//! ```
+//!
+//! Invariant: the revocation is conditional on a revision first seen 11 s ago, so it fails if the node has renewed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corten_api::rules::fence::{FenceState, TAINT, TAKEOVER};
+use corten_api::rules::node_affinity::NodeTerm;
+use corten_api::rules::pod::is_terminal;
+use corten_client::cache::{Cache, Caches, Change};
+use corten_client::client::ListOptions;
+use corten_client::events::EventKind;
+use corten_client::object::{Cached, controller_of};
+use corten_client::runner::{Action, Plan, Reconciler, Run, Step};
+use corten_client::{Client, Result, Revision};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Taint};
+use parking_lot::Mutex;
+use serde_json::json;
+
+use super::lifecycle::LEASE_NAMESPACE;
+use super::{BY_NODE, node_of, podgc, taints};
+use crate::app::Starter;
+
+/// After this silence the Lease is read live, which tells a lost node from a lagging watch or an API outage.
+const SUSPECT: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_secs(1);
+/// Without a look at the Lease for this long, the control plane may have been down, and the wait starts again.
+const GAP_MAX: Duration = Duration::from_secs(4);
+
+struct Fencing {
+    client: Client,
+    nodes: Cache<Node>,
+    leases: Cache<Lease>,
+    pods: Cache<Pod>,
+    claims: Cache<PersistentVolumeClaim>,
+    volumes: Cache<PersistentVolume>,
+    /// By node name.
+    silences: Mutex<HashMap<String, Silence>>,
+}
+
+/// How long the newest known revision of a Lease has been the newest.
+struct Silence {
+    revision: Revision,
+    since: Instant,
+    checked: Instant,
+}
+
+impl Silence {
+    fn new(revision: Revision, now: Instant) -> Self {
+        Self {
+            revision,
+            since: now,
+            checked: now,
+        }
+    }
+
+    fn observe(&mut self, revision: Revision, now: Instant) -> Duration {
+        if revision > self.revision || now - self.checked > GAP_MAX {
+            *self = Self::new(revision, now);
+        }
+        self.checked = now;
+        now - self.since
+    }
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let leases = caches.selected::<Lease>(ListOptions::namespace(LEASE_NAMESPACE));
+    let controller = Fencing {
+        client: starter.client.clone().with_timeout(GAP_MAX),
+        nodes: caches.of(),
+        leases: leases.clone(),
+        pods: caches.of().with_index(BY_NODE, node_of),
+        claims: caches.of(),
+        volumes: caches.of(),
+        silences: Mutex::default(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&leases, Fencing::by_name)
+        .watch(&caches.of::<Node>(), Fencing::by_name)
+        .wait_for(&caches.of::<Pod>())
+        .wait_for(&caches.of::<PersistentVolumeClaim>())
+        .wait_for(&caches.of::<PersistentVolume>());
+    starter.spawn(runner);
+}
+
+impl Reconciler for Fencing {
+    type Key = String;
+
+    fn name(&self) -> &'static str {
+        "node-fencing-controller"
+    }
+
+    async fn step(&self, name: String, run: &Run<'_, String>) -> Result<Step> {
+        let lease = self.leases.get(LEASE_NAMESPACE, &name).unwrap_or_default();
+        let state = FenceState::of(&lease);
+        let mut actions = run.execute(self.replace(&name, &state)).await;
+        let mut requeue_after = None;
+        if state.guarded.is_empty() || state.fenced {
+            self.silences.lock().remove(&name);
+        } else {
+            let plan = self.monitor(&name, &lease).await;
+            requeue_after = plan.requeue_after;
+            actions.extend(run.execute(plan).await);
+        }
+        Ok(match actions.is_empty() {
+            true => requeue_after.map_or(Step::Done, Step::RequeueAfter),
+            false => Step::Failed {
+                actions,
+                requeue_after,
+            },
+        })
+    }
+}
+
+impl Fencing {
+    fn by_name<T: Cached>(&self, change: &Change<T>) -> Vec<String> {
+        Vec::from_iter(change.object().meta().name.clone())
+    }
+
+    /// Waits for the next renewal, and revokes if none comes.
+    async fn monitor(&self, name: &str, cached: &Lease) -> Plan {
+        let mut wait = Plan::nothing();
+        wait.requeue(POLL);
+        if self.silence(name, cached) < SUSPECT {
+            return wait;
+        }
+        let Ok(live) = self.client.get::<Lease>(LEASE_NAMESPACE, name).await else {
+            // The node cannot renew either.
+            self.silences.lock().remove(name);
+            return wait;
+        };
+        match TAKEOVER.checked_sub(self.silence(name, &live)) {
+            Some(left) => wait.requeue(left),
+            None => return self.revoke(name, live),
+        }
+        wait
+    }
+
+    fn silence(&self, name: &str, lease: &Lease) -> Duration {
+        let (revision, now) = (Revision::of(&lease.metadata), Instant::now());
+        let mut silences = self.silences.lock();
+        let silence = silences
+            .entry(name.to_owned())
+            .or_insert(Silence::new(revision, now));
+        silence.observe(revision, now)
+    }
+
+    fn revoke(&self, name: &str, mut lease: Lease) -> Plan {
+        let mut state = FenceState::of(&lease);
+        let mut events = Vec::new();
+        for pod in self.pods.by_index(BY_NODE, name) {
+            let uid = pod.metadata.uid.clone().unwrap_or_default();
+            if !state.guarded.contains(&uid) || is_terminal(&pod) {
+                continue;
+            }
+            let (reason, outcome) = match self.obstacle(&pod, name) {
+                Some(obstacle) => (
+                    "FailoverImpossible",
+                    format!("waits for the node: {obstacle}"),
+                ),
+                None => {
+                    state.guarded.remove(&uid);
+                    state.revoked.insert(uid);
+                    ("Fenced", "is replaced".to_owned())
+                }
+            };
+            let message = format!(
+                "Node {name} stopped renewing its Lease. The pod was stopped and {outcome}"
+            );
+            events.push(Action::event(&*pod, EventKind::Warning, reason, message));
+        }
+        state.fenced = true;
+        state.write(&mut lease);
+        Plan::of([Action::update(&lease)].into_iter().chain(events))
+    }
+
+    /// Why deleting the pod would not get it running elsewhere.
+    fn obstacle(&self, pod: &Pod, node: &str) -> Option<String> {
+        if controller_of(&pod.metadata).is_none_or(|owner| owner.kind == "DaemonSet") {
+            return Some("no controller would recreate it elsewhere".to_owned());
+        }
+        let namespace = pod.metadata.namespace.as_deref()?;
+        let pinned = |claim: &str| {
+            let claim = self.claims.get(namespace, claim)?;
+            let volume = self
+                .volumes
+                .get("", claim.spec.as_ref()?.volume_name.as_ref()?)?;
+            let required = volume
+                .spec
+                .as_ref()?
+                .node_affinity
+                .as_ref()?
+                .required
+                .as_ref()?;
+            let terms = Vec::from_iter(required.node_selector_terms.iter().map(NodeTerm::compile));
+            let reaches = |other: &Arc<Node>| {
+                let name = other.metadata.name.as_deref().unwrap_or_default();
+                name != node
+                    && terms
+                        .iter()
+                        .any(|term| term.matches(name, &other.metadata.labels))
+            };
+            Some(!self.nodes.list().iter().any(reaches))
+        };
+        // Ephemeral claims are made anew for the replacement.
+        let volumes = pod.spec.as_ref()?.volumes.iter().flatten();
+        let mut claims = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
+        let claim = claims.find(|claim| pinned(&claim.claim_name) == Some(true))?;
+        Some(format!(
+            "no other node reaches the volume of claim {}",
+            claim.claim_name
+        ))
+    }
+
+    /// Carries out a revocation. The taint comes first, because the node still looks Ready to the scheduler.
+    fn replace(&self, name: &str, state: &FenceState) -> Plan {
+        let mut plan = Plan::nothing();
+        if let Some(node) = self.nodes.get("", name)
+            && taints(&node).any(|taint| taint.key == TAINT) != state.fenced
+        {
+            let mut wanted: Vec<Taint> = taints(&node)
+                .filter(|taint| taint.key != TAINT)
+                .cloned()
+                .collect();
+            wanted.extend(state.fenced.then(|| Taint {
+                key: TAINT.to_owned(),
+                effect: "NoSchedule".to_owned(),
+                ..Taint::default()
+            }));
+            let metadata = json!({"resourceVersion": node.metadata.resource_version});
+            plan.push(Action::merge(
+                &*node,
+                json!({"metadata": metadata, "spec": {"taints": wanted}}),
+            ));
+        }
+        if state.revoked.is_empty() {
+            return plan;
+        }
+        for pod in self.pods.by_index(BY_NODE, name) {
+            let only_finalizers_left =
+                is_terminal(&pod) && pod.metadata.deletion_grace_period_seconds == Some(0);
+            if pod
+                .metadata
+                .uid
+                .iter()
+                .any(|uid| state.revoked.contains(uid))
+                && !only_finalizers_left
+            {
+                plan.begin_group();
+                podgc::remove(
+                    &pod,
+                    Some("the node was fenced"),
+                    Timestamp::now(),
+                    &mut plan,
+                );
+            }
+        }
+        plan
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The longest silence when the Lease is seen at these seconds with these revisions.
+    fn longest(looks: impl Iterator<Item = (u64, u64)>) -> Duration {
+        let start = Instant::now();
+        let mut silence = Silence::new(Revision(1), start);
+        let look = |(second, revision)| {
+            silence.observe(Revision(revision), start + Duration::from_secs(second))
+        };
+        looks.map(look).max().unwrap()
+    }
+
+    #[test]
+    fn a_lagging_watch_does_not_make_a_renewing_node_silent() {
+        assert!(longest((0..30).map(|second| (second, 1))) > TAKEOVER);
+        let with_live_reads =
+            (0..30).map(|second| (second, if second % 3 == 0 { second } else { 1 }));
+        assert!(longest(with_live_reads) <= SUSPECT);
+    }
+
+    #[test]
+    fn the_wait_starts_again_after_a_pause_of_the_controller() {
+        assert!(longest((0..8).chain(20..30).map(|second| (second, 1))) < TAKEOVER);
+    }
+}

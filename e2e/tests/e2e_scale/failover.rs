@@ -1,0 +1,162 @@
+//! Fenced failover. The pod appends its node and uid to a file that all hosts of the lab share; two writers
+//! would show as interleaved lines.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use corten::roles::Role;
+use corten_e2e::Cluster;
+use corten_e2e::cluster::step;
+use corten_e2e::machine::output;
+use serde_json::json;
+
+use crate::{IMAGE, busy, eventually, kubectl, shows, start};
+
+/// Well above the 15 s of a quiet machine, and below the 50 s after which an ordinary node counts as lost.
+const FAILOVER_MAX: Duration = Duration::from_secs(45);
+
+pub(crate) fn run(cluster: &Cluster) -> Result<()> {
+    create(cluster, "h2")?;
+    moves(cluster, "h2", "the agent hangs", || {
+        signal(cluster, "h2", Role::NodeAgent, "STOP")
+    })?;
+    signal(cluster, "h2", Role::NodeAgent, "CONT")?;
+    returns(cluster, "h2")?;
+    moves(cluster, "h2", "the network is cut", || {
+        cluster.lab().cut("h2")
+    })?;
+    shows(cluster, "top nodes", "<unknown>")?;
+    shows(cluster, "events --for pod/db-0", "Fenced")?;
+    writers(cluster).map(drop)
+}
+
+#[test]
+#[ignore = "takes minutes: make e2e-failover"]
+fn only_the_loss_of_its_node_moves_a_fenced_pod() -> Result<()> {
+    let cluster = &start("failover", 3, 4);
+    let (lab, servers) = (cluster.lab(), ["h1", "h2", "h3"]);
+    create(cluster, "h4")?;
+    let stays = |what: &str| {
+        // Longer than a wrong failover would take.
+        std::thread::sleep(Duration::from_secs(14));
+        step(&format!(
+            "{what}: {}",
+            shows(cluster, "get pod db-0 --no-headers", "Running")?
+        ));
+        ensure!(writers(cluster)?.len() == 1, "the pod moved");
+        Ok(())
+    };
+    // The node is connected to one of them.
+    for server in servers {
+        signal(cluster, server, Role::Apiserver, "STOP")?;
+        std::thread::sleep(Duration::from_secs(10));
+        signal(cluster, server, Role::Apiserver, "CONT")?;
+    }
+    stays("each API server hung in turn")?;
+    ensure!(cluster.field("pod", "db-0", "/status/containerStatuses/0/restartCount")? == "0");
+    for (role, seconds) in [
+        (Role::Store, 5),
+        (Role::Controllers, 30),
+        (Role::Apiserver, 15),
+    ] {
+        servers
+            .iter()
+            .try_for_each(|host| signal(cluster, host, role, "STOP"))?;
+        std::thread::sleep(Duration::from_secs(seconds));
+        servers
+            .iter()
+            .try_for_each(|host| signal(cluster, host, role, "CONT"))?;
+        stays(&format!("every {} hung for {seconds} s", role.name()))?;
+    }
+    lab.kill_host("h4", Some(Role::NodeAgent))?;
+    lab.start_host("h4", Some(Role::NodeAgent))?;
+    stays("the agent restarted")?;
+    moves(cluster, "h4", "the agent is killed", || {
+        lab.kill_host("h4", Some(Role::NodeAgent))
+    })?;
+    lab.start_host("h4", Some(Role::NodeAgent))?;
+    returns(cluster, "h4")
+}
+
+fn create(cluster: &Cluster, node: &str) -> Result<()> {
+    let field = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+    let script = "trap exit TERM; while :; do echo $NODE $POD >> /shared; sleep 0.1; done";
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+    let mut set = busy("db");
+    set["kind"] = "StatefulSet".into();
+    set["spec"]["template"]["metadata"]["annotations"] = json!({"corten.dev/failover": "fenced"});
+    set["spec"]["template"]["spec"] = json!({
+        "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}},
+        "containers": [{"name": "main", "image": IMAGE, "command": ["sh", "-c", script],
+            "env": [field("NODE", "spec.nodeName"), field("POD", "metadata.uid")],
+            "volumeMounts": [{"name": "shared", "mountPath": "/shared"}]}],
+        "volumes": [{"name": "shared", "hostPath": {"path": cluster.dir().join("writers"), "type": "FileOrCreate"}}],
+    });
+    untainted(cluster, node)?;
+    cluster.apply(&set.to_string())?;
+    writes_on(cluster, |writer| writer == node)
+}
+
+fn moves(
+    cluster: &Cluster,
+    node: &str,
+    what: &str,
+    fault: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    fault()?;
+    let lost = Instant::now();
+    writes_on(cluster, |writer| writer != node)?;
+    step(&format!(
+        "{what}: the pod runs elsewhere after {:.1?}",
+        lost.elapsed()
+    ));
+    ensure!(lost.elapsed() < FAILOVER_MAX);
+    Ok(())
+}
+
+/// The node takes pods again, and has not restarted the one that it lost.
+fn returns(cluster: &Cluster, node: &str) -> Result<()> {
+    untainted(cluster, node)?;
+    kubectl(cluster, "delete pod db-0 --wait=false")?;
+    writes_on(cluster, |writer| writer == node)
+}
+
+fn untainted(cluster: &Cluster, node: &str) -> Result<()> {
+    eventually("the node has no taint", || {
+        let taint = cluster.field("node", node, "/spec/taints/0")?;
+        ensure!(taint.is_empty(), "{taint}");
+        Ok(())
+    })
+}
+
+fn writes_on(cluster: &Cluster, wanted: impl Fn(&str) -> bool) -> Result<()> {
+    eventually("the pod writes on the expected node", || {
+        let last = writers(cluster)?.pop().context("no line")?;
+        ensure!(last.split(' ').next().is_some_and(&wanted), "{last}");
+        Ok(())
+    })
+}
+
+/// Node and uid of each writer, in order. Fails if one wrote after its successor had.
+fn writers(cluster: &Cluster) -> Result<Vec<String>> {
+    let text = std::fs::read_to_string(cluster.dir().join("writers"))?;
+    let (complete, _) = text.rsplit_once('\n').unwrap_or_default();
+    let mut writers: Vec<String> = complete.lines().map(str::to_owned).collect();
+    writers.dedup();
+    let distinct = BTreeSet::from_iter(&writers);
+    ensure!(
+        distinct.len() == writers.len(),
+        "two writers at once: {distinct:?}"
+    );
+    Ok(writers)
+}
+
+fn signal(cluster: &Cluster, host: &str, role: Role, name: &str) -> Result<()> {
+    let pid = cluster
+        .lab()
+        .role_pid(host, role)?
+        .context("the role does not run")?;
+    output(Command::new("sh").args(["-c", &format!("kill -{name} {pid}")])).map(drop)
+}
