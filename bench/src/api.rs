@@ -5,7 +5,7 @@
 mod burst;
 pub mod client;
 mod loads;
-mod objects;
+pub(crate) mod objects;
 mod requests;
 pub mod servers;
 mod setup;

@@ -5,4 +5,7 @@
 
 pub mod api;
 pub mod harness;
+mod nodes;
+pub mod scheduler;
 pub mod store;
+pub mod top;

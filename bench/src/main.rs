@@ -11,6 +11,10 @@ enum Command {
     Store(store::Args),
     /// Compare corten-apiserver on corten-store with kube-apiserver on etcd.
     Api(api::Args),
+    /// Compare corten-scheduler with kube-scheduler.
+    Scheduler(corten_bench::scheduler::Args),
+    /// Compare the built-in metrics API with metrics-server.
+    Top(corten_bench::top::Args),
     /// Measure write latency while many GiB are loaded, compacted and snapshotted.
     Volume(store::volume::Args),
     /// Run one load against etcd endpoints that are already running.
@@ -27,6 +31,8 @@ async fn main() -> anyhow::Result<()> {
     match Command::parse() {
         Command::Store(args) => store::run(&args).await,
         Command::Api(args) => api::run(&args).await,
+        Command::Scheduler(args) => corten_bench::scheduler::run(&args).await,
+        Command::Top(args) => corten_bench::top::run(&args).await,
         Command::Volume(args) => store::volume::run(&args).await,
         Command::Load(args) => store::load::run(&args).await,
         Command::Watchers(args) => store::hub::run(&args),

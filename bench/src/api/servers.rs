@@ -106,6 +106,8 @@ fn api_flags(side: Side, pki: &Pki, dir: &Path, url: &str, port: u16) -> Vec<Str
         (format!("{store_prefix}-keyfile"), "admin", "key"),
         ("tls-cert-file".to_owned(), "server", "crt"),
         ("tls-private-key-file".to_owned(), "server", "key"),
+        ("kubelet-client-certificate".to_owned(), "admin", "crt"),
+        ("kubelet-client-key".to_owned(), "admin", "key"),
         ("client-ca-file".to_owned(), "ca", "crt"),
         ("service-account-key-file".to_owned(), "sa", "pub"),
         ("service-account-signing-key-file".to_owned(), "sa", "key"),

@@ -50,7 +50,7 @@ impl Pki {
         self.0.join(format!("{name}.{extension}"))
     }
 
-    fn files(&self, name: &str) -> TlsFiles {
+    pub(crate) fn files(&self, name: &str) -> TlsFiles {
         TlsFiles {
             ca: self.at("ca", "crt"),
             cert: self.at(name, "crt"),

@@ -1,0 +1,109 @@
+//! Corten's control plane with Nodes that are data only, for suites that compare a component on top of it.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::api::client::{Call, Connection};
+use crate::api::objects;
+use crate::api::servers::ControlPlane;
+use crate::harness::pki::Pki;
+use crate::harness::{Binaries, Side};
+
+const CONCURRENT_CREATES: usize = 32;
+const ZONES: usize = 3;
+pub(crate) const NODE_CORES: usize = 4;
+
+/// Dropping it kills the servers and removes their data.
+pub(crate) struct Testbed {
+    pub(crate) plane: ControlPlane,
+    pub(crate) admin: Connection,
+    pub(crate) pki: Pki,
+    pub(crate) dir: TempDir,
+}
+
+impl Testbed {
+    /// `ours` is the directory with corten-store and corten-apiserver.
+    pub(crate) async fn start(ours: &Path) -> Result<Self> {
+        let dir = TempDir::with_prefix_in("corten-bench.", "/var/tmp")?;
+        let pki = Pki::make(dir.path())?;
+        let binaries = Binaries {
+            side: Side::Ours,
+            dir: ours.to_owned(),
+        };
+        let plane = ControlPlane::start(&binaries, &pki, dir.path(), dir.path()).await?;
+        Ok(Self {
+            admin: plane.connect_as_admin().await?,
+            plane,
+            pki,
+            dir,
+        })
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("https://127.0.0.1:{}", self.plane.admin.port)
+    }
+
+    /// Writes the administrator's kubeconfig.
+    pub(crate) fn kubeconfig(&self) -> Result<PathBuf> {
+        let files = self.pki.files("admin");
+        let config = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "a",
+            "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+            "clusters": [{"name": "a", "cluster": {"server": self.url(), "certificate-authority": files.ca}}],
+            "users": [{"name": "a", "user": {"client-certificate": files.cert, "client-key": files.key}}],
+        });
+        let path = self.dir.path().join("kubeconfig");
+        std::fs::write(&path, config.to_string())?;
+        Ok(path)
+    }
+
+    /// Creates Nodes, each of which names `agent_port(number)` on loopback as its agent.
+    pub(crate) async fn add_nodes(
+        &self,
+        count: usize,
+        agent_port: impl Fn(usize) -> u16,
+    ) -> Result<()> {
+        let node = |number: usize| {
+            let (name, zone) = (objects::node_name(number), format!("z{}", number % ZONES));
+            let size = json!({"cpu": NODE_CORES.to_string(), "memory": "32Gi", "pods": "110"});
+            json!({
+                "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}},
+                "status": {"capacity": size, "allocatable": size,
+                    "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
+                    "daemonEndpoints": {"kubeletEndpoint": {"Port": agent_port(number)}}},
+            })
+        };
+        self.create("/api/v1/nodes", count, node).await?;
+        // Admission taints new nodes as not ready, and no controller runs here.
+        self.call_each(count, |number| {
+            let path = format!("/api/v1/nodes/{}", objects::node_name(number));
+            Call::merge_patch(path, r#"{"spec":{"taints":null}}"#.into())
+        })
+        .await
+    }
+
+    pub(crate) async fn create(
+        &self,
+        path: &str,
+        count: usize,
+        object: impl Fn(usize) -> Value,
+    ) -> Result<()> {
+        self.call_each(count, |number| {
+            Call::post(path.to_owned(), object(number).to_string().into())
+        })
+        .await
+    }
+
+    pub(crate) async fn call_each(&self, count: usize, call: impl Fn(usize) -> Call) -> Result<()> {
+        let calls = stream::iter(0..count).map(|number| self.admin.drain(call(number)));
+        calls
+            .buffer_unordered(CONCURRENT_CREATES)
+            .map_ok(drop)
+            .try_collect()
+            .await
+    }
+}

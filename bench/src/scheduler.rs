@@ -1,0 +1,299 @@
+//! The scheduler suite: corten-scheduler and kube-scheduler in turns on one Corten control plane.
+//!
+//! Each turn creates pending pods, starts a scheduler, and counts bindings on a watch. Invariant: both run as the same
+//! user, without leader election and without a client-side rate limit, and keep their own defaults otherwise.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+
+use crate::api::client::{Call, Format};
+use crate::api::objects;
+use crate::harness::process::{Process, free_port};
+use crate::harness::report::{Column, Report, Sample};
+use crate::harness::stats::{Outcome, count};
+use crate::harness::{Binaries, Plan, Side};
+use crate::nodes::{NODE_CORES, Testbed};
+
+/// Flags of the suite.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Directory with corten-store, corten-apiserver and corten-scheduler.
+    #[arg(long)]
+    ours: PathBuf,
+    /// Directory with an earlier corten-scheduler, to measure in the same run.
+    #[arg(long)]
+    previous: Option<PathBuf>,
+    /// Directory with kube-scheduler.
+    #[arg(long)]
+    theirs: Option<PathBuf>,
+    #[arg(long, default_value_t = 5_000)]
+    nodes: usize,
+    /// Pods per turn. Anti-affinity has at most one per node, and preemption one per ten nodes.
+    #[arg(long, default_value_t = 10_000)]
+    pods: usize,
+    /// A turn ends after this many seconds; its rate is that of the pods bound until then.
+    #[arg(long, default_value_t = 120)]
+    seconds: u64,
+    /// Write the results to this directory, as a TSV file and SVG plots.
+    #[arg(long)]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    plan: Plan,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Plain,
+    Spread,
+    AntiAffinity,
+    /// One pod of lower priority fills each node.
+    Preemption,
+}
+
+const LOADS: [(&str, Load); 4] = [
+    ("plain", Load::Plain),
+    ("spread over zones", Load::Spread),
+    ("anti-affinity", Load::AntiAffinity),
+    ("preemption", Load::Preemption),
+];
+
+/// Pods are deleted in this many requests, so that none of them times out.
+const PARTS: usize = 100;
+
+struct Turn {
+    outcome: Outcome,
+    /// From the process's start to the first write.
+    startup: Duration,
+    cpu_seconds: f64,
+    plane_cpu_seconds: f64,
+    peak_mib: f64,
+    /// Events stored when the turn ended. Both schedulers write them late, and drop some under load.
+    events: usize,
+}
+
+impl Sample for Turn {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("bound", |it| count(it.outcome.requests())),
+        ("per s", |it| it.outcome.rate()),
+        ("start s", |it| it.startup.as_secs_f64()),
+        ("CPU µs", |it| it.outcome.per_request(it.cpu_seconds * 1e6)),
+        ("API and store CPU µs", |it| {
+            it.outcome.per_request(it.plane_cpu_seconds * 1e6)
+        }),
+        ("peak MiB", |it| it.peak_mib),
+        ("events", |it| count(it.events)),
+    ];
+    const PEER: &'static str = "kube-scheduler";
+
+    fn outcome(&self) -> &Outcome {
+        &self.outcome
+    }
+}
+
+/// Runs the selected loads and prints their table.
+pub async fn run(args: &Args) -> Result<()> {
+    let [nodes, pods] =
+        [args.nodes, args.pods].map(|all| (all * usize::from(args.plan.percent) / 100).max(10));
+    let bed = Testbed::start(&args.ours).await?;
+    bed.add_nodes(nodes, |_| 0).await?;
+    let class = |_| json!({"metadata": {"name": "low"}, "value": -1});
+    bed.create("/apis/scheduling.k8s.io/v1/priorityclasses", 1, class)
+        .await?;
+    let given = [
+        (Side::Ours, Some(args.ours.clone())),
+        (Side::Previous, args.previous.clone()),
+        (Side::Theirs, args.theirs.clone()),
+    ];
+    let mut sides: Vec<Binaries> = given
+        .into_iter()
+        .filter_map(|(side, dir)| Some(Binaries { side, dir: dir? }))
+        .collect();
+    let mut report = Report::new::<Turn>(
+        args.out.as_deref(),
+        "scheduler",
+        &format!("Scheduling on {nodes} nodes"),
+    )?;
+    for (name, load) in LOADS
+        .into_iter()
+        .filter(|(name, _)| args.plan.filter.matches(name))
+    {
+        let (pods, fillers) = match load {
+            Load::Plain | Load::Spread => (pods, 0),
+            Load::AntiAffinity => (pods.min(nodes), 0),
+            Load::Preemption => (pods.min(nodes / 10), nodes),
+        };
+        let measure = async |side: &mut Binaries| {
+            let namespace = prepare(&bed, load, pods, fillers).await?;
+            let turn = turn(
+                &bed,
+                side,
+                &namespace,
+                pods,
+                Duration::from_secs(args.seconds),
+            )
+            .await?;
+            remove_pods(&bed, &namespace).await?;
+            Ok(turn)
+        };
+        let turns = args
+            .plan
+            .alternate(&mut sides, Duration::from_secs(1), measure)
+            .await?;
+        let rows: Vec<_> = sides.iter().map(|it| it.side).zip(turns).collect();
+        report.add(&format!("{name}, {pods} pods"), &rows)?;
+    }
+    Ok(())
+}
+
+/// Creates a namespace with the turn's pods, and returns its path.
+async fn prepare(bed: &Testbed, load: Load, pods: usize, fillers: usize) -> Result<String> {
+    let name = format!("turn-{}", objects::serial());
+    let path = format!("/api/v1/namespaces/{name}");
+    bed.create(
+        "/api/v1/namespaces",
+        1,
+        |_| json!({"metadata": {"name": name}}),
+    )
+    .await?;
+    bed.create(
+        &format!("{path}/serviceaccounts"),
+        1,
+        |_| json!({"metadata": {"name": "default"}}),
+    )
+    .await?;
+    let filler = |number| {
+        let mut pod = pod(Load::Plain, pods + number);
+        pod["metadata"]["labels"]["app"] = "filler".into();
+        pod["spec"]["nodeName"] = objects::node_name(number).into();
+        pod["spec"]["priorityClassName"] = "low".into();
+        pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] =
+            NODE_CORES.to_string().into();
+        pod
+    };
+    bed.create(&format!("{path}/pods"), fillers, filler).await?;
+    bed.create(&format!("{path}/pods"), pods, |number| pod(load, number))
+        .await?;
+    Ok(path)
+}
+
+fn pod(load: Load, number: usize) -> Value {
+    let cpu = match load {
+        Load::Preemption => NODE_CORES.to_string(),
+        _ => "100m".to_owned(),
+    };
+    let container = json!({"name": "c", "image": "app:1", "resources": {"requests": {"cpu": cpu, "memory": "128Mi"}}});
+    // No agent confirms a deletion.
+    let mut spec = json!({"containers": [container], "terminationGracePeriodSeconds": 0});
+    let selector = json!({"matchLabels": {"app": "a"}});
+    if load == Load::Spread {
+        spec["topologySpreadConstraints"] = json!([{"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone",
+            "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector}]);
+    } else if load == Load::AntiAffinity {
+        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": selector});
+        spec["affinity"] =
+            json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    }
+    json!({"metadata": {"name": objects::pod_name(number), "labels": {"app": "a", "part": (number % PARTS).to_string()}}, "spec": spec})
+}
+
+/// The clock starts with the scheduler's first write to a pod: a binding, or a step of a preemption.
+async fn turn(
+    bed: &Testbed,
+    side: &Binaries,
+    namespace: &str,
+    pods: usize,
+    limit: Duration,
+) -> Result<Turn> {
+    let get = |query: &str| Call::get(format!("{namespace}/{query}"), Format::Json);
+    let page = bed.admin.call(get("pods?limit=1")).await?;
+    let watch = format!(
+        "pods?watch=1&resourceVersion={}",
+        crate::api::client::resource_version(&page)?
+    );
+    let mut writes = bed.admin.open(get(&watch)).await?.into_body();
+    let bound = get(&format!(
+        "{watch}&labelSelector=app%3Da&fieldSelector=spec.nodeName!%3D"
+    ));
+    let mut bindings = bed.admin.open(bound).await?.into_body();
+    let plane_cpu = || anyhow::Ok(bed.plane.api.cpu_seconds()? + bed.plane.store.cpu_seconds()?);
+    let (launched, scheduler) = (Instant::now(), start(bed, side)?);
+    let first = tokio::time::timeout(Duration::from_secs(120), writes.frame()).await;
+    ensure!(
+        matches!(first, Ok(Some(Ok(_)))),
+        "the scheduler wrote nothing:\n{}",
+        scheduler.last_lines()
+    );
+    drop(writes);
+    let (started, plane_before) = (Instant::now(), plane_cpu()?);
+    let (mut times, mut unread) = (Vec::new(), Vec::new());
+    while times.len() < pods
+        && let Ok(frame) = tokio::time::timeout_at((started + limit).into(), bindings.frame()).await
+    {
+        unread.extend_from_slice(
+            &frame
+                .context("the watch ended")??
+                .into_data()
+                .unwrap_or_default(),
+        );
+        let complete = unread
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |at| at + 1);
+        let lines = unread[..complete].split(|byte| *byte == b'\n');
+        times.extend(
+            lines
+                .filter(|line| line.starts_with(br#"{"type":"ADDED""#))
+                .map(|_| started.elapsed()),
+        );
+        unread.drain(..complete);
+    }
+    let outcome = Outcome::new(times, 0, started.elapsed());
+    let events: Value = serde_json::from_slice(&bed.admin.call(get("events?limit=1")).await?)?;
+    let more = usize::try_from(
+        events["metadata"]["remainingItemCount"]
+            .as_u64()
+            .unwrap_or(0),
+    )?;
+    Ok(Turn {
+        outcome,
+        startup: started - launched,
+        cpu_seconds: scheduler.cpu_seconds()?,
+        plane_cpu_seconds: plane_cpu()? - plane_before,
+        peak_mib: scheduler.peak_mib()?,
+        events: more + events["items"].as_array().map_or(0, Vec::len),
+    })
+}
+
+fn start(bed: &Testbed, side: &Binaries) -> Result<Process> {
+    let (log, files) = (bed.dir.path().join("scheduler.log"), bed.pki.files("admin"));
+    let mut flags = vec!["--leader-elect=false".to_owned()];
+    if side.side == Side::Theirs {
+        flags.push(format!("--kubeconfig={}", bed.kubeconfig()?.display()));
+        flags.extend(
+            [
+                "--secure-port=0",
+                "--kube-api-qps=100000",
+                "--kube-api-burst=100000",
+            ]
+            .map(str::to_owned),
+        );
+        return Process::start(&side.dir.join("kube-scheduler"), &flags, log);
+    }
+    flags.push(format!("--server={}", bed.url()));
+    flags.push(format!("--admin-listen=127.0.0.1:{}", free_port()?));
+    for (flag, file) in [("ca", files.ca), ("cert", files.cert), ("key", files.key)] {
+        flags.push(format!("--{flag}={}", file.display()));
+    }
+    Process::start(&side.dir.join("corten-scheduler"), &flags, log)
+}
+
+async fn remove_pods(bed: &Testbed, namespace: &str) -> Result<()> {
+    bed.call_each(PARTS, |part| {
+        Call::delete(format!("{namespace}/pods?labelSelector=part%3D{part}"))
+    })
+    .await
+}
