@@ -21,6 +21,7 @@ pub mod quantity;
 pub mod quota;
 pub mod resources;
 pub mod selector;
+pub mod storage;
 pub mod taint;
 
 #[cfg(test)]

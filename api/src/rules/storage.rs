@@ -1,0 +1,93 @@
+//! Persistent storage: which claims a pod uses, which volume fits a claim, and how attachments are named.
+//!
+//! Annotations and names are upstream's, because CSI sidecars read and write them. Sizes are in bytes.
+
+pub mod claim;
+pub mod local;
+pub mod volume;
+
+use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Pod, Volume};
+use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sha2::{Digest, Sha256};
+
+use super::selector::LabelMap;
+use crate::quantity::{Format, Quantity};
+
+/// On a claim: both sides of the binding are written.
+pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+/// On a claim or volume: the control plane wrote the reference to the other side, and may undo it.
+pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+/// On a volume: the provisioner that created it and will delete it.
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// On a claim: the node to provision for. A provisioner removes it to ask for another node.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// Either of these, set to `true`, marks a default StorageClass.
+pub const DEFAULT_CLASS: [&str; 2] = [
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+];
+/// The provisioner of classes whose volumes are created by hand.
+pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+
+/// The value of an annotation.
+pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    meta.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
+/// Bytes as a quantity, such as `10Gi`.
+pub fn format_size(bytes: i64) -> String {
+    Quantity::new(bytes, Format::BinarySi).to_string()
+}
+
+/// The name of the claim behind a pod's volume. That of a generic ephemeral volume is `<pod>-<volume>`.
+pub fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
+    match (&volume.persistent_volume_claim, &volume.ephemeral) {
+        (Some(source), _) => Some(source.claim_name.clone()),
+        (None, Some(_)) => Some(format!("{}-{}", pod.metadata.name.as_ref()?, volume.name)),
+        (None, None) => None,
+    }
+}
+
+/// The volumes of a pod that are backed by claims, each with the claim's name.
+pub fn pod_claims(pod: &Pod) -> impl Iterator<Item = (&Volume, String)> {
+    let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
+    volumes.filter_map(|volume| Some((volume, claim_name(pod, volume)?)))
+}
+
+/// Whether claims of this class are bound only once a pod is scheduled.
+pub fn waits_for_consumer(class: &StorageClass) -> bool {
+    class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+}
+
+/// Whether the class is marked as a default.
+pub fn is_default(class: &StorageClass) -> bool {
+    DEFAULT_CLASS.iter().any(|key| annotation(&class.metadata, key) == Some("true"))
+}
+
+/// Whether the class's `allowedTopologies` include a node with these labels.
+pub fn allows_topology(class: &StorageClass, labels: &LabelMap) -> bool {
+    let terms = class.allowed_topologies.as_deref().unwrap_or_default();
+    terms.is_empty()
+        || terms.iter().any(|term| {
+            let required = term.match_label_expressions.as_deref().unwrap_or_default();
+            !required.is_empty()
+                && required.iter().all(|it| labels.get(&it.key).is_some_and(|value| it.values.contains(value)))
+        })
+}
+
+/// Whether volumes of the driver `name` need a VolumeAttachment. Without a CSIDriver object they do.
+pub fn needs_attachment(name: &str, driver: Option<&CSIDriver>) -> bool {
+    name != local::DRIVER && driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
+}
+
+/// The name of the VolumeAttachment of a volume on a node.
+pub fn attachment_name(source: &CSIPersistentVolumeSource, node: &str) -> String {
+    let identity = format!("{}{}{node}", source.volume_handle, source.driver);
+    format!("csi-{:x}", Sha256::digest(identity))
+}
+
+/// A CSI volume's entry in a Node's `volumesInUse` and `volumesAttached`.
+pub fn unique_name(driver: &str, handle: &str) -> String {
+    format!("kubernetes.io/csi/{driver}^{handle}")
+}

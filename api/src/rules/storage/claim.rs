@@ -1,0 +1,76 @@
+//! What a PersistentVolumeClaim asks for, and how far its binding has come.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+
+use super::{BIND_COMPLETED, SELECTED_NODE, annotation};
+use crate::kinds::core::persistent_volume::CLASS_ANNOTATION;
+use crate::rules::quantity;
+
+/// The name of its StorageClass. `Some("")` asks for no class; `None` takes the default once there is one.
+pub fn class(claim: &PersistentVolumeClaim) -> Option<&str> {
+    annotation(&claim.metadata, CLASS_ANNOTATION).or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
+}
+
+/// The requested size.
+pub fn requested(claim: &PersistentVolumeClaim) -> i64 {
+    let requests = claim.spec.as_ref().and_then(|s| s.resources.as_ref()?.requests.as_ref());
+    quantity::of(requests, "storage").unwrap_or(0)
+}
+
+/// The size that pods can use; 0 before the claim is bound.
+pub fn capacity(claim: &PersistentVolumeClaim) -> i64 {
+    let capacity = claim.status.as_ref().and_then(|s| s.capacity.as_ref());
+    quantity::of(capacity, "storage").unwrap_or(0)
+}
+
+/// The requested access modes.
+pub fn access_modes(claim: &PersistentVolumeClaim) -> &[String] {
+    claim.spec.as_ref().and_then(|s| s.access_modes.as_deref()).unwrap_or_default()
+}
+
+/// Whether only one pod in the cluster may use it.
+pub fn is_single_pod(claim: &PersistentVolumeClaim) -> bool {
+    access_modes(claim).iter().any(|mode| mode == "ReadWriteOncePod")
+}
+
+/// `spec.volumeName`, which a user may set before the claim is bound.
+pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// The name of its volume, once the binder has completed the binding.
+pub fn bound_volume(claim: &PersistentVolumeClaim) -> Option<&str> {
+    annotation(&claim.metadata, BIND_COMPLETED).and(volume_name(claim))
+}
+
+/// The name that provisioners give to its volume.
+pub fn provisioned_name(claim: &PersistentVolumeClaim) -> String {
+    format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
+}
+
+/// The node that the scheduler chose for provisioning.
+pub fn selected_node(claim: &PersistentVolumeClaim) -> Option<&str> {
+    annotation(&claim.metadata, SELECTED_NODE)
+}
+
+/// `Pending`, `Bound` or `Lost`.
+pub fn phase(claim: &PersistentVolumeClaim) -> &str {
+    claim.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
+}
+
+/// The stage of an expansion in progress, such as `NodeResizePending`.
+pub fn resize_status(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let statuses = claim.status.as_ref()?.allocated_resource_statuses.as_ref()?;
+    statuses.get("storage").map(String::as_str)
+}
+
+/// Checks that the claim of a generic ephemeral volume belongs to this pod. The error is upstream's text.
+pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, pod_uid: &str) -> Result<(), String> {
+    let mut owners = claim.metadata.owner_references.iter().flatten();
+    if owners.any(|owner| owner.controller == Some(true) && owner.uid == pod_uid) {
+        return Ok(());
+    }
+    let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
+    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    Err(format!("PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)"))
+}
