@@ -13,6 +13,7 @@ use crate::quote::quote;
 use crate::schema;
 use crate::status::Status;
 
+pub mod custom;
 mod patched;
 mod scalar;
 #[cfg(test)]

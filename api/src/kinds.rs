@@ -8,6 +8,7 @@
 pub(crate) mod conditions;
 mod descriptor;
 mod errors;
+mod handle;
 mod registry;
 mod selectors;
 mod strategy;
@@ -42,6 +43,7 @@ pub mod storage;
 
 pub use descriptor::{Column, ResourceDescriptor, Subresource};
 pub use errors::{Errors, Path};
+pub use handle::Descriptor;
 pub use registry::{Group, Kinds, registry};
 pub use strategy::{Fields, Generation, GracefulDelete, NameRule, Request, Rules, Strategy};
 

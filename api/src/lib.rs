@@ -5,6 +5,7 @@
 
 pub mod account_token;
 pub mod cron;
+pub mod custom;
 pub mod decode;
 pub mod field;
 #[cfg(test)]

@@ -14,6 +14,7 @@
 
 use serde_json::Value;
 
+use crate::custom::Schema;
 use crate::schema::Type;
 
 mod apply;
@@ -32,6 +33,21 @@ pub use apply::{Applied, Conflict, apply, conflicts_status, keep_parts};
 pub use entries::{Managers, Operation, Writer};
 pub use set::{Element, Set};
 use versions::VersionedChanges;
+
+/// The schema that decides how an object merges.
+#[derive(Debug, Clone, Copy)]
+pub enum ObjectType<'a> {
+    /// A generated type.
+    BuiltIn(&'static Type),
+    /// The structural schema of a custom kind.
+    Custom(&'a Schema),
+}
+
+impl From<&'static Type> for ObjectType<'_> {
+    fn from(ty: &'static Type) -> Self {
+        Self::BuiltIn(ty)
+    }
+}
 
 /// Server-owned fields, which never appear in managedFields.
 const UNTRACKED: [&[&str]; 11] = [
@@ -57,14 +73,14 @@ fn without_untracked(mut set: Set) -> Set {
 
 /// Upstream's messages for duplicate keys in associative lists. An applied configuration must have none, because
 /// ownership would be ambiguous.
-pub fn repeated(ty: &'static Type, object: &Value) -> Vec<String> {
-    walk::repeated(walk::View::of_type(ty), object)
+pub fn repeated<'a>(ty: impl Into<ObjectType<'a>>, object: &Value) -> Vec<String> {
+    walk::repeated(walk::View::of(ty.into()), object)
 }
 
 /// Computes managedFields after an update (any write other than an apply). `managers` is the state before it, and is
 /// returned unchanged if no tracked field changed.
-pub fn update(
-    ty: &'static Type,
+pub fn update<'a>(
+    ty: impl Into<ObjectType<'a>>,
     old: &Value,
     new: &Value,
     mut managers: Managers,
@@ -76,7 +92,7 @@ pub fn update(
         // An existing object without managedFields is not tracked until its first apply.
         return managers;
     }
-    let seen = VersionedChanges::new(ty, (old, new), &managers, writer);
+    let seen = VersionedChanges::new(ty.into(), (old, new), &managers, writer);
     managers.take_from_others(None, &seen);
     let set = &seen.own().changed;
     if !set.is_empty() {

@@ -11,6 +11,7 @@ use crate::kinds::{self, ResourceDescriptor};
 use crate::meta::GroupVersion;
 use crate::schema;
 
+pub mod custom;
 mod definitions;
 mod descriptions;
 mod enums;
@@ -110,7 +111,7 @@ fn bearer_token() -> Value {
 struct Document {
     dialect: Dialect,
     paths: Map<String, Value>,
-    used: BTreeSet<&'static str>,
+    used: BTreeSet<String>,
 }
 
 impl Document {
@@ -121,14 +122,14 @@ impl Document {
             used: BTreeSet::new(),
         };
         for descriptor in descriptors {
-            document.add_resource(descriptor);
+            document.add_resource(&(*descriptor).into());
         }
         document
     }
 
     /// A reference to a definition, which thereby belongs to the document.
-    fn refer(&mut self, definition: &'static str) -> Value {
-        self.used.insert(definition);
+    fn refer(&mut self, definition: &str) -> Value {
+        self.used.insert(definition.to_owned());
         json!({"$ref": self.dialect.reference(definition)})
     }
 
@@ -149,8 +150,8 @@ impl Document {
 
     /// The definitions that are used, and those they use.
     fn definitions(&self) -> Map<String, Value> {
-        let mut all: BTreeSet<&'static str> = BTreeSet::new();
-        let mut open: Vec<&'static str> = self.used.iter().copied().collect();
+        let mut all: BTreeSet<&str> = BTreeSet::new();
+        let mut open: Vec<&str> = self.used.iter().map(String::as_str).collect();
         while let Some(name) = open.pop() {
             if !all.insert(name) {
                 continue;
@@ -163,7 +164,7 @@ impl Document {
             }
         }
         let descriptions = descriptions::Descriptions::load();
-        let define = |name: &'static str| {
+        let define = |name: &str| {
             (
                 name.to_owned(),
                 definitions::define(self.dialect, name, &descriptions),

@@ -173,6 +173,11 @@ pub fn by_name(name: &str) -> Option<&'static Type> {
     GRAPH.by_name.get(name).map(|id| id.get())
 }
 
+/// The type of `metadata`.
+pub(crate) fn object_meta() -> &'static Type {
+    by_name("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").expect("the generated table has it")
+}
+
 /// All types, sorted by name.
 pub fn types() -> &'static [Type] {
     &GRAPH.types

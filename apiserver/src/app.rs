@@ -29,6 +29,7 @@ use crate::access::tokens::Tokens;
 use crate::access::user::User;
 use crate::bootstrap::endpoints::Advertised;
 use crate::config::{Checked, Config};
+use crate::handlers::custom::Publisher;
 use crate::handlers::resource_metrics::{self, ResourceMetrics};
 use crate::handlers::rest::{self, Api};
 use crate::handlers::streaming::{Agents, Streaming};
@@ -137,6 +138,7 @@ impl Server {
             admin: admin.clone(),
             rest: rest_handler(&registry, agents.clone()),
             grpc: grpc_handler(routes),
+            publisher: Some(Publisher::new(&caches)),
             streaming: Streaming {
                 objects,
                 authorizer: Arc::clone(&authorizer),
@@ -221,10 +223,7 @@ fn load(checked: &Checked, caches: &Arc<Caches>) -> FlowControl {
         return FlowControl::Fixed(checked.inflight);
     };
     let caches = Arc::clone(caches);
-    let objects = move |group: &str, resource: &str| {
-        let cache = caches.named(group, resource);
-        cache.map_or(0, |cache| cache.objects())
-    };
+    let objects = move |group: &str, resource: &str| caches.count(group, resource);
     FlowControl::Fair {
         seats,
         objects: Arc::new(objects),

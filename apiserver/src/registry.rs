@@ -12,6 +12,7 @@ mod components;
 mod context;
 mod continue_token;
 mod create;
+mod custom;
 mod delete;
 mod errors;
 mod identity;
@@ -40,6 +41,7 @@ use serde_json::Value;
 
 pub use bootstrap::create_system_objects;
 pub use context::{Context, FieldValidation};
+pub use custom::{CustomTarget, definitions_not_loaded, maintain_definitions};
 pub use delete::DeleteOptions;
 pub use patch::PatchKind;
 pub use read::{List, ListOptions, RevisionMatch, WatchOptions};
@@ -76,6 +78,8 @@ pub struct Registry {
     pub(crate) allocators: Allocators,
     /// The throttle for filtering and encoding lists.
     pub(crate) lists: Arc<Throttle>,
+    converter: Arc<custom::Converter>,
+    name_locks: custom::NameLocks,
     virtual_resources: RwLock<HashMap<ResourceKey, Arc<dyn VirtualResource>>>,
     authorizer: Arc<ClusterAuthorizer>,
 }
@@ -90,6 +94,8 @@ impl Registry {
         allocators: Allocators,
     ) -> Self {
         Self {
+            converter: custom::Converter::new(&caches),
+            name_locks: custom::NameLocks::default(),
             store,
             caches,
             admission,
@@ -125,8 +131,8 @@ impl Registry {
 
     fn virtual_resource(&self, target: &Target) -> Option<Arc<dyn VirtualResource>> {
         let key = (
-            target.descriptor.group,
-            target.descriptor.resource,
+            target.descriptor.group(),
+            target.descriptor.resource(),
             target.subresource.as_str(),
         );
         let virtual_resources = self.virtual_resources.read();
@@ -134,9 +140,12 @@ impl Registry {
         found.map(|(_, virtual_resource)| Arc::clone(virtual_resource))
     }
 
-    fn cache(&self, target: &Target) -> Result<&Arc<ResourceCache>, Status> {
+    fn cache<'a>(&'a self, target: &'a Target) -> Result<&'a Arc<ResourceCache>, Status> {
+        if let Some(custom) = &target.custom {
+            return Ok(&custom.objects.cache);
+        }
         self.caches
-            .of(target.descriptor)
+            .of(&target.descriptor)
             .ok_or_else(|| target.method_not_allowed("get"))
     }
 }

@@ -33,10 +33,7 @@ pub fn check_patched(
     validation: FieldValidation,
     mut faults: Vec<String>,
 ) -> Result<Decoded, Status> {
-    let refuse = |why: String| {
-        let error = FieldError::invalid(&FieldPath::new("patch"), object.to_string(), why);
-        Status::invalid(&GroupKind::new("", ""), "", &[error])
-    };
+    let refuse = |why: String| refuse_patch(object.to_string(), why);
     let context = walk::Context::default();
     let result: Result<Value, serde_json::Error> = walk::root(gvk, &context).deserialize(&object);
     let (failure, found) = context.finish();
@@ -75,22 +72,38 @@ pub fn decode_applied(
         .partition(|fault| fault.what == "unknown");
     let decoded =
         apply_field_validation(result, failure, duplicates, Some(bytes), gvk, validation)?;
-    let undeclared = |fault: &Fault| format!(".{}: field not declared in schema", fault.path);
-    let mut faults: Vec<String> = unknown.iter().map(undeclared).collect();
-    if let Some(ty) = schema::lookup(gvk) {
-        faults.extend(managed::repeated(ty, &decoded.object));
-    }
+    let unknown = unknown.into_iter().map(|fault| fault.path).collect();
+    let repeated = schema::lookup(gvk).map(|ty| managed::repeated(ty, &decoded.object));
+    refuse_untyped(&decoded.object, gvk, unknown, repeated.unwrap_or_default())?;
+    Ok(decoded)
+}
+
+pub(super) fn refuse_patch(patched: String, why: String) -> Status {
+    let error = FieldError::invalid(&FieldPath::new("patch"), patched, why);
+    Status::invalid(&GroupKind::new("", ""), "", &[error])
+}
+
+/// Refuses an applied configuration that has unknown fields (given by path) or duplicate list keys (by message).
+pub(super) fn refuse_untyped(
+    object: &Value,
+    gvk: &GroupVersionKind,
+    unknown: Vec<String>,
+    repeated: Vec<String>,
+) -> Result<(), Status> {
+    let undeclared = |path| format!(".{path}: field not declared in schema");
+    let faults: Vec<String> = unknown
+        .into_iter()
+        .map(undeclared)
+        .chain(repeated)
+        .collect();
     if faults.is_empty() {
-        return Ok(decoded);
+        return Ok(());
     }
     let faults = match &*faults {
         [one] => one.clone(),
         several => format!("errors:\n  {}", several.join("\n  ")),
     };
-    let (namespace, name) = (
-        meta::namespace(&decoded.object),
-        meta::name(&decoded.object),
-    );
+    let (namespace, name) = (meta::namespace(object), meta::name(object));
     let message = format!(
         "failed to create typed patch object ({namespace}/{name}; {}/{}, Kind={}): {faults}",
         gvk.group, gvk.version, gvk.kind

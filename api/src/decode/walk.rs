@@ -11,7 +11,7 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-pub(super) use any::AnyVisitor;
+pub(super) use any::{AnyVisitor, whole};
 pub(super) use path::{Context, Fault};
 use path::{Path, Step};
 
@@ -23,6 +23,14 @@ use crate::schema::{self, Field, Shape, Type};
 pub(super) fn root<'a>(gvk: &GroupVersionKind, context: &'a Context) -> Root<'a> {
     Root {
         ty: schema::lookup(gvk),
+        context,
+    }
+}
+
+/// The walk over a value of one type.
+pub(super) fn typed<'a>(ty: &'static Type, context: &'a Context) -> Root<'a> {
+    Root {
+        ty: Some(ty),
         context,
     }
 }
@@ -77,12 +85,7 @@ impl<'de> DeserializeSeed<'de> for Walk<'_> {
 fn any(shape: &Shape) -> bool {
     matches!(
         shape,
-        Shape::Raw
-            | Shape::FieldsV1
-            | Shape::Json
-            | Shape::SchemaOrArray
-            | Shape::SchemaOrBool
-            | Shape::SchemaOrStrings
+        Shape::Raw | Shape::FieldsV1 | Shape::Json | Shape::SchemaOrStrings
     )
 }
 
@@ -263,7 +266,7 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
         match self.goal {
-            Expected::Shape(Shape::Bool) => Ok(Value::Bool(value)),
+            Expected::Shape(Shape::Bool | Shape::SchemaOrBool) => Ok(Value::Bool(value)),
             Expected::Shape(Shape::Quantity) => self.text(if value { "true" } else { "false" }),
             _ => Err(self.wrong("bool")),
         }
@@ -297,6 +300,10 @@ impl<'de> Visitor<'de> for Walk<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
+        // Validation refuses a list of schemas, whatever it holds.
+        if let Expected::Shape(Shape::SchemaOrArray) = self.goal {
+            return AnyVisitor::SILENT.visit_seq(items);
+        }
         let Expected::Shape(Shape::List(item)) = self.goal else {
             return Err(self.wrong("array"));
         };
@@ -322,6 +329,9 @@ impl<'de> Visitor<'de> for Walk<'_> {
         match self.goal {
             Expected::Root(ty) => self.object(ty, map),
             Expected::Shape(Shape::Object(id)) => self.object(id.get(), map),
+            Expected::Shape(Shape::SchemaOrArray | Shape::SchemaOrBool) => {
+                self.object(special::json_schema(), map)
+            }
             Expected::Shape(Shape::Map(item)) => self.map(item, map),
             Expected::Shape(Shape::Quantity) => self.text("{}"),
             Expected::Shape(_) => Err(self.wrong("object")),

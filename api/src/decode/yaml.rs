@@ -80,3 +80,21 @@ fn word_at(error: &Error, bytes: &[u8]) -> Option<std::ops::Range<usize>> {
     let is_number = value.contains(|c: char| c.is_ascii_digit());
     (is_number && bytes.get(word.clone()) == Some(value.as_bytes())).then_some(word)
 }
+
+/// Go's message for the first duplicate key, which names its line.
+pub(super) fn first_duplicate(bytes: &[u8]) -> Option<String> {
+    let mut options = options();
+    options.duplicate_keys = DuplicateKeyPolicy::Error;
+    let error = serde_saphyr::from_slice_with_options::<serde_json::Value>(bytes, options).err()?;
+    let Error::DuplicateMappingKey {
+        key: Some(key),
+        location,
+    } = error.without_snippet()
+    else {
+        return None;
+    };
+    Some(format!(
+        "line {}: key {key:?} already set in map",
+        location.line()
+    ))
+}

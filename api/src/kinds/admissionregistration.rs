@@ -12,7 +12,7 @@ mod match_conditions;
 mod match_resources;
 mod rules;
 mod webhook;
-mod webhook_client;
+pub(crate) mod webhook_client;
 
 /// Group of all of them.
 pub const GROUP: &str = "admissionregistration.k8s.io";

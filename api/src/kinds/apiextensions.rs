@@ -1,6 +1,3 @@
-//! The kinds of apiextensions.k8s.io.
-//!
-//! Custom resources are not implemented. The group is served because kubectl lists definitions before it creates a
-//! review.
+//! The kinds of apiextensions.k8s.io. The kinds that definitions define are in `crate::custom`.
 
 pub mod custom_resource_definition;

@@ -2,4 +2,4 @@
 
 pub mod certificate_signing_request;
 
-mod pem;
+pub(crate) mod pem;

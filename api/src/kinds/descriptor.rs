@@ -3,10 +3,8 @@
 //! Invariant: `resource` is unique within (group, version), and two descriptors share a `storage_prefix` only
 //! when they are two views of the same stored objects (events).
 
-use serde_json::Value;
-
 use super::Strategy;
-use crate::meta::{self, GroupVersionKind};
+use crate::meta::GroupVersionKind;
 
 /// Everything discovery, routing and storage need to know about one resource of one group and version.
 pub struct ResourceDescriptor {
@@ -63,12 +61,6 @@ impl ResourceDescriptor {
         GroupVersionKind::from_static(self.group, self.version, self.kind)
     }
 
-    /// Turns an object from the version in which it is stored into this one.
-    pub fn present(&self, stored: &mut Value) {
-        self.strategy.decode_from_storage(stored);
-        meta::set_gvk(stored, &self.gvk());
-    }
-
     /// Whether the kind is served without being stored, as reviews are.
     pub fn is_virtual(&self) -> bool {
         self.storage_prefix.is_empty()
@@ -81,16 +73,6 @@ impl ResourceDescriptor {
                 Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
             }
             ("", "componentstatuses") => Some("v1 ComponentStatus is deprecated in v1.19+"),
-            _ => None,
-        }
-    }
-
-    /// For a read-only placeholder kind, the unimplemented feature that write errors name.
-    pub fn missing(&self) -> Option<&'static str> {
-        match (self.group, self.resource) {
-            ("apiextensions.k8s.io", "customresourcedefinitions") => {
-                Some("serving the kinds that CustomResourceDefinitions define")
-            }
             _ => None,
         }
     }
@@ -149,7 +131,7 @@ pub struct Subresource {
     pub group: &'static str,
     /// Version of that kind; empty when it is the parent's own group and version.
     pub version: &'static str,
-    /// Kind that it reads and writes.
+    /// Kind that it reads and writes; empty for the status of a custom kind.
     pub kind: &'static str,
     /// Verbs in discovery's order.
     pub verbs: &'static [&'static str],

@@ -79,6 +79,13 @@ pub fn env_var(name: &str) -> Vec<String> {
     rules::relaxed_env_var_name(name)
 }
 
+/// What is wrong with the name of a kind.
+pub fn kind(name: &str) -> Option<String> {
+    let faults = rules::dns1035_label(&name.to_lowercase()).join(",");
+    (!faults.is_empty())
+        .then(|| format!("may have mixed case, but should otherwise match: {faults}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

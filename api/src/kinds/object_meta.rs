@@ -13,6 +13,24 @@ const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 /// Finalizers that need no domain.
 const STANDARD_FINALIZERS: &[&str] = &["kubernetes", "orphan", "foregroundDeletion"];
 
+const UNQUALIFIED_FINALIZER: &str =
+    "name is neither a standard finalizer name nor is it fully qualified";
+
+/// Checks the metadata of a definition or custom object, whose finalizers need no slash. `old` is `None` for a create.
+pub fn validate_extension(new: &Value, old: Option<&Value>, rules: &Rules) -> Errors {
+    let (mut all, mut errors) = (Errors::new(), Errors::new());
+    match old {
+        Some(old) => validate_update(new, old, &mut all),
+        None => validate(new, rules, &mut all),
+    }
+    let kept = all
+        .finish()
+        .into_iter()
+        .filter(|error| error.detail != UNQUALIFIED_FINALIZER);
+    kept.for_each(|error| errors.push(error));
+    errors
+}
+
 /// Checks the metadata of a new object.
 pub fn validate(object: &Value, rules: &Rules, errors: &mut Errors) {
     let path = Path::new("metadata");
@@ -193,11 +211,7 @@ pub fn validate_finalizer(finalizer: &str, path: &Path<'_>, errors: &mut Errors)
     if !malformed.is_empty() {
         errors.invalid_each(path, finalizer, malformed);
     } else if !finalizer.contains('/') && !STANDARD_FINALIZERS.contains(&finalizer) {
-        errors.invalid(
-            path,
-            finalizer,
-            "name is neither a standard finalizer name nor is it fully qualified",
-        );
+        errors.invalid(path, finalizer, UNQUALIFIED_FINALIZER);
     }
 }
 

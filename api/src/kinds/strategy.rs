@@ -236,6 +236,9 @@ pub trait Strategy: Send + Sync {
         GracefulDelete::Immediate
     }
 
+    /// Changes an object when it is first marked as deleted.
+    fn prepare_for_delete(&self, _object: &mut Value, _now: Timestamp) {}
+
     /// Turns this view into what is stored; for kinds that share storage with another.
     fn encode_for_storage(&self, _object: &mut Value) {}
 

@@ -9,8 +9,8 @@ use super::entries::{Entry, Managers, Operation, Writer};
 use super::set::Set;
 use super::versions::{VersionedChanges, owned_of};
 use super::walk::{View, fields_of, with_parents, without};
-use super::{merge, without_untracked};
-use crate::schema::Type;
+use super::{ObjectType, merge, without_untracked};
+
 use crate::status::{Cause, Status};
 
 /// The manager that is given the fields of an object that had no managedFields.
@@ -40,8 +40,8 @@ pub struct Conflict {
 }
 
 /// Merges `config` into the live object. `config` must be decoded and contain only fields that the writer may set.
-pub fn apply(
-    ty: &'static Type,
+pub fn apply<'a>(
+    ty: impl Into<ObjectType<'a>>,
     live: &Value,
     config: &Value,
     managers: Managers,
@@ -49,7 +49,8 @@ pub fn apply(
     force: bool,
     now: &str,
 ) -> Result<Applied, Vec<Conflict>> {
-    let view = View::of_type(ty);
+    let ty = ty.into();
+    let view = View::of(ty);
     let mut managers = managers;
     let before = managers.clone();
     let live_set = match managers.is_empty() {
@@ -105,7 +106,7 @@ pub fn apply(
 }
 
 /// The initial ownership of an object without managedFields. Status is not attributed to writers of the main resource.
-fn made_before(ty: &'static Type, live: &Value, writer: &Writer) -> Set {
+fn made_before(ty: ObjectType<'_>, live: &Value, writer: &Writer) -> Set {
     let mut made = live.clone();
     if let Some(fields) = made
         .as_object_mut()
@@ -118,8 +119,8 @@ fn made_before(ty: &'static Type, live: &Value, writer: &Writer) -> Set {
 }
 
 /// Restores by-value structs, such as `spec`, that the apply emptied.
-pub fn keep_parts(ty: &'static Type, live: &Value, object: &mut Value) {
-    let Some(fields) = object.as_object_mut() else {
+pub fn keep_parts<'a>(ty: impl Into<ObjectType<'a>>, live: &Value, object: &mut Value) {
+    let (ObjectType::BuiltIn(ty), Some(fields)) = (ty.into(), object.as_object_mut()) else {
         return;
     };
     let is_gone = |name: &str| live.get(name).is_some() && !fields.contains_key(name);

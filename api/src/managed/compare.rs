@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use super::ObjectType;
 use super::set::{Element, Set};
 use super::walk::{View, is_leaf};
-use crate::schema::Type;
 
 /// The differences.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -74,8 +74,13 @@ impl<'a> Side<'a> {
 }
 
 /// Compares two objects of a kind.
-pub(super) fn compare(ty: &'static Type, old: &Value, new: &Value) -> Changes {
-    between(View::of_type(ty), Side::of(Some(old)), Side::of(Some(new))).1
+pub(super) fn compare<'a>(ty: impl Into<ObjectType<'a>>, old: &Value, new: &Value) -> Changes {
+    between(
+        View::of(ty.into()),
+        Side::of(Some(old)),
+        Side::of(Some(new)),
+    )
+    .1
 }
 
 fn between(view: View, old: Side, new: Side) -> (ChangeKind, Changes) {
@@ -88,6 +93,14 @@ fn between(view: View, old: Side, new: Side) -> (ChangeKind, Changes) {
         _ => otherwise,
     };
     let mut values = old.value.into_iter().chain(new.value);
+    let is_map = |value: &Value| !is_leaf(view, value) && value.is_object();
+    let replaced = matches!(view, View::Custom(_) | View::Deduced)
+        && old.value.is_some_and(is_map)
+        && new.value.is_some_and(|new| !is_map(new));
+    if replaced {
+        // A value of another type replaces the object, so the owners of its fields lose them.
+        return (ChangeKind::Modified, keys(view, old, Side::of(None)));
+    }
     if values.any(|value| is_leaf(view, value)) || (is_bare(old.value) && is_bare(new.value)) {
         return (mark(ChangeKind::Modified), Changes::default());
     }

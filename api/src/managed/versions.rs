@@ -12,7 +12,7 @@ use super::compare::{Changes, compare};
 use super::entries::{Entry, Managers, Writer};
 use super::set::Set;
 use super::walk::{View, without};
-use super::without_untracked;
+use super::{ObjectType, without_untracked};
 use crate::schema::{self, Type};
 use crate::{kinds, meta};
 
@@ -46,7 +46,7 @@ pub(super) struct VersionedChanges {
 impl VersionedChanges {
     /// `old` and `new` are of the type `ty`, in the writer's version.
     pub(super) fn new(
-        ty: &'static Type,
+        ty: ObjectType<'_>,
         (old, new): (&Value, &Value),
         managers: &Managers,
         writer: &Writer,
@@ -77,7 +77,7 @@ impl VersionedChanges {
 }
 
 /// An entry's fields translated to the object's version, found by removing them and comparing.
-pub(super) fn owned_of(ty: &'static Type, object: &Value, version: &str, entry: &Entry) -> Set {
+pub(super) fn owned_of(ty: ObjectType<'_>, object: &Value, version: &str, entry: &Entry) -> Set {
     let without_theirs = || {
         let (theirs, converted_object) = converted(object, &entry.writer.api_version)?;
         let view = View::of_type(theirs);

@@ -6,13 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
+use super::ObjectType;
 use super::set::{Element, Set, canonical};
+use crate::custom::schema::{Merge, Schema, Type as SchemaType};
 use crate::protobuf::zero_means;
 use crate::schema::{Field, ListKind, Shape, Type};
 
 /// How a value merges.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum View {
+pub(super) enum View<'a> {
     /// Atomically.
     Leaf,
     /// Field by field.
@@ -23,9 +25,43 @@ pub(super) enum View {
     Keyed(&'static [&'static str], &'static Type),
     /// Item by item, found by value.
     Values,
+    /// An object of a custom kind, field by field.
+    Custom(&'a Schema),
+    /// A map list of a custom kind, item by item.
+    CustomKeyed(&'a Schema),
+    /// A value without a schema: objects merge key by key, and everything else atomically.
+    Deduced,
 }
 
-impl View {
+impl<'a> View<'a> {
+    /// The view of a whole object.
+    pub(super) fn of(ty: ObjectType<'a>) -> Self {
+        match ty {
+            ObjectType::BuiltIn(ty) => Self::of_type(ty),
+            ObjectType::Custom(schema) => Self::Custom(schema),
+        }
+    }
+
+    fn of_schema(schema: &'a Schema) -> Self {
+        match (&schema.merge, schema.ty) {
+            (Merge::Unset, SchemaType::Object | SchemaType::Any) => Self::Custom(schema),
+            (Merge::Set, _) => Self::Values,
+            (Merge::Keyed(_), _) => Self::CustomKeyed(schema),
+            _ => Self::Leaf,
+        }
+    }
+
+    /// Whether `name` is a declared field, and not the key of a map.
+    fn declares(self, name: &str) -> bool {
+        match self {
+            Self::Struct(_) => true,
+            Self::Custom(schema) => {
+                schema.property(name).is_some() || (schema.resource && name == "metadata")
+            }
+            _ => false,
+        }
+    }
+
     /// The view of an object of this type.
     pub(super) fn of_type(ty: &'static Type) -> Self {
         if ty.atomic || ty.fields().is_empty() {
@@ -64,7 +100,12 @@ impl View {
         match self {
             Self::Struct(ty) => ty.field(name).map_or(Self::Leaf, Self::of_field),
             Self::Map(shape) => Self::of_shape(shape),
-            Self::Leaf | Self::Keyed(..) | Self::Values => Self::Leaf,
+            Self::Custom(schema) if schema.resource && name == "metadata" => {
+                Self::Struct(crate::schema::object_meta())
+            }
+            Self::Custom(schema) => schema.field(name).map_or(Self::Deduced, Self::of_schema),
+            Self::Deduced => Self::Deduced,
+            Self::CustomKeyed(_) | Self::Leaf | Self::Keyed(..) | Self::Values => Self::Leaf,
         }
     }
 
@@ -98,6 +139,7 @@ impl View {
     pub(super) fn item(self) -> Self {
         match self {
             Self::Keyed(_, ty) => Self::of_type(ty),
+            Self::CustomKeyed(list) => list.items.as_deref().map_or(Self::Leaf, Self::of_schema),
             _ => Self::Leaf,
         }
     }
@@ -114,6 +156,7 @@ impl View {
                 }
                 Some(Element::Key(canonical(Value::Object(parts))))
             }
+            Self::CustomKeyed(list) => Some(Element::Key(canonical(list.key_of(item)?))),
             Self::Values => Some(Element::Value(canonical(item.clone()))),
             _ => None,
         }
@@ -132,7 +175,7 @@ impl View {
 
     /// Whether it is a list that merges.
     pub(super) fn is_list(self) -> bool {
-        matches!(self, Self::Keyed(..) | Self::Values)
+        matches!(self, Self::Keyed(..) | Self::CustomKeyed(_) | Self::Values)
     }
 }
 
@@ -157,16 +200,16 @@ fn is_empty(value: &Value) -> bool {
 pub(super) fn fields_of(view: View, value: &Value) -> Set {
     let mut set = Set::default();
     match (view, value) {
-        (View::Struct(_) | View::Map(_), Value::Object(map)) => {
+        (View::Struct(_) | View::Map(_) | View::Custom(_) | View::Deduced, Value::Object(map)) => {
             for (name, value) in map {
                 let child = view.child(name);
                 let below = fields_of(child, value);
                 // Map keys are set members themselves; structs are represented only by their fields.
-                let member = is_leaf(child, value) || matches!(view, View::Map(_));
+                let member = is_leaf(child, value) || !view.declares(name);
                 set.put(field(name), member || is_empty(value), below);
             }
         }
-        (View::Keyed(..) | View::Values, Value::Array(items)) => {
+        (View::Keyed(..) | View::CustomKeyed(_) | View::Values, Value::Array(items)) => {
             for (element, items) in view.groups(items) {
                 let below = match *items {
                     [item] => fields_of(view.item(), item),
@@ -195,12 +238,12 @@ fn collect_repeated(view: View, value: &Value, path: &mut String, out: &mut Vec<
         path.truncate(before);
     };
     match (view, value) {
-        (View::Struct(_) | View::Map(_), Value::Object(map)) => {
+        (View::Struct(_) | View::Map(_) | View::Custom(_) | View::Deduced, Value::Object(map)) => {
             for (name, value) in map {
                 step(&field(name), view.child(name), value, out);
             }
         }
-        (View::Keyed(..) | View::Values, Value::Array(items)) => {
+        (View::Keyed(..) | View::CustomKeyed(_) | View::Values, Value::Array(items)) => {
             let mut seen = BTreeSet::new();
             let mut twice = Vec::new();
             for item in items {
@@ -223,15 +266,17 @@ fn collect_repeated(view: View, value: &Value, path: &mut String, out: &mut Vec<
 pub(super) fn is_leaf(view: View, value: &Value) -> bool {
     match view {
         View::Leaf => true,
-        View::Struct(_) | View::Map(_) => !value.is_object(),
-        View::Keyed(..) | View::Values => !value.is_array(),
+        View::Struct(_) | View::Map(_) | View::Custom(_) | View::Deduced => !value.is_object(),
+        View::Keyed(..) | View::CustomKeyed(_) | View::Values => !value.is_array(),
     }
 }
 
 /// The value without these fields; `None` when nothing is left of it.
 pub(super) fn without(view: View, value: &Value, gone: &Set) -> Option<Value> {
     match (view, value) {
-        (View::Struct(_) | View::Map(_), Value::Object(map)) if !map.is_empty() => {
+        (View::Struct(_) | View::Map(_) | View::Custom(_) | View::Deduced, Value::Object(map))
+            if !map.is_empty() =>
+        {
             let kept: Map<String, Value> = map
                 .iter()
                 .filter_map(|(name, value)| {
@@ -248,7 +293,9 @@ pub(super) fn without(view: View, value: &Value, gone: &Set) -> Option<Value> {
                 .collect();
             (!kept.is_empty()).then_some(Value::Object(kept))
         }
-        (View::Keyed(..) | View::Values, Value::Array(items)) if !items.is_empty() => {
+        (View::Keyed(..) | View::CustomKeyed(_) | View::Values, Value::Array(items))
+            if !items.is_empty() =>
+        {
             let kept: Vec<Value> = items
                 .iter()
                 .filter_map(|item| {
@@ -275,7 +322,7 @@ pub(super) fn with_parents(view: View, set: &Set) -> Set {
     let mut out = Set::default();
     for (element, member, below) in set.elements() {
         let (child, named) = match element {
-            Element::Field(name) => (view.child(name), matches!(view, View::Struct(_))),
+            Element::Field(name) => (view.child(name), view.declares(name)),
             _ => (view.item(), false),
         };
         let below = with_parents(child, below);

@@ -79,6 +79,37 @@ impl Writer {
         self.message(tag, |any| any.raw(2, format!("{value}\n").as_bytes()));
     }
 
+    /// The value validations of a schema. Both versions number them in the same order, from the tag `first` on.
+    fn validations(&mut self, first: u32, schema: &Map<String, Value>) {
+        const KEYWORDS: [&str; 13] = [
+            "multipleOf",
+            "maximum",
+            "exclusiveMaximum",
+            "minimum",
+            "exclusiveMinimum",
+            "maxLength",
+            "minLength",
+            "pattern",
+            "maxItems",
+            "minItems",
+            "uniqueItems",
+            "maxProperties",
+            "minProperties",
+        ];
+        for (tag, keyword) in (first..).zip(KEYWORDS) {
+            match (keyword, schema.get(keyword)) {
+                ("multipleOf" | "maximum" | "minimum", Some(number)) => {
+                    self.double(tag, number.as_f64().unwrap_or_default())
+                }
+                (_, Some(Value::Number(size))) => {
+                    self.number(tag, size.as_u64().unwrap_or_default())
+                }
+                ("pattern", text) => self.text(tag, text),
+                (_, flag) => self.flag(tag, flag),
+            }
+        }
+    }
+
     /// Each of a list on its own.
     fn each_any(&mut self, tag: u32, list: Option<&Value>) {
         for value in list.and_then(Value::as_array).into_iter().flatten() {

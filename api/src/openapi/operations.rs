@@ -1,7 +1,7 @@
 //! The operations of each resource, independent of the OpenAPI version: id, request and response. Invariant: operation
 //! ids match upstream, because generated clients name functions after them.
 
-use crate::kinds::ResourceDescriptor;
+use crate::kinds::Descriptor;
 use crate::meta::GroupVersionKind;
 use crate::schema;
 
@@ -33,9 +33,9 @@ pub(super) struct Operation {
     pub(super) subresource: &'static str,
     pub(super) gvk: GroupVersionKind,
     /// The definition of the body, when there is one.
-    pub(super) body: Option<&'static str>,
+    pub(super) body: Option<String>,
     /// The definition of the response; `None` for text and streams.
-    pub(super) response: Option<&'static str>,
+    pub(super) response: Option<String>,
     /// The response media types.
     pub(super) types: &'static [&'static str],
     pub(super) id: String,
@@ -51,15 +51,15 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub(super) fn of(descriptor: &ResourceDescriptor, subresource: &str) -> Self {
-        let scope = if descriptor.namespaced {
+    pub(super) fn of(descriptor: &Descriptor, subresource: &str) -> Self {
+        let scope = if descriptor.namespaced() {
             "Namespaced"
         } else {
             ""
         };
         Self {
-            version: version(descriptor.group, descriptor.version),
-            object: format!("{scope}{}{}", descriptor.kind, camel(subresource)),
+            version: version(descriptor.group(), descriptor.version()),
+            object: format!("{scope}{}{}", descriptor.kind(), camel(subresource)),
         }
     }
 }
@@ -96,24 +96,23 @@ pub(super) fn tag(group: &str) -> String {
 }
 
 /// The definition of a kind.
-pub(super) fn definition(
-    group: &'static str,
-    version: &'static str,
-    kind: &'static str,
-) -> Option<&'static str> {
-    schema::lookup(&GroupVersionKind::from_static(group, version, kind)).map(|ty| ty.name)
+pub(super) fn definition(descriptor: &Descriptor, gvk: &GroupVersionKind) -> Option<String> {
+    if descriptor.is_custom() && gvk.group == descriptor.group() {
+        return Some(super::custom::definition_name(gvk));
+    }
+    schema::lookup(gvk).map(|ty| ty.name.to_owned())
 }
 
 /// An operation on a collection. The suffix distinguishes the all-namespaces variant.
-pub(super) fn collection_operation(
-    descriptor: &'static ResourceDescriptor,
-    verb: &str,
-    suffix: &str,
-) -> Operation {
-    let gvk = GroupVersionKind::from_static(descriptor.group, descriptor.version, descriptor.kind);
-    let own = definition(descriptor.group, descriptor.version, descriptor.kind);
-    let list = definition(descriptor.group, descriptor.version, descriptor.list_kind);
-    let kind = descriptor.kind;
+pub(super) fn collection_operation(descriptor: &Descriptor, verb: &str, suffix: &str) -> Operation {
+    let gvk = descriptor.gvk();
+    let own = definition(descriptor, &gvk);
+    let list = definition(
+        descriptor,
+        &gvk.group_version()
+            .with_kind(descriptor.list_kind().to_owned()),
+    );
+    let kind = descriptor.kind();
     let names = Names::of(descriptor, "");
     let (version, object) = (names.version, names.object);
     // All-namespaces operations have no `Namespaced` in their id.
@@ -133,16 +132,16 @@ pub(super) fn collection_operation(
         }
         "create" => {
             let id = format!("create{version}{object}");
-            ("post", "post", own, own, id, "create")
+            ("post", "post", own.clone(), own, id, "create")
         }
         _ => {
             let id = format!("delete{version}Collection{object}");
-            let body = Some(DELETE_OPTIONS);
+            let body = Some(DELETE_OPTIONS.to_owned());
             (
                 "delete",
                 "deletecollection",
                 body,
-                Some(STATUS),
+                Some(STATUS.to_owned()),
                 id,
                 "delete collection of",
             )
@@ -166,19 +165,16 @@ pub(super) fn collection_operation(
 }
 
 /// The deprecated `/watch/` operations, each with its path relative to the group version.
-pub(super) fn old_watches(
-    descriptor: &'static ResourceDescriptor,
-    root: &str,
-) -> Vec<(String, Operation)> {
-    let (kind, resource) = (descriptor.kind, descriptor.resource);
+pub(super) fn old_watches(descriptor: &Descriptor, root: &str) -> Vec<(String, Operation)> {
+    let (kind, resource) = (descriptor.kind(), descriptor.resource());
     let Names { version, object } = Names::of(descriptor, "");
     let watch = |action, id: String| Operation {
         method: "get",
         action,
         subresource: "",
-        gvk: GroupVersionKind::from_static(descriptor.group, descriptor.version, kind),
+        gvk: descriptor.gvk(),
         body: None,
-        response: Some(WATCH_EVENT),
+        response: Some(WATCH_EVENT.to_owned()),
         types: &LIST_TYPES,
         id: format!("watch{version}{id}"),
         description: format!(
@@ -186,7 +182,7 @@ pub(super) fn old_watches(
         ),
     };
     let all = format!("{root}/watch/{resource}");
-    let (collection, mut found) = match descriptor.namespaced {
+    let (collection, mut found) = match descriptor.namespaced() {
         true => (
             format!("{root}/watch/namespaces/{{namespace}}/{resource}"),
             vec![(
@@ -204,27 +200,33 @@ pub(super) fn old_watches(
 
 /// Of an object or one of its subresources.
 pub(super) fn item_operation(
-    descriptor: &'static ResourceDescriptor,
+    descriptor: &Descriptor,
     verb: &str,
-    definition: Option<&'static str>,
+    definition: Option<String>,
     gvk: GroupVersionKind,
     subresource: &'static str,
 ) -> Operation {
     let (method, action, word, body, response) = match verb {
         "get" => ("get", "get", "read", None, definition),
-        "create" => ("post", "post", "create", definition, definition),
-        "update" => ("put", "put", "replace", definition, definition),
-        "patch" => ("patch", "patch", "patch", Some(PATCH), definition),
+        "create" => ("post", "post", "create", definition.clone(), definition),
+        "update" => ("put", "put", "replace", definition.clone(), definition),
+        "patch" => (
+            "patch",
+            "patch",
+            "patch",
+            Some(PATCH.to_owned()),
+            definition,
+        ),
         _ => (
             "delete",
             "delete",
             "delete",
-            Some(DELETE_OPTIONS),
+            Some(DELETE_OPTIONS.to_owned()),
             // Deleting a namespace usually returns the terminating object, but is documented otherwise.
-            if descriptor.returns_deleted_object() && descriptor.resource != "namespaces" {
+            if descriptor.returns_deleted_object() && descriptor.resource() != "namespaces" {
                 definition
             } else {
-                Some(STATUS)
+                Some(STATUS.to_owned())
             },
         ),
     };
@@ -243,6 +245,6 @@ pub(super) fn item_operation(
         response,
         types: &OBJECT_TYPES,
         id: format!("{word}{}{}", names.version, names.object),
-        description: format!("{word} {of}the specified {}", descriptor.kind),
+        description: format!("{word} {of}the specified {}", descriptor.kind()),
     }
 }

@@ -6,8 +6,8 @@ use serde_json::{Map, Value, json};
 use super::definitions::kind_json;
 use super::operations::{self, Operation, collection_operation, definition, item_operation};
 use super::{Dialect, Document, parameters, streams};
-use crate::kinds::{ResourceDescriptor, Subresource};
-use crate::meta::{GroupVersion, GroupVersionKind};
+use crate::kinds::{Descriptor, Subresource};
+use crate::meta::GroupVersion;
 
 /// The media types of discovery documents.
 pub(super) const DISCOVERY_TYPES: [&str; 2] = ["application/json", "application/yaml"];
@@ -63,31 +63,31 @@ impl Document {
         );
     }
 
-    pub(super) fn add_resource(&mut self, descriptor: &'static ResourceDescriptor) {
-        let root = root(descriptor.group, descriptor.version);
-        let resource = descriptor.resource;
-        let collection = match descriptor.namespaced {
+    pub(super) fn add_resource(&mut self, descriptor: &Descriptor) {
+        let root = root(descriptor.group(), descriptor.version());
+        let resource = descriptor.resource();
+        let collection = match descriptor.namespaced() {
             true => format!("{root}/namespaces/{{namespace}}/{resource}"),
             false => format!("{root}/{resource}"),
         };
         self.add_collection(descriptor, &collection);
-        if descriptor.namespaced && descriptor.has_verb("list") {
+        if descriptor.namespaced() && descriptor.has_verb("list") {
             let operation = collection_operation(descriptor, "list", "ForAllNamespaces");
             self.add(descriptor, &format!("{root}/{resource}"), operation);
         }
         self.add_item(descriptor, &format!("{collection}/{{name}}"));
-        if descriptor.has_verb("watch") {
+        if descriptor.has_verb("watch") && !descriptor.is_custom() {
             for (path, operation) in operations::old_watches(descriptor, &root) {
                 self.add(descriptor, &path, operation);
             }
         }
-        for subresource in descriptor.subresources {
+        for subresource in descriptor.subresources() {
             let path = format!("{collection}/{{name}}/{}", subresource.name);
             self.add_subresource(descriptor, subresource, &path);
         }
     }
 
-    fn add_collection(&mut self, descriptor: &'static ResourceDescriptor, path: &str) {
+    fn add_collection(&mut self, descriptor: &Descriptor, path: &str) {
         for verb in ["list", "create", "deletecollection"] {
             if descriptor.has_verb(verb) {
                 self.add(descriptor, path, collection_operation(descriptor, verb, ""));
@@ -95,31 +95,18 @@ impl Document {
         }
     }
 
-    fn add_item(&mut self, descriptor: &'static ResourceDescriptor, path: &str) {
+    fn add_item(&mut self, descriptor: &Descriptor, path: &str) {
         for verb in ["get", "update", "patch", "delete"] {
             if descriptor.has_verb(verb) {
-                let definition = definition(descriptor.group, descriptor.version, descriptor.kind);
-                let gvk = GroupVersionKind::from_static(
-                    descriptor.group,
-                    descriptor.version,
-                    descriptor.kind,
-                );
+                let definition = definition(descriptor, &descriptor.gvk());
+                let gvk = descriptor.gvk();
                 let operation = item_operation(descriptor, verb, definition, gvk, "");
                 self.add(descriptor, path, operation);
             }
         }
     }
 
-    fn add_subresource(
-        &mut self,
-        descriptor: &'static ResourceDescriptor,
-        sub: &'static Subresource,
-        path: &str,
-    ) {
-        let (group, version) = match sub.version {
-            "" => (descriptor.group, descriptor.version),
-            version => (sub.group, version),
-        };
+    fn add_subresource(&mut self, descriptor: &Descriptor, sub: &'static Subresource, path: &str) {
         if let Some(connections) = streams::connections(descriptor, sub, path) {
             for (path, operation) in connections {
                 self.add(descriptor, &path, operation);
@@ -130,32 +117,38 @@ impl Document {
             self.add(descriptor, path, streams::read_log(descriptor));
             return;
         }
-        let definition = definition(group, version, sub.kind);
+
         for verb in sub.verbs {
-            let gvk = GroupVersionKind::from_static(group, version, sub.kind);
+            let gvk = descriptor.gvk_of(sub);
+            let definition = definition(descriptor, &gvk);
             let operation = item_operation(descriptor, verb, definition, gvk, sub.name);
             self.add(descriptor, path, operation);
         }
     }
 
-    fn add(&mut self, descriptor: &ResourceDescriptor, path: &str, operation: Operation) {
+    fn add(&mut self, descriptor: &Descriptor, path: &str, operation: Operation) {
         let dialect = self.dialect;
         let mut out = json!({
             "description": operation.description,
             "operationId": operation.id,
-            "tags": [format!("{}_{}", operations::tag(descriptor.group), descriptor.version)],
+            "tags": [format!("{}_{}", operations::tag(descriptor.group()), descriptor.version())],
             "parameters": parameters::of_action(dialect, operation.action),
         });
-        let body = operation.body.map(|body| self.refer(body));
-        self.write_body(&mut out, operation.action, body);
+        let body = operation.body.map(|body| self.refer(&body));
+        self.write_body(descriptor, &mut out, operation.action, body);
         let responses: &[(&str, &str)] = match operation.action {
             "post" => &[("200", "OK"), ("201", "Created"), ("202", "Accepted")],
             "put" | "patch" => &[("200", "OK"), ("201", "Created")],
             "delete" => &[("200", "OK"), ("202", "Accepted")],
             _ => &[("200", "OK")],
         };
-        let response = operation.response.map(|response| self.refer(response));
-        self.write_responses(&mut out, responses, response, operation.types);
+        let response = operation.response.map(|response| self.refer(&response));
+        self.write_responses(
+            &mut out,
+            responses,
+            response,
+            &supported(descriptor, operation.types),
+        );
         out["x-kubernetes-action"] = json!(operation.action);
         out["x-kubernetes-group-version-kind"] = kind_json(&operation.gvk);
         drop_empty(&mut out, "parameters");
@@ -169,13 +162,20 @@ impl Document {
         item[operation.method] = out;
     }
 
-    fn write_body(&self, operation: &mut Value, action: &str, body: Option<Value>) {
+    fn write_body(
+        &self,
+        descriptor: &Descriptor,
+        operation: &mut Value,
+        action: &str,
+        body: Option<Value>,
+    ) {
         let required = action != "delete" && action != "deletecollection";
         let types: &[&str] = if action == "patch" {
             &PATCH_TYPES
         } else {
             &["*/*"]
         };
+        let types = supported(descriptor, types);
         match self.dialect {
             Dialect::V2 => {
                 operation["consumes"] = json!(types);
@@ -233,4 +233,14 @@ impl Document {
             operation["schemes"] = json!(["https"]);
         }
     }
+}
+
+/// Custom kinds have neither protobuf nor strategic merge patches. kubectl chooses its patch type from this list.
+fn supported<'a>(descriptor: &Descriptor, types: &[&'a str]) -> Vec<&'a str> {
+    let is_built_in_only = |ty: &str| ty.contains("protobuf") || ty.contains("strategic");
+    types
+        .iter()
+        .copied()
+        .filter(|ty| !descriptor.is_custom() || !is_built_in_only(ty))
+        .collect()
 }

@@ -7,8 +7,7 @@ use serde_json::Value;
 use super::Dialect;
 use super::operations::{Names, Operation, camel};
 use super::parameters::{Spec, query};
-use crate::kinds::{ResourceDescriptor, Subresource};
-use crate::meta::GroupVersionKind;
+use crate::kinds::{Descriptor, Subresource};
 
 const CONTAINER: Spec = (
     "container",
@@ -97,7 +96,7 @@ pub(super) fn options(dialect: Dialect, subresource: &str) -> Vec<Value> {
 
 /// Where operations of a connection are, and which; `None` for other subresources.
 pub(super) fn connections(
-    descriptor: &'static ResourceDescriptor,
+    descriptor: &Descriptor,
     subresource: &'static Subresource,
     path: &str,
 ) -> Option<Vec<(String, Operation)>> {
@@ -121,13 +120,13 @@ pub(super) fn connections(
 }
 
 fn connect(
-    descriptor: &'static ResourceDescriptor,
+    descriptor: &Descriptor,
     subresource: &Subresource,
     method: &'static str,
     suffix: &str,
 ) -> Operation {
     let names = Names::of(descriptor, subresource.name);
-    let gvk = GroupVersionKind::from_static(descriptor.group, descriptor.version, subresource.kind);
+    let gvk = descriptor.gvk_of(subresource);
     Operation {
         method,
         action: "connect",
@@ -146,15 +145,15 @@ fn connect(
             "{} through {} of {}",
             method.to_uppercase(),
             subresource.name,
-            descriptor.kind
+            descriptor.kind()
         ),
     }
 }
 
 /// Reading a log.
-pub(super) fn read_log(descriptor: &'static ResourceDescriptor) -> Operation {
+pub(super) fn read_log(descriptor: &Descriptor) -> Operation {
     let names = Names::of(descriptor, "log");
-    let gvk = GroupVersionKind::from_static(descriptor.group, descriptor.version, descriptor.kind);
+    let gvk = descriptor.gvk();
     Operation {
         method: "get",
         action: "get",
@@ -164,6 +163,6 @@ pub(super) fn read_log(descriptor: &'static ResourceDescriptor) -> Operation {
         response: None,
         types: &LOG_TYPES,
         id: format!("read{}{}", names.version, names.object),
-        description: format!("read the log of the specified {}", descriptor.kind),
+        description: format!("read the log of the specified {}", descriptor.kind()),
     }
 }

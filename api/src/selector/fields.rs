@@ -70,6 +70,12 @@ impl FieldSelector {
         Ok(FieldSelector { requirements })
     }
 
+    /// Keeps the conditions on the fields that `keep` accepts.
+    pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+        self.requirements
+            .retain(|requirement| keep(&requirement.field));
+    }
+
     /// The conditions.
     pub fn requirements(&self) -> &[FieldRequirement] {
         &self.requirements

@@ -14,7 +14,7 @@ use crate::access::authz::live::ClusterAuthorizer;
 use crate::bootstrap;
 use crate::fairness::seats::Seats;
 use crate::objects::Objects;
-use crate::registry::{Registry, allocators, create_system_objects};
+use crate::registry::{Registry, allocators, create_system_objects, maintain_definitions};
 use crate::server::chain::FilterChain;
 use crate::storage::cache::Caches;
 use crate::storage::{self, Revision};
@@ -60,6 +60,8 @@ pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHa
         seats.start(&objects, shutdown);
     }
     bootstrap::aggregate::start(&objects, shutdown);
+    let definitions = maintain_definitions(Arc::clone(&server.registry), shutdown.clone());
+    spawn("definitions", TaskKind::Background, definitions);
     spawn(
         "compaction",
         TaskKind::Background,

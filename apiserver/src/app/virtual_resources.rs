@@ -73,7 +73,7 @@ impl VirtualResource for Reviews {
         target: &Target,
         body: Value,
     ) -> Result<Value, Status> {
-        let kind = reviews::kind_of(target.descriptor.group, target.descriptor.resource);
+        let kind = reviews::kind_of(target.descriptor.group(), target.descriptor.resource());
         let kind = kind.ok_or_else(Status::no_such_path)?;
         let reviewer = Reviewer {
             authenticator: &self.authenticator,

@@ -3,7 +3,7 @@
 //! Documents are made from the registry of kinds once and kept encoded. Invariant: both forms list exactly the
 //! resources that requests are routed to, because both come from the same descriptors.
 
-mod documents;
+pub(super) mod documents;
 #[cfg(test)]
 mod tests;
 
@@ -23,13 +23,13 @@ use crate::http::request::Body;
 use crate::http::respond::{self, not_modified};
 
 /// A document that is ready to be sent.
-struct Encoded {
+pub(super) struct Encoded {
     bytes: Bytes,
     etag: HeaderValue,
 }
 
 impl Encoded {
-    fn of(value: &Value) -> Self {
+    pub(super) fn of(value: &Value) -> Self {
         let bytes = Bytes::from(value.to_string());
         let digest = hex::encode_upper(Sha256::digest(&bytes));
         let etag = HeaderValue::from_str(&format!("\"{digest}\""))
@@ -40,7 +40,7 @@ impl Encoded {
 
 /// The forms in which `/api` and `/apis` can be asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+pub(super) enum Form {
     Classic,
     Aggregated,
 }
@@ -93,20 +93,38 @@ pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
     } else {
         Form::Classic
     };
-    let (document, content_type) = match form {
-        Form::Classic => (DOCUMENTS.classic.get(path), respond::JSON),
-        Form::Aggregated => (DOCUMENTS.aggregated.get(path), AGGREGATED_JSON),
+    let document = find(path, form).ok_or_else(Status::no_such_path)?;
+    Ok(send(request, document, form))
+}
+
+fn find(path: &str, form: Form) -> Option<&'static Encoded> {
+    match form {
+        Form::Classic => DOCUMENTS.classic.get(path),
+        Form::Aggregated => DOCUMENTS.aggregated.get(path),
+    }
+}
+
+/// A document of the built-in kinds; null if they have none at this path.
+pub(super) fn built_in(path: &str, form: Form) -> Value {
+    find(path, form)
+        .and_then(|found| serde_json::from_slice(&found.bytes).ok())
+        .unwrap_or_default()
+}
+
+pub(super) fn send(request: &Request<Body>, document: &Encoded, form: Form) -> Response<Body> {
+    let content_type = match form {
+        Form::Classic => respond::JSON,
+        Form::Aggregated => AGGREGATED_JSON,
     };
-    let document = document.ok_or_else(Status::no_such_path)?;
     if matches_etag(request.headers(), &document.etag) {
-        return Ok(not_modified(&document.etag));
+        return not_modified(&document.etag);
     }
     let mut response = respond::json_bytes(document.bytes.clone());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, content_type);
     headers.insert(ETAG, document.etag.clone());
     headers.insert(VARY, HeaderValue::from_static("Accept"));
-    Ok(response)
+    response
 }
 
 /// Whether the client named the tag in If-None-Match.
@@ -145,7 +163,7 @@ const AGGREGATED_JSON: HeaderValue = HeaderValue::from_static(
 );
 
 /// Negotiates the form. As upstream, aggregated discovery wins whenever it is acceptable.
-fn wanted(headers: &HeaderMap) -> Result<Form, Status> {
+pub(super) fn wanted(headers: &HeaderMap) -> Result<Form, Status> {
     const OFFERED: [(&str, ()); 1] = [("application/json", ())];
     let Some(accept) = Accept::read(headers, &ACCEPT) else {
         return Ok(Form::Classic);

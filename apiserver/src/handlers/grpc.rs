@@ -78,18 +78,21 @@ impl Resources {
         }
         let attributes = Attributes::of_request(&user, &info);
         self.registry.authorizer().require(&attributes).await?;
-        let target = Target::resolve(
-            &target.group,
-            &target.version,
-            &target.resource,
-            &target.namespace,
-            &target.name,
-            if pod_network::is_requested(target, verb) {
-                ""
-            } else {
-                &target.subresource
-            },
-        )?;
+        let target = self
+            .registry
+            .resolve(
+                &target.group,
+                &target.version,
+                &target.resource,
+                &target.namespace,
+                &target.name,
+                if pod_network::is_requested(target, verb) {
+                    ""
+                } else {
+                    &target.subresource
+                },
+            )
+            .await?;
         target.check_scope(verb)?;
         let mut context = Context::new(user);
         // Components are built with the server, so an unknown field is a bug that should be visible.
@@ -330,7 +333,7 @@ impl Call {
     }
 
     fn decode(&self, object: &[u8]) -> Result<(serde_json::Value, Vec<String>), Status> {
-        body::decode(object, JSON, &self.target.gvk(), self.context.validation)
+        body::decode(object, JSON, &self.target, self.context.validation)
     }
 }
 

@@ -26,7 +26,7 @@ use crate::http::request::{Body, empty, full, query_value};
 use crate::http::respond::{self, not_modified};
 
 /// One document in one form, plain and compressed.
-struct Document {
+pub(super) struct Document {
     media_type: HeaderValue,
     plain: Bytes,
     gzip: OnceLock<Bytes>,
@@ -35,7 +35,7 @@ struct Document {
 }
 
 impl Document {
-    fn of(value: &Value) -> Self {
+    pub(super) fn of(value: &Value) -> Self {
         Self::of_bytes(respond::JSON, value.to_string().into())
     }
 
@@ -50,6 +50,10 @@ impl Document {
             hash,
             etag,
         }
+    }
+
+    pub(super) fn value(&self) -> Value {
+        serde_json::from_slice(&self.plain).expect("it was made of JSON")
     }
 
     fn compressed(&self) -> Bytes {
@@ -68,9 +72,7 @@ struct Versioned {
 impl Versioned {
     fn form(&self, form: Form) -> &Document {
         let encode = || {
-            let document = serde_json::from_slice(&self.json.plain);
-            let document: Value = document.expect("it was made of JSON");
-            let bytes = openapi::v3_protobuf(&document);
+            let bytes = openapi::v3_protobuf(&self.json.value());
             Document::of_bytes(HeaderValue::from_static(V3_PROTOBUF), bytes.into())
         };
         match form {
@@ -100,7 +102,7 @@ static V3: LazyLock<BTreeMap<String, Versioned>> = LazyLock::new(|| {
     documents
 });
 
-static V3_INDEX: LazyLock<Document> = LazyLock::new(|| {
+pub(super) static V3_INDEX: LazyLock<Document> = LazyLock::new(|| {
     let entry = |(path, document): (&String, &Versioned)| {
         let url = format!("/openapi/v3/{path}?hash={}", document.json.hash);
         (path.clone(), json!({"serverRelativeURL": url}))
@@ -132,24 +134,26 @@ pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
                 .ok_or_else(Status::no_such_path)?;
             let document = V3.get(name).ok_or_else(Status::no_such_path)?;
             let form = accepted(request, &V3_FORMS)?;
-            Ok(send_hashed(request, name, document, form))
+            Ok(send_hashed(request, name, &document.json.hash, || {
+                send(request, document.form(form))
+            }))
         }
     }
 }
 
 /// A URL with the current hash is immutable; an outdated hash is redirected.
-fn send_hashed(
+pub(super) fn send_hashed(
     request: &Request<Body>,
     name: &str,
-    document: &Versioned,
-    form: Form,
+    current: &str,
+    respond: impl FnOnce() -> Response<Body>,
 ) -> Response<Body> {
     let query = request.uri().query().unwrap_or_default();
     let Some(hash) = query_value(query, "hash") else {
-        return send(request, document.form(form));
+        return respond();
     };
-    if hash == document.json.hash {
-        let mut response = send(request, document.form(form));
+    if hash == current {
+        let mut response = respond();
         response.headers_mut().insert(
             CACHE_CONTROL,
             HeaderValue::from_static("public, immutable, max-age=31536000"),
@@ -158,26 +162,39 @@ fn send_hashed(
     }
     let mut response = Response::new(empty());
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    let url = format!("/openapi/v3/{name}?hash={}", document.json.hash);
+    let url = format!("/openapi/v3/{name}?hash={current}");
     if let Ok(url) = HeaderValue::from_str(&url) {
         response.headers_mut().insert(LOCATION, url);
     }
     response
 }
 
-fn send(request: &Request<Body>, document: &Document) -> Response<Body> {
-    if matches_etag(request.headers(), &document.etag) {
-        return not_modified(&document.etag);
+pub(super) fn send(request: &Request<Body>, document: &Document) -> Response<Body> {
+    let body = |zip| {
+        if zip {
+            document.compressed()
+        } else {
+            document.plain.clone()
+        }
+    };
+    send_body(request, &document.etag, &document.media_type, body)
+}
+
+/// Responds with `body`, which is told whether to return gzip, unless the client has this `etag`.
+pub(super) fn send_body(
+    request: &Request<Body>,
+    etag: &HeaderValue,
+    media_type: &HeaderValue,
+    body: impl FnOnce(bool) -> Bytes,
+) -> Response<Body> {
+    if matches_etag(request.headers(), etag) {
+        return not_modified(etag);
     }
     let zip = accepts_gzip(request.headers());
-    let mut response = Response::new(full(if zip {
-        document.compressed()
-    } else {
-        document.plain.clone()
-    }));
+    let mut response = Response::new(full(body(zip)));
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, document.media_type.clone());
-    headers.insert(ETAG, document.etag.clone());
+    headers.insert(CONTENT_TYPE, media_type.clone());
+    headers.insert(ETAG, etag.clone());
     headers.insert(VARY, HeaderValue::from_static("Accept-Encoding, Accept"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     if zip {
@@ -187,25 +204,25 @@ fn send(request: &Request<Body>, document: &Document) -> Response<Body> {
 }
 
 /// The forms in which documents are sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Form {
     Json,
     Protobuf,
 }
 
-const V2_FORMS: [(&str, Form); 3] = [
+pub(super) const V2_FORMS: [(&str, Form); 3] = [
     ("application/json", Form::Json),
     (V2_PROTOBUF_ACCEPT, Form::Protobuf),
     (V2_PROTOBUF, Form::Protobuf),
 ];
-const V3_FORMS: [(&str, Form); 3] = [
+pub(super) const V3_FORMS: [(&str, Form); 3] = [
     ("application/json", Form::Json),
     (V3_PROTOBUF_ACCEPT, Form::Protobuf),
     (V3_PROTOBUF, Form::Protobuf),
 ];
 
 /// Negotiates the encoding, or fails with 406.
-fn accepted(request: &Request<Body>, offered: &[(&str, Form)]) -> Result<Form, Status> {
+pub(super) fn accepted(request: &Request<Body>, offered: &[(&str, Form)]) -> Result<Form, Status> {
     let Some(accept) = Accept::read(request.headers(), &ACCEPT) else {
         return Ok(Form::Json);
     };

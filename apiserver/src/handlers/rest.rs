@@ -87,16 +87,22 @@ async fn respond_to(
         ))
         .await;
     }
+    if info.api_version == corten_api::custom::ANY_VERSION {
+        return Err(Status::no_such_path());
+    }
     // The name that a field selector pins is for authorization only.
     let name = info.parts.get(1).map_or("", String::as_str);
-    let target = Target::resolve(
-        &info.api_group,
-        &info.api_version,
-        &info.resource,
-        &info.namespace,
-        name,
-        &info.subresource,
-    )?;
+    let target = api
+        .registry
+        .resolve(
+            &info.api_group,
+            &info.api_version,
+            &info.resource,
+            &info.namespace,
+            name,
+            &info.subresource,
+        )
+        .await?;
     let query = request.uri().query().unwrap_or("");
     let query = Query::parse(query, &caller.user_agent, &info.verb)?;
     let watching = info.verb == "watch";
@@ -120,7 +126,7 @@ async fn respond_to(
         encode::add_warning(&mut response, word);
     }
     if let Some(word) = call.target.descriptor.deprecation() {
-        encode::add_warning(&mut response, word);
+        encode::add_warning(&mut response, &word);
     }
     Ok(response)
 }
@@ -179,12 +185,8 @@ impl Call<'_> {
     async fn read_object(&self, request: Request<Body>) -> Result<Value, Status> {
         let media_type = body::MediaType::of(request.headers())?;
         let bytes = body::read(request.into_body()).await?;
-        let (mut object, mut warnings) = body::decode(
-            &bytes,
-            media_type,
-            &self.target.gvk(),
-            self.context.validation,
-        )?;
+        let (mut object, mut warnings) =
+            body::decode(&bytes, media_type, &self.target, self.context.validation)?;
         let repeated = corten_api::meta::drop_repeated_owners(&mut object);
         if !repeated.is_empty() {
             let uids = repeated.join(", ");

@@ -16,7 +16,6 @@ mod secrets;
 mod service_account;
 mod storage;
 
-use corten_api::kinds::ResourceDescriptor;
 use corten_api::kinds::scheduling::priority_class::SYSTEM_CLASSES;
 use corten_api::status::Status;
 use serde_json::Value;
@@ -43,17 +42,16 @@ pub struct Review<'a> {
 impl Review<'_> {
     /// Whether the write is about this resource itself, and not a subresource.
     fn is(&self, group: &str, resource: &str) -> bool {
-        let descriptor = self.target.descriptor;
-        descriptor.group == group
-            && descriptor.resource == resource
+        let descriptor = &self.target.descriptor;
+        descriptor.group() == group
+            && descriptor.resource() == resource
             && self.target.subresource.is_empty()
     }
 
     /// Whether this is an update of `pods/resize`.
     fn is_resize(&self) -> bool {
-        let ResourceDescriptor {
-            group, resource, ..
-        } = *self.target.descriptor;
+        let descriptor = &self.target.descriptor;
+        let (group, resource) = (descriptor.group(), descriptor.resource());
         let sub = self.target.subresource.as_str();
         (group, resource, sub) == ("", "pods", "resize") && self.operation == Operation::Update
     }
@@ -197,8 +195,8 @@ fn node_restriction(
     restriction::check(&restriction::Write {
         user: &review.context.user,
         operation,
-        group: review.target.descriptor.group,
-        resource: review.target.descriptor.resource,
+        group: review.target.descriptor.group(),
+        resource: review.target.descriptor.resource(),
         subresource: &review.target.subresource,
         name: &review.target.name,
         old,
@@ -214,13 +212,13 @@ fn no_escalation(
     old: Option<&Value>,
 ) -> Result<(), Status> {
     let target = review.target;
-    if target.descriptor.group != escalation::GROUP {
+    if target.descriptor.group() != escalation::GROUP {
         return Ok(());
     }
     let authorizer = registry.authorizer();
     let write = escalation::Write {
         user: &review.context.user,
-        resource: target.descriptor.resource,
+        resource: target.descriptor.resource(),
         namespace: &target.namespace,
         name: &target.name,
         old,

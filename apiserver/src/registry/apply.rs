@@ -5,7 +5,7 @@
 use corten_api::decode;
 use corten_api::managed::{self, Managers, Operation};
 use corten_api::status::Status;
-use corten_api::{meta, patch, schema};
+use corten_api::{meta, patch};
 use serde_json::Value;
 
 use super::managed_fields::{self, writer_of};
@@ -27,8 +27,10 @@ impl Registry {
         if target.subresource == "scale" {
             return self.apply_scale(context, target, body).await;
         }
-        let (part, gvk) = (part_of(target)?, target.gvk());
-        let ty = schema::lookup(&gvk).ok_or(patch::PatchError::Unsupported)?;
+        let (part, descriptor) = (part_of(target)?, &target.descriptor);
+        let ty = descriptor
+            .object_type()
+            .ok_or(patch::PatchError::Unsupported)?;
         let (config, warnings) = decode_configuration(context, target, part, body)?;
         let writer = writer_of(context, target, Operation::Apply);
         let now = meta::format_time(context.now);
@@ -41,7 +43,9 @@ impl Registry {
             meta::metadata_mut(&mut live).shift_remove("managedFields");
             let mut applied = merge(&live, &config, managers)?;
             managed::keep_parts(ty, old, &mut applied.object);
-            let mut new = decode::check(applied.object, &gvk, FieldValidation::Ignore)?.object;
+            let mut new = descriptor
+                .check(applied.object, FieldValidation::Ignore)?
+                .object;
             managed_fields::set(&mut new, applied.managers.to_json());
             Ok(new)
         };
@@ -67,7 +71,9 @@ impl Registry {
                 meta::set_revision(&mut config, None);
                 let empty = Value::Object(serde_json::Map::new());
                 let applied = merge(&empty, &config, Managers::default())?;
-                let mut new = decode::check(applied.object, &gvk, FieldValidation::Ignore)?.object;
+                let mut new = descriptor
+                    .check(applied.object, FieldValidation::Ignore)?
+                    .object;
                 managed_fields::set(&mut new, applied.managers.to_json());
                 self.create_object(context, target, new, Ownership::Keep)
                     .await
@@ -92,14 +98,17 @@ pub(super) fn decode_configuration(
             )));
         }
     }
-    let decoded = decode::decode_applied(body, &target.gvk(), context.validation)?;
+    let decoded = match target.custom_kind() {
+        Some(custom) => decode::custom::decode_applied(body, custom, context.validation)?,
+        None => decode::decode_applied(body, &target.gvk(), context.validation)?,
+    };
     let (mut config, warnings) = (decoded.object, decoded.warnings);
     if !config["metadata"]["managedFields"].is_null() {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
     check_identity(target, &config)?;
     // The manager must not own fields that this path does not write.
-    let status = target.descriptor.strategy.rules().status;
+    let status = target.descriptor.strategy().rules().status;
     if let Some(fields) = config.as_object_mut() {
         match part {
             Part::Status => {

@@ -42,7 +42,7 @@ impl Registry {
         let items = self.all_components(target).await?;
         let found = items.into_iter().find(|item| *item.name == *target.name);
         // Upstream's message uses the singular name.
-        let one = GroupResource::new("", target.descriptor.singular);
+        let one = GroupResource::new("", target.descriptor.singular().to_owned());
         found.ok_or_else(|| Status::not_found(&one, &target.name))
     }
 
@@ -56,7 +56,7 @@ impl Registry {
         states.extend(members.map(|(i, lease_error)| (format!("etcd-{i}"), lease_error)));
         let item = |(name, lease_error): (String, Option<String>)| {
             let object = object(&name, lease_error);
-            let item = Item::from_value(target.descriptor, &name, object, Revision::ZERO)?;
+            let item = Item::from_value(&target.descriptor, &name, object, Revision::ZERO)?;
             Ok(Arc::new(item))
         };
         states.into_iter().map(item).collect()

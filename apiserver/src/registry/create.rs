@@ -29,8 +29,10 @@ impl Registry {
             let reply = virtual_resource.create(context, target, object).await?;
             return Ok(Reply::value(reply).created());
         }
-        match (target.descriptor.resource, target.subresource.as_str()) {
-            ("pods", "binding") | ("bindings", "") => self.bind(context, target, object).await,
+        match (target.descriptor.resource(), target.subresource.as_str()) {
+            ("pods", "binding") | ("bindings", "") if !target.descriptor.is_custom() => {
+                self.bind(context, target, object).await
+            }
             ("pods", "eviction") => self.evict(context, target, &object).await,
             (_, "") if !target.descriptor.is_virtual() => {
                 self.create_object(context, target, object, Ownership::Compute)
@@ -64,8 +66,9 @@ impl Registry {
                 charge_quota: name_collisions + allocation_collisions == 0,
             };
             let prepared = write.prepare(object.clone()).await?;
+            self.require_live_definition(&target)?;
             match write.commit(prepared).await? {
-                Outcome::Written(reply) => return Ok(reply.created()),
+                Outcome::Written(reply) => return self.presented(&target, reply.created()).await,
                 Outcome::Conflict(None) => allocation_collisions += 1,
                 Outcome::Conflict(Some(_)) if target.name.is_empty() => name_collisions += 1,
                 Outcome::Conflict(Some(existing)) => return Err(self.exists(&target, existing)),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use corten_api::field::{FieldError, FieldPath};
-use corten_api::kinds::{GracefulDelete, ResourceDescriptor};
+use corten_api::kinds::{Descriptor, GracefulDelete};
 use corten_api::meta;
 use corten_api::status::{Details, Status};
 use futures::future::BoxFuture;
@@ -125,7 +125,12 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Reply, Status> {
         let reply = self.delete_object(context, target, options).await?;
-        let warning = target.descriptor.strategy.deletion_warning();
+        let reply = self.presented(target, reply).await?;
+        if super::custom::is_definition(&target.descriptor) {
+            // The client's next create must be refused. The deletion stands even if the cache lags.
+            drop(self.caches.wait_fresh().await);
+        }
+        let warning = target.descriptor.strategy().deletion_warning();
         // No warning is needed if the client chose a propagation policy.
         let warning = warning.filter(|_| options.propagation.is_none());
         Ok(reply.warn(warning.map(str::to_owned).into_iter().collect()))
@@ -150,7 +155,7 @@ impl Registry {
                 fresh = true;
                 continue;
             }
-            let plan_deletion = plan_deletion(target.descriptor, &old, options, context.now);
+            let plan_deletion = plan_deletion(&target.descriptor, &old, options, context.now);
             if context.dry_run || options.dry_run {
                 return Ok(dry(target, &current, old, plan_deletion, context.now));
             }
@@ -180,7 +185,7 @@ impl Registry {
                     return Ok(removed(target, &current, old, context.now));
                 }
                 (Committed::Applied(revision), Some(new)) => {
-                    let descriptor = self.cache(target)?.descriptor;
+                    let descriptor = &self.cache(target)?.descriptor;
                     let item = Item::from_value(descriptor, &target.key(), new, revision)?;
                     return Ok(Reply::item(Arc::new(item)));
                 }
@@ -267,15 +272,33 @@ impl Registry {
     }
 }
 
+/// The transaction that deletes an item of a custom kind without admission; `None` if it waits for finalizers already.
+pub(super) fn unadmitted(collection: &Target, item: &Item) -> Option<Txn> {
+    let key = format!("{}{}", collection.store_key(), item.key);
+    match plan_deletion(
+        &collection.descriptor,
+        &item.value(),
+        &DeleteOptions::default(),
+        Timestamp::now(),
+    ) {
+        Deletion::Pending => None,
+        Deletion::Remove => Some(Txn::delete(&key, item.revision)),
+        Deletion::Mark(mut new) => {
+            meta::set_revision(&mut new, None);
+            Some(Txn::update(&key, encode(&new), item.revision, None))
+        }
+    }
+}
+
 /// Whether a terminating object can be removed: no finalizers and no grace period remain.
-pub(super) fn is_released(descriptor: &ResourceDescriptor, object: &Value) -> bool {
+pub(super) fn is_released(descriptor: &Descriptor, object: &Value) -> bool {
     meta::is_deleting(object)
         && !has_finalizers(descriptor, object)
         && meta::deletion_grace_seconds(object).is_none_or(|seconds| seconds == 0)
 }
 
 /// Whether the object has finalizers, including a Namespace's `spec.finalizers`.
-fn has_finalizers(descriptor: &ResourceDescriptor, object: &Value) -> bool {
+fn has_finalizers(descriptor: &Descriptor, object: &Value) -> bool {
     let content = is_namespace(descriptor)
         && object["spec"]["finalizers"]
             .as_array()
@@ -283,19 +306,19 @@ fn has_finalizers(descriptor: &ResourceDescriptor, object: &Value) -> bool {
     content || !meta::finalizers(object).is_empty()
 }
 
-fn is_namespace(descriptor: &ResourceDescriptor) -> bool {
-    descriptor.group.is_empty() && descriptor.resource == "namespaces"
+fn is_namespace(descriptor: &Descriptor) -> bool {
+    descriptor.group().is_empty() && descriptor.resource() == "namespaces"
 }
 
 fn plan_deletion(
-    descriptor: &ResourceDescriptor,
+    descriptor: &Descriptor,
     old: &Value,
     options: &DeleteOptions,
     now: Timestamp,
 ) -> Deletion {
     let mut new = old.clone();
     let graceful = descriptor
-        .strategy
+        .strategy()
         .graceful_delete(old, options.grace_period_seconds);
     if meta::is_deleting(old) && graceful == GracefulDelete::Immediate {
         // No grace period is running, so the propagation policy can still change.
@@ -346,6 +369,7 @@ fn plan_deletion(
         GracefulDelete::After { seconds } => seconds,
     };
     meta::set_deletion(&mut new, now + SignedDuration::from_secs(grace), grace);
+    descriptor.strategy().prepare_for_delete(&mut new, now);
     if is_namespace(descriptor) {
         // A Namespace has no grace period; it is removed once it is empty.
         meta::metadata_mut(&mut new).shift_remove("deletionGracePeriodSeconds");
@@ -363,10 +387,10 @@ fn plan_deletion(
 }
 
 /// Kinds older than the garbage collector leave their dependents alone, unless the object's finalizers say otherwise.
-fn default_propagation(descriptor: &ResourceDescriptor, object: &Value) -> Option<Propagation> {
+fn default_propagation(descriptor: &Descriptor, object: &Value) -> Option<Propagation> {
     let decided = meta::has_finalizer(object, meta::FINALIZER_ORPHAN)
         || meta::has_finalizer(object, meta::FINALIZER_FOREGROUND);
-    (descriptor.strategy.orphans_by_default() && !decided).then_some(Propagation::Orphan)
+    (descriptor.strategy().orphans_by_default() && !decided).then_some(Propagation::Orphan)
 }
 
 /// Records the propagation policy as finalizers for the garbage collector.
@@ -386,7 +410,7 @@ fn set_propagation(object: &mut Value, wanted: Option<Propagation>) {
 
 /// The response after an object was removed; `last` is its final state.
 fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -> Reply {
-    let graceful = target.descriptor.strategy.graceful_delete(&last, Some(0));
+    let graceful = target.descriptor.strategy().graceful_delete(&last, Some(0));
     if graceful != GracefulDelete::Immediate {
         // Kinds with graceful deletion are returned as if they had been marked first.
         if !meta::is_deleting(&last) {
@@ -401,8 +425,8 @@ fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -
     }
     Reply::status(Status::success(Some(Details {
         name: target.name.clone(),
-        group: target.descriptor.group.to_owned(),
-        kind: target.descriptor.resource.to_owned(),
+        group: target.descriptor.group().to_owned(),
+        kind: target.descriptor.resource().to_owned(),
         uid: item.uid.to_string(),
         ..Details::default()
     })))

@@ -3,7 +3,7 @@
 //! The field sets are computed by `corten_api::managed`.
 
 use corten_api::managed::{self, Managers, Operation, Writer};
-use corten_api::{meta, schema};
+use corten_api::meta;
 use serde_json::Value;
 
 use super::{Context, Target};
@@ -37,7 +37,7 @@ pub(super) fn set(object: &mut Value, managers: Value) {
 /// `managedFields` of a new object. The creator does not own the status if the kind has a status subresource.
 pub(super) fn after_create(context: &Context, target: &Target, object: &mut Value) -> Value {
     let nothing = Value::Object(serde_json::Map::new());
-    let rules = target.descriptor.strategy.rules();
+    let rules = target.descriptor.strategy().rules();
     let fields = object.as_object_mut().filter(|_| rules.status);
     let status = fields.and_then(|fields| fields.shift_remove("status"));
     let managers = after_update(context, target, &nothing, object, None);
@@ -55,8 +55,7 @@ pub(super) fn after_update(
     new: &Value,
     given: Option<&Value>,
 ) -> Value {
-    let gvk = target.descriptor.gvk();
-    let Some(ty) = schema::lookup(&gvk) else {
+    let Some(ty) = target.descriptor.object_type() else {
         return old["metadata"]["managedFields"].clone();
     };
     // `managedFields` cannot be overwritten through a subresource.

@@ -4,11 +4,12 @@
 //! complete state again.
 
 use async_trait::async_trait;
+use corten_api::custom::ANY_VERSION;
 use corten_api::status::Status;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::{Context, Registry, Target};
+use super::{Context, Registry, Target, WatchOptions};
 use crate::objects::{Change, Objects, Resource};
 use crate::storage::Revision;
 use crate::storage::cache::{Delivery, EventType, Item, Selection, Watch, WatchStart};
@@ -77,6 +78,21 @@ impl Objects for Registry {
 
     async fn follow(&self, resource: Resource, into: mpsc::Sender<Change>) {
         let Some(cache) = self.caches.named(resource.group, resource.name) else {
+            // A custom kind: its objects as stored, until its definition changes or goes.
+            let options = WatchOptions::default();
+            let is_defined = self
+                .caches
+                .catalog()
+                .served(resource.group, resource.name)
+                .is_some();
+            if is_defined
+                && let Ok(target) = self
+                    .resolve(resource.group, ANY_VERSION, resource.name, "", "", "")
+                    .await
+                && let Ok(mut watch) = self.watch(&target, &options).await
+            {
+                drop(relay(&mut watch, &into).await);
+            }
             return;
         };
         loop {

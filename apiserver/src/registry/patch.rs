@@ -47,8 +47,11 @@ impl Registry {
         let target_gvk = target.gvk();
         let mut compute = |old: &Value| {
             let patched = apply(kind, &target_gvk, old, &patch)?;
-            let patched =
-                decode::check_patched(patched, &target_gvk, context.validation, faults.clone())?;
+            let (validation, faults) = (context.validation, faults.clone());
+            let patched = match target.custom_kind() {
+                Some(custom) => decode::custom::check_patched(patched, custom, validation, faults)?,
+                None => decode::check_patched(patched, &target_gvk, validation, faults)?,
+            };
             warnings = patched.warnings;
             check_identity(target, &patched.object)?;
             check_uid(target, &patched.object, old)?;

@@ -79,10 +79,7 @@ impl Registry {
             return self.get_scale(target).await;
         }
         // Permission for a streaming subresource must not expose the pod itself.
-        let own_kind = target
-            .sub()
-            .is_none_or(|sub| sub.kind == target.descriptor.kind);
-        if !own_kind || target.subresource == "log" {
+        if !target.is_own_kind() || target.subresource == "log" {
             return Err(target.method_not_allowed("get"));
         }
         Ok(Reply::item(self.item(target, resource_version).await?))
@@ -94,9 +91,17 @@ impl Registry {
         target: &Target,
         resource_version: Option<&str>,
     ) -> Result<Arc<Item>, Status> {
-        if target.descriptor.missing().is_some() {
-            return Err(target.not_found());
+        match target.custom {
+            Some(_) => Box::pin(self.custom_item(target, resource_version)).await,
+            None => self.stored_item(target, resource_version).await,
         }
+    }
+
+    pub(super) async fn stored_item(
+        &self,
+        target: &Target,
+        resource_version: Option<&str>,
+    ) -> Result<Arc<Item>, Status> {
         if target.descriptor.is_virtual() {
             return self.component(target).await;
         }
@@ -111,15 +116,18 @@ impl Registry {
     /// A page of objects.
     pub async fn list(&self, target: &Target, options: &ListOptions) -> Result<List, Status> {
         target.require_verb("list")?;
-        let selection = selection(target, &options.label_selector, &options.field_selector)?;
-        if target.descriptor.missing().is_some() {
-            return Ok(List {
-                revision: self.caches.observed(),
-                items: Vec::new(),
-                continue_token: None,
-                remaining: None,
-            });
+        match target.custom {
+            Some(_) => Box::pin(self.custom_list(target, options)).await,
+            None => self.stored_list(target, options).await,
         }
+    }
+
+    pub(super) async fn stored_list(
+        &self,
+        target: &Target,
+        options: &ListOptions,
+    ) -> Result<List, Status> {
+        let selection = selection(target, &options.label_selector, &options.field_selector)?;
         if target.descriptor.is_virtual() {
             return self.components(target, &selection).await;
         }
@@ -166,6 +174,17 @@ impl Registry {
     /// Starts a watch.
     pub async fn watch(&self, target: &Target, options: &WatchOptions) -> Result<Watch, Status> {
         target.require_verb("watch")?;
+        match target.custom {
+            Some(_) => Box::pin(self.custom_watch(target, options)).await,
+            None => self.stored_watch(target, options).await,
+        }
+    }
+
+    pub(super) async fn stored_watch(
+        &self,
+        target: &Target,
+        options: &WatchOptions,
+    ) -> Result<Watch, Status> {
         let cache = self.cache(target)?;
         let mut selection = selection(target, &options.label_selector, &options.field_selector)?;
         if !target.name.is_empty() {
@@ -289,7 +308,10 @@ impl Page<'_> {
     /// The object that the field selector names: no need to walk the others.
     fn only(&self, snapshot: &Snapshot) -> Option<Option<Arc<Item>>> {
         let name = self.selection.pinned_name()?;
-        let namespace = match (&self.selection.namespace, self.cache.descriptor.namespaced) {
+        let namespace = match (
+            &self.selection.namespace,
+            self.cache.descriptor.namespaced(),
+        ) {
             (Some(namespace), true) => namespace.as_str(),
             (None, true) => return None,
             (_, false) => "",
@@ -329,7 +351,7 @@ impl Page<'_> {
                 seen += 1;
                 let key = &stored.key[prefix.len()..];
                 let item = Item::decode(
-                    self.cache.descriptor,
+                    &self.cache.descriptor,
                     key,
                     &stored.value,
                     stored.mod_revision,
@@ -395,9 +417,13 @@ pub(super) fn selection(target: &Target, labels: &str, fields: &str) -> Result<S
     let fields =
         FieldSelector::parse(fields).map_err(|error| Status::bad_request(error.to_string()))?;
     let nothing = serde_json::json!({});
-    let known = target.descriptor.strategy.selectable_fields(&nothing);
+    let known = target.descriptor.strategy().selectable_fields(&nothing);
     for field in fields.fields() {
-        if known.get(field).is_none() {
+        let is_custom = target
+            .descriptor
+            .custom()
+            .is_some_and(|kind| kind.version().selectable_fields().any(|name| name == field));
+        if known.get(field).is_none() && !is_custom {
             return Err(Status::bad_request(format!(
                 "field label not supported: {field}"
             )));

@@ -3,12 +3,13 @@
 //! It is a view: nothing of it is stored. Invariant: writing a Scale changes `spec.replicas` and nothing else, under the
 //! revision that the Scale names.
 
+use corten_api::custom::{ScalePaths, field_at, set_field_at};
 use corten_api::field::{FieldError, FieldPath};
 use corten_api::managed::{self, Managers};
 use corten_api::meta::{self, GroupKind};
+use corten_api::patch;
 use corten_api::selector::{LabelSelector, Operator, Requirement};
 use corten_api::status::Status;
-use corten_api::{patch, schema};
 use serde_json::{Value, json};
 
 use super::apply::decode_configuration;
@@ -20,8 +21,16 @@ use super::{Context, Registry, Reply, Target};
 
 impl Registry {
     pub(super) async fn get_scale(&self, target: &Target) -> Result<Reply, Status> {
-        let item = self.item(target, None).await?;
-        Ok(Reply::value(scale_of(&item.value())))
+        let (object, path) = (
+            self.item(target, None).await?.value(),
+            replicas_path(target),
+        );
+        if target.descriptor.is_custom() && field_at(&object, path).is_none() {
+            return Err(Status::internal(format!(
+                "the spec replicas field {path:?} does not exist"
+            )));
+        }
+        Ok(Reply::value(scale_of(target, &object)))
     }
 
     pub(super) async fn update_scale(
@@ -43,13 +52,15 @@ impl Registry {
         compute: &mut Compute<'_>,
     ) -> Result<Reply, Status> {
         let mut on_object = |old: &Value| {
-            let scale = compute(&scale_of(old))?;
+            let scale = compute(&scale_of(target, old))?;
             let replicas = replicas_of(target, &scale)?;
             let mut new = old.clone();
-            new["spec"]["replicas"] = replicas.into();
+            set_field_at(&mut new, replicas_path(target), replicas.into());
             // The client's preconditions, if it names any.
-            let given = meta::resource_version(&scale).to_owned();
-            meta::metadata_mut(&mut new).insert("resourceVersion".to_owned(), given.into());
+            let given = meta::resource_version(&scale);
+            if !given.is_empty() {
+                meta::metadata_mut(&mut new).insert("resourceVersion".to_owned(), given.into());
+            }
             if !meta::uid(&scale).is_empty() {
                 meta::set_uid(&mut new, &meta::uid(&scale).to_owned().into());
             }
@@ -58,10 +69,10 @@ impl Registry {
         let reply = self
             .modify(context, target, Part::Main, &mut on_object)
             .await?;
-        Ok(Reply::value(scale_of(&reply.into_value())))
+        Ok(Reply::value(scale_of(target, &reply.into_value())))
     }
 
-    /// Server-side apply of a Scale. `spec.replicas` has the same path in the parent object, so it is applied there and
+    /// Server-side apply of a Scale. `spec.replicas` is applied at its path in the parent object, and
     /// the manager is recorded with the subresource.
     pub(super) async fn apply_scale(
         &self,
@@ -72,10 +83,13 @@ impl Registry {
         let (scale, warnings) = decode_configuration(context, target, Part::Main, body)?;
         replicas_of(target, &scale)?;
         let gvk = target.descriptor.gvk();
-        let ty = schema::lookup(&gvk).ok_or(patch::PatchError::Unsupported)?;
-        let mut config = json!({"apiVersion": gvk.api_version(), "kind": target.descriptor.kind});
+        let ty = target
+            .descriptor
+            .object_type()
+            .ok_or(patch::PatchError::Unsupported)?;
+        let mut config = json!({"apiVersion": gvk.api_version(), "kind": target.descriptor.kind()});
         if let Some(replicas) = scale["spec"].get("replicas") {
-            config["spec"]["replicas"] = replicas.clone();
+            set_field_at(&mut config, replicas_path(target), replicas.clone());
         }
         for precondition in ["uid", "resourceVersion"] {
             if let Some(given) = scale["metadata"].get(precondition) {
@@ -92,8 +106,8 @@ impl Registry {
                     .map_err(|conflicts| managed::conflicts_status(&conflicts))?;
             let mut new = applied.object;
             // A manager that stops applying `replicas` resets it to a Scale's default of 0.
-            if new["spec"]["replicas"].is_null() {
-                new["spec"]["replicas"] = 0.into();
+            if field_at(&new, replicas_path(target)).is_none() {
+                set_field_at(&mut new, replicas_path(target), 0.into());
             }
             managed_fields::set(&mut new, applied.managers.to_json());
             Ok(new)
@@ -101,7 +115,7 @@ impl Registry {
         let reply = self
             .modify_with(context, target, Part::Main, Ownership::Keep, &mut compute)
             .await?;
-        Ok(Reply::value(scale_of(&reply.into_value())).warn(warnings))
+        Ok(Reply::value(scale_of(target, &reply.into_value())).warn(warnings))
     }
 }
 
@@ -119,7 +133,15 @@ fn replicas_of(target: &Target, scale: &Value) -> Result<i64, Status> {
     ))
 }
 
-fn scale_of(object: &Value) -> Value {
+fn custom_paths(target: &Target) -> Option<&ScalePaths> {
+    target.descriptor.custom()?.scale()
+}
+
+fn replicas_path(target: &Target) -> &str {
+    custom_paths(target).map_or(".spec.replicas", |paths| &paths.spec_replicas_path)
+}
+
+fn scale_of(target: &Target, object: &Value) -> Value {
     let kept = [
         "name",
         "namespace",
@@ -131,6 +153,31 @@ fn scale_of(object: &Value) -> Value {
         .into_iter()
         .filter_map(|key| Some((key.to_owned(), object["metadata"].get(key)?.clone())));
     let metadata: serde_json::Map<String, Value> = metadata.collect();
+    let count = |path| field_at(object, path).and_then(Value::as_i64).unwrap_or(0);
+    let (observed, selector) = match custom_paths(target) {
+        Some(paths) => {
+            let selector = field_at(object, &paths.label_selector_path).and_then(Value::as_str);
+            (
+                count(paths.status_replicas_path.as_str()),
+                selector.unwrap_or_default().to_owned(),
+            )
+        }
+        None => (count(".status.replicas"), pod_selector(object)),
+    };
+    json!({
+        "kind": "Scale",
+        "apiVersion": "autoscaling/v1",
+        "metadata": metadata,
+        "spec": {"replicas": count(replicas_path(target))},
+        "status": {
+            "replicas": observed,
+            "selector": selector,
+        },
+    })
+}
+
+/// The selector of a built-in workload as text.
+fn pod_selector(object: &Value) -> String {
     let selector = &object["spec"]["selector"];
     // A ReplicationController's selector is a plain map.
     let plain = object["kind"] == "ReplicationController";
@@ -139,19 +186,9 @@ fn scale_of(object: &Value) -> Value {
     } else {
         selector.clone()
     };
-    let selector = LabelSelector::from_json(&selector)
+    LabelSelector::from_json(&selector)
         .map(|selector| selector_text(&selector))
-        .unwrap_or_default();
-    json!({
-        "kind": "Scale",
-        "apiVersion": "autoscaling/v1",
-        "metadata": metadata,
-        "spec": {"replicas": object["spec"]["replicas"].as_i64().unwrap_or(0)},
-        "status": {
-            "replicas": object["status"]["replicas"].as_i64().unwrap_or(0),
-            "selector": selector,
-        },
-    })
+        .unwrap_or_default()
 }
 
 /// Formats a selector as upstream does: `in` with one value becomes `key=value`.

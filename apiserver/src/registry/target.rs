@@ -3,16 +3,20 @@
 //! Invariant: a target names a known resource and subresource. Cluster-scoped objects cannot be addressed through a
 //! namespace, whose Roles would otherwise grant access to them.
 
-use corten_api::kinds::{self, ResourceDescriptor, Subresource};
+use corten_api::custom::CustomKind;
+use corten_api::kinds::{self, Descriptor, Subresource};
 use corten_api::meta::{GroupKind, GroupResource, GroupVersionKind};
 use corten_api::status::Status;
 
+use super::CustomTarget;
 use crate::storage::cache::object_key;
 
 /// The path of a request, resolved against the known kinds.
 #[derive(Debug, Clone)]
 pub struct Target {
-    pub descriptor: &'static ResourceDescriptor,
+    pub descriptor: Descriptor,
+    /// `None` for built-in kinds.
+    pub custom: Option<CustomTarget>,
     /// Empty for cluster-scoped kinds, and for lists over all namespaces.
     pub namespace: String,
     /// Empty for collections.
@@ -22,7 +26,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Resolves the parts of a path; 404 when nothing is there.
+    /// Resolves the parts of a path among the built-in kinds; 404 when nothing is there.
     pub fn resolve(
         group: &str,
         version: &str,
@@ -34,14 +38,29 @@ impl Target {
         let descriptor = kinds::registry()
             .resource(group, version, resource)
             .ok_or_else(Status::no_such_path)?;
+        Self::within(descriptor.into(), namespace, name, subresource)
+    }
+
+    /// Resolves the parts of a path below a known resource.
+    pub(super) fn within(
+        descriptor: Descriptor,
+        namespace: &str,
+        name: &str,
+        subresource: &str,
+    ) -> Result<Self, Status> {
         if !subresource.is_empty() && descriptor.subresource(subresource).is_none() {
             return Err(Status::no_such_path());
         }
         let namespace = match namespace {
-            given if descriptor.namespaced => given,
+            given if descriptor.namespaced() => given,
             "" => "",
             // The path of a namespace names itself as its namespace.
-            own if own == name && descriptor.group.is_empty() && resource == "namespaces" => "",
+            own if own == name
+                && descriptor.group().is_empty()
+                && descriptor.resource() == "namespaces" =>
+            {
+                ""
+            }
             _ => return Err(Status::no_such_path()),
         };
         // Reject names that could escape their path segment.
@@ -50,6 +69,7 @@ impl Target {
         }
         Ok(Self {
             descriptor,
+            custom: None,
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             subresource: subresource.to_owned(),
@@ -62,7 +82,8 @@ impl Target {
             .preferred(group, resource)
             .ok_or_else(Status::no_such_path)?;
         Ok(Self {
-            descriptor,
+            descriptor: descriptor.into(),
+            custom: None,
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             subresource: String::new(),
@@ -87,31 +108,43 @@ impl Target {
         format!(
             "{}{}/{}",
             crate::storage::ROOT,
-            self.descriptor.storage_prefix,
+            self.descriptor.storage_prefix(),
             self.key()
         )
     }
 
     /// Group and plural name, for errors.
     pub fn group_resource(&self) -> GroupResource {
-        GroupResource::new(self.descriptor.group, self.descriptor.resource)
+        GroupResource::new(
+            self.descriptor.group().to_owned(),
+            self.descriptor.resource().to_owned(),
+        )
     }
 
     /// Group and kind, for validation errors.
     pub fn group_kind(&self) -> GroupKind {
-        GroupKind::new(self.descriptor.group, self.descriptor.kind)
+        GroupKind::new(
+            self.descriptor.group().to_owned(),
+            self.descriptor.kind().to_owned(),
+        )
     }
 
     /// The kind that the addressed path reads and writes.
     pub fn gvk(&self) -> GroupVersionKind {
-        let own = self.descriptor;
-        match self.sub() {
-            None => own.gvk(),
-            Some(sub) if sub.version.is_empty() => {
-                GroupVersionKind::from_static(own.group, own.version, sub.kind)
-            }
-            Some(sub) => GroupVersionKind::from_static(sub.group, sub.version, sub.kind),
-        }
+        self.sub()
+            .map_or_else(|| self.descriptor.gvk(), |sub| self.descriptor.gvk_of(sub))
+    }
+
+    /// Whether the path reads and writes the object itself, and not another kind such as Scale.
+    pub fn is_own_kind(&self) -> bool {
+        self.sub().is_none_or(|sub| {
+            sub.kind.is_empty() || (sub.version.is_empty() && sub.kind == self.descriptor.kind())
+        })
+    }
+
+    /// The custom kind that the path reads and writes.
+    pub fn custom_kind(&self) -> Option<&CustomKind> {
+        self.descriptor.custom().filter(|_| self.is_own_kind())
     }
 
     /// The addressed subresource.
@@ -131,7 +164,7 @@ impl Target {
         }
         // A namespaced object is only reached through its namespace.
         let one = !self.name.is_empty() || matches!(verb, "create" | "deletecollection");
-        if self.descriptor.namespaced && self.namespace.is_empty() && one && verb != "watch" {
+        if self.descriptor.namespaced() && self.namespace.is_empty() && one && verb != "watch" {
             return Err(self.method_not_allowed(verb));
         }
         Ok(())
@@ -143,10 +176,10 @@ impl Target {
             None => self.descriptor.has_verb(verb),
             Some(sub) => sub.verbs.contains(&verb),
         };
-        match self.descriptor.missing() {
-            _ if offered => Ok(()),
-            Some(what) => Err(Status::not_implemented(what)),
-            None => Err(self.method_not_allowed(verb)),
+        if offered {
+            Ok(())
+        } else {
+            Err(self.method_not_allowed(verb))
         }
     }
 

@@ -49,7 +49,7 @@ impl Registry {
         let part = part_of(target)?;
         let mut compute = |_: &Value| Ok(object.clone());
         let updated = self.modify(context, target, part, &mut compute).await;
-        let creates = part == Part::Main && target.descriptor.strategy.rules().create_on_update;
+        let creates = part == Part::Main && target.descriptor.strategy().rules().create_on_update;
         match updated {
             Err(status) if status.code() == 404 && creates => {
                 // A UID precondition cannot match a missing object.
@@ -71,12 +71,12 @@ impl Registry {
         context: &Context,
         target: &Target,
     ) -> Result<(), Status> {
-        let descriptor = target.descriptor;
+        let descriptor = &target.descriptor;
         let attributes = Attributes::resource(
             &context.user,
             "create",
-            descriptor.group,
-            descriptor.resource,
+            descriptor.group(),
+            descriptor.resource(),
         );
         let attributes = attributes
             .in_namespace(&target.namespace)
@@ -122,14 +122,15 @@ impl Registry {
             let attempt = self.attempt(context, target, (part, ownership), &current, compute);
             let attempt = attempt.await;
             let result = match attempt {
-                Ok(Attempt::Done(reply)) => return Ok(reply),
+                Ok(Attempt::Done(reply)) => return self.presented(target, reply).await,
                 Ok(Attempt::Conflict(stored)) => {
                     current = self.decode_stored(target, stored)?;
                     fresh = true;
                     continue;
                 }
                 Ok(Attempt::Unchanged(warnings)) => {
-                    Ok(Reply::item(Arc::clone(&current)).warn(warnings))
+                    let reply = Reply::item(Arc::clone(&current)).warn(warnings);
+                    self.presented(target, reply).await
                 }
                 // Rereading from an unavailable store would make the client wait for a second timeout.
                 Err(status) if status.is(&Reason::ServiceUnavailable) => return Err(status),
@@ -171,7 +172,7 @@ impl Registry {
         stored: Option<Stored>,
     ) -> Result<Arc<Item>, Status> {
         let stored = stored.ok_or_else(|| target.not_found())?;
-        let descriptor = self.cache(target)?.descriptor;
+        let descriptor = &self.cache(target)?.descriptor;
         let item = Item::decode(
             descriptor,
             &target.key(),
@@ -190,8 +191,7 @@ impl Registry {
         compute: &mut Compute<'_>,
     ) -> Result<Attempt, Status> {
         let mut stored = current.value();
-        let mut old = stored.clone();
-        target.descriptor.strategy.decode_from_storage(&mut old);
+        let old = self.in_request_version(target, current, &stored).await?;
         let mut write = Write {
             registry: self,
             context,
@@ -202,7 +202,7 @@ impl Registry {
             charge_quota: true,
         };
         let prepared = write.prepare(compute(&old)?).await?;
-        if super::delete::is_released(target.descriptor, &prepared.object) {
+        if super::delete::is_released(&target.descriptor, &prepared.object) {
             return self
                 .remove_released(context, target, current, prepared.object)
                 .await;
@@ -232,7 +232,7 @@ impl Registry {
                 return Ok(Attempt::Conflict(states.swap_remove(0)));
             }
         }
-        let descriptor = self.cache(target)?.descriptor;
+        let descriptor = &self.cache(target)?.descriptor;
         let item = Item::from_value(descriptor, &target.key(), last, current.revision)?;
         Ok(Attempt::Done(Reply::item(Arc::new(item))))
     }

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::admission::{Operation, Review};
 use super::allocators::{AddressPool, Plan};
+use super::custom::is_definition;
 use super::{Context, Registry, Reply, Target, identity, managed_fields, names};
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Revision, Stored, Txn};
@@ -79,7 +80,6 @@ impl Write<'_> {
     /// Fails with 409 for a failed precondition, 422 for an invalid object, and the plugin's status if admission rejects it.
     pub(super) async fn prepare(&mut self, mut object: Value) -> Result<Prepared, Status> {
         let (registry, admission) = (self.registry, &self.registry.admission);
-        let strategy = self.target.descriptor.strategy;
         let old = self.old.map(|(old, _)| old);
 
         // Preconditions come first, so that a stale object gets a conflict and not a validation error.
@@ -91,7 +91,7 @@ impl Write<'_> {
         }
 
         // Defaulting, so that all later steps see a complete object.
-        strategy.default(&mut object);
+        self.target.descriptor.strategy().default(&mut object);
 
         // Field ownership precedes admission: the client must not own what a plugin adds.
         let managers =
@@ -105,7 +105,7 @@ impl Write<'_> {
         self.generate_name(&mut object)?;
 
         // The kind's validation precedes validating admission, so that plugins can rely on a valid object.
-        self.validate(&object)?;
+        let mut warnings = self.validate(&object)?;
         admission.validate(registry, &self.review(), Some(&object), old)?;
 
         // Quota is the last admission step because it writes to the store. A subresource can raise usage too.
@@ -120,7 +120,8 @@ impl Write<'_> {
         managed_fields::set(&mut object, managers);
 
         // Warnings and allocations are about the final, accepted object.
-        let warnings = self.warnings(&object);
+        warnings.extend(self.warnings(&object));
+        let object = registry.in_storage_version(&self.target, object).await?;
         self.finish(object, warnings)
     }
 
@@ -132,19 +133,28 @@ impl Write<'_> {
             return self.dry_run(prepared).await;
         }
         let Prepared {
-            object,
+            mut object,
             warnings,
             allocations,
         } = prepared;
-        let (key, ttl) = (self.target.store_key(), time_to_live(&self.target));
-        let txn = match self.old_revision() {
-            None => Txn::create(&key, encode(&object), ttl),
-            Some(revision) => Txn::update(&key, encode(&object), revision, ttl),
+        let (registry, target, old) = (self.registry, &*self.target, self.old_revision());
+        let committed = if is_definition(&target.descriptor) {
+            Box::pin(registry.commit_definition(target, &mut object, old, self.context.now)).await?
+        } else {
+            let txn = Txn::put(
+                &target.store_key(),
+                encode(&object),
+                old,
+                time_to_live(target),
+            );
+            registry
+                .store
+                .commit(&txn.and(allocations.txn.clone()))
+                .await?
         };
-        let txn = txn.and(allocations.txn.clone());
-        match self.registry.store.commit(&txn).await? {
+        match committed {
             Committed::Applied(revision) => {
-                let descriptor = self.registry.cache(&self.target)?.descriptor;
+                let descriptor = &self.registry.cache(&self.target)?.descriptor;
                 let item = Item::from_value(descriptor, &self.target.key(), object, revision)?;
                 Ok(Outcome::Written(Reply::item(Arc::new(item)).warn(warnings)))
             }
@@ -169,7 +179,7 @@ impl Write<'_> {
             return identity::assign(self.context, target, object);
         };
         let required =
-            self.part == Part::Main && !target.descriptor.strategy.rules().unconditional_update;
+            self.part == Part::Main && !target.descriptor.strategy().rules().unconditional_update;
         identity::check_revision(target, required, object, revision)?;
         identity::check_uid(target, object, old)?;
         meta::set_gvk(object, &target.descriptor.gvk());
@@ -188,7 +198,7 @@ impl Write<'_> {
             (Ownership::Compute, Some((old, _))) => {
                 if self.part == Part::Main {
                     // A status sent to the main resource is ignored, so the client must not own it.
-                    self.target.descriptor.strategy.keep_status(object, old);
+                    self.target.descriptor.strategy().keep_status(object, old);
                 }
                 managed_fields::after_update(self.context, &self.target, old, object, given)
             }
@@ -196,7 +206,7 @@ impl Write<'_> {
     }
 
     fn apply_strategy(&self, object: &mut Value) {
-        let strategy = self.target.descriptor.strategy;
+        let strategy = self.target.descriptor.strategy();
         let old = self.old.map(|(old, _)| old);
         match (old, self.part) {
             (None, _) => strategy.prepare_for_create(object),
@@ -224,14 +234,22 @@ impl Write<'_> {
         target.name = names::generate(prefix);
         target
             .descriptor
-            .strategy
+            .strategy()
             .set_generated_name(object, &target.name);
         Ok(())
     }
 
-    /// Runs the kind's validation, which is in `api/src/kinds/<group>/<kind>.rs`.
-    fn validate(&self, object: &Value) -> Result<(), Status> {
-        let strategy = self.target.descriptor.strategy;
+    /// Runs the kind's validation, which is in `api/src/kinds/<group>/<kind>.rs`, and returns its warnings.
+    fn validate(&self, object: &Value) -> Result<Vec<String>, Status> {
+        if let Some(kind) = self.target.descriptor.custom() {
+            let found = kind.findings(object, self.old.map(|(old, _)| old));
+            return if found.errors.is_empty() {
+                Ok(found.warnings)
+            } else {
+                Err(self.invalid(&found.errors))
+            };
+        }
+        let strategy = self.target.descriptor.strategy();
         let errors = match (self.old, self.part) {
             (None, _) => strategy.validate_create(object),
             (Some((old, _)), Part::Main | Part::Internal) => strategy.validate_update(object, old),
@@ -241,14 +259,14 @@ impl Write<'_> {
             }
         };
         if errors.is_empty() {
-            Ok(())
+            Ok(Vec::new())
         } else {
             Err(self.invalid(&errors))
         }
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let (registry, strategy) = (self.registry, self.target.descriptor.strategy);
+        let (registry, strategy) = (self.registry, self.target.descriptor.strategy());
         let old = self.old.map(|(old, _)| old);
         let mut warnings = match old {
             None => strategy.warnings_of_new(object),
@@ -275,7 +293,7 @@ impl Write<'_> {
         let allocations = self
             .registry
             .plan_allocations(target, old, Some(&mut object))?;
-        target.descriptor.strategy.encode_for_storage(&mut object);
+        target.descriptor.strategy().encode_for_storage(&mut object);
         meta::set_revision(&mut object, None);
         Ok(Prepared {
             object,
@@ -291,7 +309,7 @@ impl Write<'_> {
         {
             return Ok(Outcome::Conflict(Some(existing)));
         }
-        let (mut object, strategy) = (prepared.object, self.target.descriptor.strategy);
+        let (mut object, strategy) = (prepared.object, self.target.descriptor.strategy());
         meta::set_revision(&mut object, self.old_revision());
         strategy.decode_from_storage(&mut object);
         Ok(Outcome::Written(
@@ -324,8 +342,8 @@ impl Registry {
         old: Option<&Value>,
         new: Option<&mut Value>,
     ) -> Result<Plan, Status> {
-        let descriptor = target.descriptor;
-        if !(descriptor.group.is_empty() && descriptor.resource == "services") {
+        let descriptor = &target.descriptor;
+        if !(descriptor.group().is_empty() && descriptor.resource() == "services") {
             return Ok(Plan::default());
         }
         let services = self.cache(target)?.snapshot();
@@ -342,10 +360,10 @@ pub(super) fn part_of(target: &Target) -> Result<Part<'_>, Status> {
     match (target.subresource.as_str(), target.sub()) {
         ("", _) => Ok(Part::Main),
         ("status", _) => Ok(Part::Status),
-        (name, Some(sub)) if sub.kind == target.descriptor.kind => Ok(Part::Sub(name)),
+        (name, Some(sub)) if sub.kind == target.descriptor.kind() => Ok(Part::Sub(name)),
         (name, _) => Err(Status::not_implemented(format!(
             "writing {}/{name}",
-            target.descriptor.resource
+            target.descriptor.resource()
         ))),
     }
 }
@@ -359,6 +377,6 @@ pub(super) fn encode(object: &Value) -> bytes::Bytes {
 }
 
 pub(super) fn time_to_live(target: &Target) -> Option<Duration> {
-    let seconds = target.descriptor.strategy.rules().ttl_seconds?;
+    let seconds = target.descriptor.strategy().rules().ttl_seconds?;
     u64::try_from(seconds).ok().map(Duration::from_secs)
 }

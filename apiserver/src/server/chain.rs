@@ -32,6 +32,7 @@ use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::{Caller, GROUP_MASTERS, User};
 use crate::fairness::max_in_flight::{InFlight, Limits, Slot};
 use crate::fairness::seats::{ObjectCounter, RequestPermit, Seats, WorkEstimate};
+use crate::handlers::custom::Publisher;
 use crate::handlers::streaming::Streaming;
 use crate::http::metrics::{Metrics, RequestLabels};
 use crate::http::request::{self, Body, RequestInfo};
@@ -73,6 +74,8 @@ pub struct Parts {
     pub rest: Handler,
     /// Objects over gRPC.
     pub grpc: Handler,
+    /// Discovery and OpenAPI of custom kinds.
+    pub publisher: Option<Publisher>,
     /// Logs, exec, attach, port-forward.
     pub streaming: Streaming,
     /// Limits concurrent requests.
@@ -105,6 +108,7 @@ pub struct FilterChain {
     pub(crate) admin: AdminServer,
     rest: Handler,
     grpc: Handler,
+    publisher: Option<Publisher>,
     streaming: Streaming,
     gate: Gate,
     metrics: Metrics,
@@ -185,6 +189,7 @@ impl FilterChain {
             admin: parts.admin,
             rest: parts.rest,
             grpc: parts.grpc,
+            publisher: parts.publisher,
             streaming: parts.streaming,
             gate,
             metrics,

@@ -14,6 +14,7 @@
 //! ```
 
 mod budget;
+mod custom;
 mod encodings;
 mod event;
 mod feeder;
@@ -34,12 +35,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
-use corten_api::kinds::{self, ResourceDescriptor};
+use corten_api::kinds::{self, Descriptor};
 use corten_base::admin::{AdminServer, LoopLog};
 use corten_base::shutdown::Shutdown;
 use tokio::sync::watch as latest;
 
 pub use budget::Limits;
+pub use custom::{Catalog, CustomObjects, CustomResource};
 pub use encodings::CachedEncoding;
 pub use event::{Event, EventType};
 pub use feeder::object_key;
@@ -76,6 +78,7 @@ pub struct Caches {
     store: Store,
     budget: Arc<Budget>,
     by_prefix: BTreeMap<String, Arc<ResourceCache>>,
+    catalog: latest::Sender<Arc<Catalog>>,
     observed: latest::Sender<Revision>,
     progress: ArcSwapOption<ProgressRequests>,
     /// Status of the feeder loop, for the admin endpoint.
@@ -96,13 +99,18 @@ impl Caches {
             let prefix = format!("{ROOT}{}/", descriptor.storage_prefix);
             // Of API versions that share a prefix, the first is the storage version.
             by_prefix.entry(prefix.clone()).or_insert_with(|| {
-                Arc::new(ResourceCache::new(prefix, descriptor, Arc::clone(&budget)))
+                Arc::new(ResourceCache::new(
+                    prefix,
+                    descriptor.into(),
+                    Arc::clone(&budget),
+                ))
             });
         }
         Arc::new(Self {
             store,
             budget,
             by_prefix,
+            catalog: latest::Sender::default(),
             observed: latest::Sender::new(Revision::default()),
             progress: ArcSwapOption::empty(),
             log: LoopLog::default(),
@@ -114,18 +122,16 @@ impl Caches {
         feeder::run(self, shutdown).await;
     }
 
-    /// The cache that holds a resource's objects; `None` for virtual kinds.
-    pub fn of(&self, descriptor: &ResourceDescriptor) -> Option<&Arc<ResourceCache>> {
-        if descriptor.is_virtual() {
-            return None;
-        }
+    /// The cache that holds a resource's objects; `None` for virtual and custom kinds.
+    pub fn of(&self, descriptor: &Descriptor) -> Option<&Arc<ResourceCache>> {
+        let descriptor = descriptor.built_in().filter(|kind| !kind.is_virtual())?;
         self.by_prefix
             .get(&format!("{ROOT}{}/", descriptor.storage_prefix))
     }
 
     /// The cache of a resource by group and plural name.
     pub fn named(&self, group: &str, resource: &str) -> Option<&Arc<ResourceCache>> {
-        self.of(kinds::registry().preferred(group, resource)?)
+        self.of(&kinds::registry().preferred(group, resource)?.into())
     }
 
     /// The cache of a built-in stored resource, for admission checks, which a misspelled name must not disable.
@@ -136,6 +142,21 @@ impl Caches {
             .expect("every built-in stored resource has a cache")
     }
 
+    /// Whether handlers must convert cached objects for this version. The registry converts custom objects itself.
+    pub fn converts(&self, descriptor: &Descriptor) -> bool {
+        self.of(descriptor)
+            .is_some_and(|cache| cache.descriptor.gvk() != descriptor.gvk())
+    }
+
+    /// The caches of built-in kinds, and those of custom kinds that are loaded.
+    fn all(&self) -> Vec<Arc<ResourceCache>> {
+        self.by_prefix
+            .values()
+            .chain(self.catalog().caches())
+            .cloned()
+            .collect()
+    }
+
     /// Registers the cache metrics.
     pub fn register(self: &Arc<Self>, admin: &AdminServer) {
         metrics::register(self, admin);
@@ -144,17 +165,15 @@ impl Caches {
     /// Enforces the memory limits. The feeder calls it after each batch.
     fn trim(&self) {
         let limits = self.budget.limits;
+        // With few events in all, a thousand kinds need not be visited after each batch.
+        let caches = match self.budget.live() > limits.history.min(limits.waiting) {
+            true => self.all(),
+            false => Vec::new(),
+        };
         loop {
-            let held: usize = self
-                .by_prefix
-                .values()
-                .map(|cache| cache.history_bytes())
-                .sum();
+            let held: usize = caches.iter().map(|cache| cache.history_bytes()).sum();
             let excess = held.saturating_sub(limits.history);
-            let largest = self
-                .by_prefix
-                .values()
-                .max_by_key(|cache| cache.history_bytes());
+            let largest = caches.iter().max_by_key(|cache| cache.history_bytes());
             match largest {
                 Some(cache) if excess > 0 => cache.forget(excess),
                 _ => {

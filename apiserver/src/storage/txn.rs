@@ -72,6 +72,14 @@ impl Txn {
         }
     }
 
+    /// Creates a key, or replaces it if it was last changed at the revision `old`.
+    pub fn put(key: &str, value: Bytes, old: Option<Revision>, ttl: Option<Duration>) -> Self {
+        match old {
+            None => Self::create(key, value, ttl),
+            Some(since) => Self::update(key, value, since, ttl),
+        }
+    }
+
     /// Removes a key that must not have changed since a revision.
     pub fn delete(key: &str, since: Revision) -> Self {
         Self {

@@ -237,9 +237,8 @@ fn review(cluster: &Cluster) -> Result<()> {
     let definition = "apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata:\n  name: as.example.com\n\
         spec:\n  group: example.com\n  scope: Namespaced\n  names: {plural: as, singular: a, kind: A}\n  versions:\n  - name: v1\n    \
         served: true\n    storage: true\n    schema: {openAPIV3Schema: {type: object}}\n";
-    for verb in ["create", "apply"] {
-        let refused = cluster.kubectl_fails(&[verb, "-f", "-"], definition)?;
-        has(&refused, &["CustomResourceDefinitions", "not implemented"])?;
+    for verb in ["create", "apply", "delete"] {
+        cluster.kubectl_with(&[verb, "-f", "-"], definition)?;
     }
     ensure!(
         cluster.kubectl(&["get", "crd", "-o", "name"])?.is_empty(),

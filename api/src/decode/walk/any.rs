@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::path::{Context, Path, Step};
 
 /// The float as an integer, if it is one and lies in the exactly representable range.
-pub(super) fn whole(value: f64) -> Option<i64> {
+pub(in crate::decode) fn whole(value: f64) -> Option<i64> {
     const EXACT: f64 = 9_007_199_254_740_992.0;
     #[expect(clippy::cast_possible_truncation, reason = "the bound is checked")]
     (value.fract() == 0.0 && value.abs() <= EXACT).then_some(value as i64)

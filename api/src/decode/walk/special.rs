@@ -48,3 +48,9 @@ pub(super) fn filled_further(shape: &Shape, earlier: Value, later: Value) -> Val
     }
     Value::Object(known)
 }
+
+/// The type of an object in a union such as `JSONSchemaPropsOrBool`.
+pub(super) fn json_schema() -> &'static Type {
+    let name = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
+    crate::schema::by_name(name).expect("the generated table has it")
+}

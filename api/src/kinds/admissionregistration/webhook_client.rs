@@ -10,14 +10,14 @@ use crate::quote::quote;
 const FORM: &str = "; desired format: https://host[/path]";
 
 /// Fills in the port of the Service.
-pub(super) fn default_client(client: &mut Value) {
+pub(crate) fn default_client(client: &mut Value) {
     if let Some(service) = client.get_mut("service").filter(|s| s.is_object()) {
         default_to(service, "port", 443);
     }
 }
 
 /// Validates `clientConfig`.
-pub(super) fn validate_client(client: &Value, path: &Path<'_>, errors: &mut Errors) {
+pub(crate) fn validate_client(client: &Value, path: &Path<'_>, errors: &mut Errors) {
     match (client.opt_text("url"), client.opt("service")) {
         (Some(url), None) => validate_url(url, &path.child("url"), errors),
         (None, Some(service)) => validate_service(service, &path.child("service"), errors),

@@ -1,11 +1,35 @@
-//! CustomResourceDefinition: a read-only, always empty resource, because custom resources are not implemented.
+//! CustomResourceDefinition: defaults and validation of the definition itself.
 //!
-//! Writes are rejected with an explanation. Invariant: no definition is ever stored.
+//! Invariant: every stored version of a definition has a structural schema.
 
-use serde_json::Value;
+mod conversion;
+mod schema;
+pub mod status;
+#[cfg(test)]
+mod tests;
+mod validate;
+mod versions;
 
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use crate::custom::formats;
+use crate::custom::schema::{PRESERVE, visit_nodes};
+use crate::decode::custom::normalize_numbers;
 use crate::field::FieldError;
-use crate::kinds::{Column, ResourceDescriptor, Rules, Strategy};
+use crate::kinds::admissionregistration::webhook_client::default_client;
+use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::strategy::keep_client_metadata;
+use crate::kinds::value::{Get, default_to, items_at, keep, object_at, set};
+use crate::kinds::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, object_meta,
+};
+use crate::meta;
+
+/// Keeps a deleted definition until its objects are gone.
+pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// `customresourcedefinitions` of apiextensions.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -18,21 +42,159 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     short_names: &["crd", "crds"],
     categories: &["api-extensions"],
     namespaced: false,
-    storage_prefix: "",
-    subresources: &[],
-    verbs: &["get", "list"],
+    storage_prefix: "apiextensions.k8s.io/customresourcedefinitions",
+    subresources: &[Subresource::status("CustomResourceDefinition")],
+    verbs: ALL_VERBS,
     columns: &[Column::NAME, Column::CREATED_AT],
     strategy: &CustomResourceDefinition,
+};
+
+/// `carry_over` increments the generation, because an empty value in a schema differs from an absent one.
+const RULES: Rules = Rules {
+    status: true,
+    generation: Generation::First,
+    unconditional_update: false,
+    ..Rules::CLUSTER
 };
 
 struct CustomResourceDefinition;
 
 impl Strategy for CustomResourceDefinition {
     fn rules(&self) -> &Rules {
-        &Rules::CLUSTER
+        &RULES
     }
 
-    fn validate_create(&self, _object: &Value) -> Vec<FieldError> {
-        Vec::new()
+    fn default(&self, object: &mut Value) {
+        let Some(spec) = object_at(object, "spec") else {
+            return;
+        };
+        normalize_numbers(spec);
+        spec.as_object_mut().into_iter().for_each(drop_zero_values);
+        if let Some(names) = object_at(spec, "names").filter(|names| !names.is_empty_at("kind")) {
+            let kind = names.text("kind").to_owned();
+            default_to(names, "singular", kind.to_lowercase());
+            default_to(names, "listKind", format!("{kind}List"));
+        }
+        default_to(spec, "conversion", json!({"strategy": "None"}));
+        if let Some(client) = spec.pointer_mut("/conversion/webhook/clientConfig") {
+            default_client(client);
+        }
+        for version in items_at(spec, "versions") {
+            version
+                .as_object_mut()
+                .into_iter()
+                .for_each(drop_zero_values);
+            default_to(version, "served", false);
+            default_to(version, "storage", false);
+            items_at(version, "additionalPrinterColumns")
+                .filter_map(Value::as_object_mut)
+                .for_each(drop_zero_values);
+            if let Some(schema) = version.pointer_mut("/schema/openAPIV3Schema") {
+                visit_nodes(schema, &mut drop_zero_values);
+            }
+        }
+    }
+
+    fn init(&self, object: &mut Value) {
+        set(
+            object,
+            "status",
+            json!({"acceptedNames": {"plural": "", "kind": ""}}),
+        );
+        note_storage_version(object);
+    }
+
+    fn carry_over(&self, new: &mut Value, old: &Value) {
+        note_storage_version(new);
+        if new.at("spec") != old.at("spec") {
+            meta::set_generation(new, meta::generation(old) + 1);
+        }
+    }
+
+    /// Only [`status::accept_names`] writes the accepted names, so that two definitions never hold the same one.
+    fn carry_over_status(&self, new: &mut Value, old: &Value) {
+        keep_client_metadata(new, old);
+        if let Some(status) = object_at(new, "status") {
+            keep(status, old.at("status"), "acceptedNames");
+        }
+    }
+
+    fn prepare_for_delete(&self, object: &mut Value, now: Timestamp) {
+        meta::add_finalizer(object, FINALIZER);
+        status::set_cleanup(object, &status::Cleanup::InProgress, now);
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        validate::definition(object, None)
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        validate::definition(new, Some(old))
+    }
+
+    fn validate_status_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        object_meta::validate_extension(new, Some(old), &RULES).finish()
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let mut unknown = BTreeSet::new();
+        for version in object.at("spec").list("versions") {
+            unknown_formats(version.at("schema").at("openAPIV3Schema"), &mut unknown);
+        }
+        unknown
+            .into_iter()
+            .map(|format| format!("unrecognized format {format:?}"))
+            .collect()
+    }
+
+    fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![
+            meta::name(object).into(),
+            meta::creation_timestamp(object).into(),
+        ]
+    }
+}
+
+/// Drops what Go omits when it encodes a definition, so that a typed client's update is not taken for a change.
+fn drop_zero_values(fields: &mut Map<String, Value>) {
+    fields.retain(|name, value| match name.as_str() {
+        "default"
+        | "example"
+        | "additionalProperties"
+        | "additionalItems"
+        | "deprecationWarning"
+        | PRESERVE => true,
+        "priority" => *value != 0,
+        _ => value.as_bool() != Some(false) && value.as_str() != Some(""),
+    });
+}
+
+fn note_storage_version(object: &mut Value) {
+    let mut stored = object.at("status").list("storedVersions").to_vec();
+    let storage = object
+        .at("spec")
+        .list("versions")
+        .iter()
+        .find(|version| version.flag("storage"));
+    let added = storage
+        .map(|version| version.at("name").clone())
+        .filter(|name| !stored.contains(name));
+    stored.extend(added);
+    if let Some(status) = object_at(object, "status") {
+        set(status, "storedVersions", stored);
+    }
+}
+
+fn unknown_formats<'a>(node: &'a Value, unknown: &mut BTreeSet<&'a str>) {
+    let format = node
+        .opt_text("format")
+        .filter(|_| node.text("type") == "string");
+    unknown.extend(format.filter(|format| formats::named(format).is_none()));
+    let properties = node.entries("properties").map(|(_, child)| child);
+    for child in properties
+        .chain(node.opt("items"))
+        .chain(node.opt("additionalProperties"))
+    {
+        unknown_formats(child, unknown);
     }
 }

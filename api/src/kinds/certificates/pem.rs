@@ -8,17 +8,17 @@ const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
 /// One block.
-pub(super) struct Block<'a> {
+pub(crate) struct Block<'a> {
     /// The block type, such as `CERTIFICATE`.
-    pub(super) label: &'a str,
+    pub(crate) label: &'a str,
     /// Whether lines like `Proc-Type: x` stood before the data.
-    pub(super) has_headers: bool,
+    pub(crate) has_headers: bool,
     /// The data.
-    pub(super) bytes: Vec<u8>,
+    pub(crate) bytes: Vec<u8>,
 }
 
 /// The blocks of a string, in order.
-pub(super) fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
+pub(crate) fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
     let mut lines = text.lines();
     std::iter::from_fn(move || {
         loop {

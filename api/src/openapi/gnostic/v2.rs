@@ -153,6 +153,7 @@ fn schema(out: &mut Writer, found: &Map<String, Value>) {
     if let Some(default) = found.get("default") {
         out.any(5, default);
     }
+    out.validations(6, found);
     out.texts(19, found.get("required"));
     out.each_any(20, found.get("enum"));
     if let Some(inner) = found.get("additionalProperties").and_then(Value::as_object) {

@@ -150,14 +150,18 @@ fn schema_or_reference(out: &mut Writer, found: &Object) {
 }
 
 fn schema(out: &mut Writer, found: &Object) {
-    out.flag(20, found.get("uniqueItems"));
+    out.flag(1, found.get("nullable"));
+    out.validations(10, found);
     out.texts(23, found.get("required"));
     out.each_any(24, found.get("enum"));
     out.text(25, found.get("type"));
-    for (tag, name) in [(26, "allOf"), (27, "oneOf")] {
+    for (tag, name) in [(26, "allOf"), (27, "oneOf"), (28, "anyOf")] {
         for inner in objects(found.get(name)) {
             out.message(tag, |out| schema_or_reference(out, inner));
         }
+    }
+    if let Some(inner) = found.get("not").and_then(Value::as_object) {
+        out.message(29, |out| schema(out, inner));
     }
     if let Some(inner) = found.get("items") {
         out.message(30, |out| optional_schema(out, 1, Some(inner)));

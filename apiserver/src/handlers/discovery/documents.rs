@@ -4,7 +4,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use corten_api::kinds::{Group, Kinds, ResourceDescriptor, Subresource};
+use corten_api::kinds::{Descriptor, Group, Kinds, Subresource};
+use corten_api::meta::GroupVersionKind;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
@@ -60,17 +61,13 @@ fn group_fields(group: &Group) -> Value {
 pub(super) fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Value {
     let mut resources = Vec::new();
     for descriptor in kinds.in_version(group, version) {
-        let mut fields = resource(descriptor);
-        if let Some(hash) = storage_version_hash(kinds, descriptor) {
-            fields["storageVersionHash"] = hash.into();
-        }
-        resources.push(fields);
-        resources.extend(
-            descriptor
-                .subresources
-                .iter()
-                .map(|sub| subresource(descriptor, sub)),
-        );
+        let stored = kinds
+            .stored()
+            .find(|kind| kind.storage_prefix == descriptor.storage_prefix);
+        resources.extend(self::resources(
+            &descriptor.into(),
+            stored.map(|kind| kind.gvk()),
+        ));
     }
     let group_version = if group.is_empty() {
         version.to_owned()
@@ -87,53 +84,56 @@ pub(super) fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Value 
     document
 }
 
-/// A hash that changes with the resource's storage version, for storage migrators. The storage version is the first one
-/// registered for the storage prefix.
-fn storage_version_hash(kinds: &Kinds, descriptor: &ResourceDescriptor) -> Option<String> {
-    if descriptor.is_virtual() {
-        return None;
+/// The entries of a resource and its subresources. Storage migrators watch the hash of the `stored` version.
+pub(crate) fn resources(descriptor: &Descriptor, stored: Option<GroupVersionKind>) -> Vec<Value> {
+    let mut fields = resource(descriptor);
+    if let Some(stored) = stored {
+        let digest = Sha256::digest(format!(
+            "{}/{}/{}",
+            stored.group, stored.version, stored.kind
+        ));
+        fields["storageVersionHash"] = STANDARD.encode(&digest[..HASH_BYTES]).into();
     }
-    let stored = kinds
-        .all()
-        .find(|kind| kind.storage_prefix == descriptor.storage_prefix)?;
-    let text = format!("{}/{}/{}", stored.group, stored.version, stored.kind);
-    let digest = Sha256::digest(text);
-    Some(STANDARD.encode(digest.get(..HASH_BYTES)?))
+    let subresources = descriptor
+        .subresources()
+        .iter()
+        .map(|sub| subresource(descriptor, sub));
+    [fields].into_iter().chain(subresources).collect()
 }
 
-fn resource(descriptor: &ResourceDescriptor) -> Value {
+fn resource(descriptor: &Descriptor) -> Value {
     let mut fields = Map::new();
-    fields.insert("name".into(), descriptor.resource.into());
-    fields.insert("singularName".into(), descriptor.singular.into());
-    fields.insert("namespaced".into(), descriptor.namespaced.into());
-    fields.insert("kind".into(), descriptor.kind.into());
-    fields.insert("verbs".into(), descriptor.verbs.into());
+    fields.insert("name".into(), descriptor.resource().into());
+    fields.insert("singularName".into(), descriptor.singular().into());
+    fields.insert("namespaced".into(), descriptor.namespaced().into());
+    fields.insert("kind".into(), descriptor.kind().into());
+    fields.insert("verbs".into(), descriptor.verbs().into());
     add_names(&mut fields, descriptor);
     Value::Object(fields)
 }
 
-fn add_names(fields: &mut Map<String, Value>, descriptor: &ResourceDescriptor) {
-    if !descriptor.short_names.is_empty() {
-        fields.insert("shortNames".into(), descriptor.short_names.into());
+fn add_names(fields: &mut Map<String, Value>, descriptor: &Descriptor) {
+    if !descriptor.short_names().is_empty() {
+        fields.insert("shortNames".into(), descriptor.short_names().into());
     }
-    if !descriptor.categories.is_empty() {
-        fields.insert("categories".into(), descriptor.categories.into());
+    if !descriptor.categories().is_empty() {
+        fields.insert("categories".into(), descriptor.categories().into());
     }
 }
 
-fn subresource(descriptor: &ResourceDescriptor, sub: &Subresource) -> Value {
+fn subresource(descriptor: &Descriptor, sub: &Subresource) -> Value {
     let mut fields = Map::new();
     fields.insert(
         "name".into(),
-        format!("{}/{}", descriptor.resource, sub.name).into(),
+        format!("{}/{}", descriptor.resource(), sub.name).into(),
     );
     fields.insert("singularName".into(), "".into());
-    fields.insert("namespaced".into(), descriptor.namespaced.into());
+    fields.insert("namespaced".into(), descriptor.namespaced().into());
     if !sub.version.is_empty() {
         fields.insert("group".into(), sub.group.into());
         fields.insert("version".into(), sub.version.into());
     }
-    fields.insert("kind".into(), sub.kind.into());
+    fields.insert("kind".into(), descriptor.gvk_of(sub).kind.into());
     fields.insert("verbs".into(), sub.verbs.into());
     Value::Object(fields)
 }
@@ -170,29 +170,41 @@ pub(super) fn aggregated(kinds: &Kinds, document_version: &str, core: bool) -> V
     })
 }
 
-fn aggregated_resource(descriptor: &ResourceDescriptor) -> Value {
+pub(crate) fn aggregated_resource(descriptor: impl Into<Descriptor>) -> Value {
+    let descriptor = &descriptor.into();
+    // Upstream omits a built-in resource's own group and version.
+    let (group, version) = if descriptor.is_custom() {
+        (descriptor.group(), descriptor.version())
+    } else {
+        ("", "")
+    };
     let kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     let mut fields = Map::new();
-    fields.insert("resource".into(), descriptor.resource.into());
-    // Group and version are omitted when they equal the resource's.
-    fields.insert("responseKind".into(), kind("", "", descriptor.kind));
+    fields.insert("resource".into(), descriptor.resource().into());
+    fields.insert(
+        "responseKind".into(),
+        kind(group, version, descriptor.kind()),
+    );
     fields.insert(
         "scope".into(),
-        if descriptor.namespaced {
+        if descriptor.namespaced() {
             "Namespaced"
         } else {
             "Cluster"
         }
         .into(),
     );
-    fields.insert("singularResource".into(), descriptor.singular.into());
-    fields.insert("verbs".into(), descriptor.verbs.into());
+    fields.insert("singularResource".into(), descriptor.singular().into());
+    fields.insert("verbs".into(), descriptor.verbs().into());
     add_names(&mut fields, descriptor);
     let subresources: Vec<Value> = descriptor
-        .subresources
+        .subresources()
         .iter()
         .map(|sub| {
-            let response_kind = kind(sub.group, sub.version, sub.kind);
+            let response_kind = match sub.kind {
+                "" => kind(group, version, descriptor.kind()),
+                other => kind(sub.group, sub.version, other),
+            };
             json!({"subresource": sub.name, "responseKind": response_kind, "verbs": sub.verbs})
         })
         .collect();

@@ -47,8 +47,7 @@ pub(super) async fn open(
 
 /// The object in the version that the target asks for.
 pub(super) fn object_bytes(registry: &Registry, target: &Target, stored: Bytes) -> Bytes {
-    let cache = registry.caches().of(target.descriptor);
-    if cache.is_none_or(|cache| std::ptr::eq(cache.descriptor, target.descriptor)) {
+    if !registry.caches().converts(&target.descriptor) {
         return stored;
     }
     let Ok(mut object) = serde_json::from_slice(&stored) else {

@@ -3,7 +3,7 @@
 //! Invariant: the bytes of a stored object are kept once, with its item, and shared by every list and watch.
 
 use bytes::Bytes;
-use corten_api::kinds::ResourceDescriptor;
+use corten_api::kinds::Descriptor;
 use corten_api::meta::GroupVersionKind;
 use corten_api::protobuf;
 use corten_api::schema;
@@ -49,22 +49,22 @@ pub(super) fn partial(metadata: &str) -> Vec<u8> {
 }
 
 /// A stored object in its envelope.
-pub(super) fn item(item: &Item, descriptor: &ResourceDescriptor) -> Bytes {
+pub(super) fn item(item: &Item, descriptor: &Descriptor) -> Bytes {
     let message = item_message(item, descriptor);
-    protobuf::envelope(&descriptor.api_version(), descriptor.kind, &message).into()
+    protobuf::envelope(&descriptor.api_version(), descriptor.kind(), &message).into()
 }
 
 /// A stored object's bytes without an envelope.
-pub(super) fn item_message(item: &Item, descriptor: &ResourceDescriptor) -> Bytes {
+pub(super) fn item_message(item: &Item, descriptor: &Descriptor) -> Bytes {
     item.protobuf(|json| stored_message(json, descriptor))
 }
 
 /// The length of [`item_message`], in bytes.
-pub(super) fn item_length(item: &Item, descriptor: &ResourceDescriptor) -> usize {
+pub(super) fn item_length(item: &Item, descriptor: &Descriptor) -> usize {
     item.protobuf_length(|json| stored_message(json, descriptor))
 }
 
-fn stored_message(json: &[u8], descriptor: &ResourceDescriptor) -> Vec<u8> {
+fn stored_message(json: &[u8], descriptor: &Descriptor) -> Vec<u8> {
     let ty = schema::lookup(&descriptor.gvk());
     ty.map_or_else(Vec::new, |ty| {
         protobuf::message_of_json(json, ty).expect(ENCODED)

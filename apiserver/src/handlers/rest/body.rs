@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use serde_json::Value;
 
 use crate::http::request::Body;
-use crate::registry::FieldValidation;
+use crate::registry::{FieldValidation, Target};
 use corten_api::protobuf;
 
 /// The type of a delete's body when its envelope does not say it.
@@ -88,13 +88,23 @@ pub(crate) fn delete_options(bytes: &[u8], media_type: MediaType) -> Result<Valu
     Ok(check(options, &DELETE_OPTIONS, FieldValidation::Ignore)?.0)
 }
 
-/// Decodes a body as this kind, and returns the object and warnings.
+/// Decodes a body as the target's kind, and returns the object and warnings.
 pub(crate) fn decode(
     bytes: &[u8],
     media_type: MediaType,
-    gvk: &GroupVersionKind,
+    target: &Target,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), Status> {
+    if let Some(kind) = target.custom_kind() {
+        let MediaType::Text(encoding) = media_type else {
+            return Err(Status::unsupported_media_type([
+                "application/json",
+                "application/yaml",
+            ]));
+        };
+        return decode::custom::decode(bytes, encoding, kind, validation).map(parts);
+    }
+    let gvk = &target.gvk();
     match media_type {
         MediaType::Text(encoding) => decode::decode(bytes, encoding, gvk, validation).map(parts),
         // Protobuf decoding yields only known fields, so there is nothing to warn about.

@@ -22,7 +22,7 @@ pub(super) fn reply(call: &Call<'_>, reply: Reply) -> Result<Response<Body>, Sta
     let bytes = match &reply.content {
         Content::Item(item) if as_is && !converts(&call.target, call) => item.json.clone(),
         Content::Item(item) if is_plain_protobuf(call) => {
-            binary::item(item, call.target.descriptor)
+            binary::item(item, &call.target.descriptor)
         }
         Content::Item(item) => view_bytes(call, object_of(call, item))?,
         Content::Value(value) => view_bytes(call, value.clone())?,
@@ -48,8 +48,7 @@ fn is_plain_protobuf(call: &Call<'_>) -> bool {
 
 /// Whether the requested API version differs from the storage version.
 pub(super) fn converts(target: &Target, call: &Call<'_>) -> bool {
-    let cache = call.api.registry.caches().of(target.descriptor);
-    cache.is_some_and(|cache| !std::ptr::eq(cache.descriptor, target.descriptor))
+    call.api.registry.caches().converts(&target.descriptor)
 }
 
 /// The object as a JSON value, in the requested version.
@@ -65,12 +64,12 @@ fn view_bytes(call: &Call<'_>, object: Value) -> Result<Bytes, Status> {
     let value = match call.accepted.view {
         View::Object => object,
         View::Metadata => table::partial(&object),
-        View::Table(include) if object["kind"] == "Scale" => {
+        View::Table(include) if call.target.subresource == "scale" => {
             table::of_scale(object, include, call.context.now)
         }
         View::Table(include) => {
             let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-            let descriptor = call.target.descriptor;
+            let descriptor = &call.target.descriptor;
             let rows = vec![table::row(descriptor, object, include, call.context.now)];
             table::table(descriptor, metadata, rows, true)
         }

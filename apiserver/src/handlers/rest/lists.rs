@@ -3,7 +3,7 @@
 mod chunks;
 
 use bytes::Bytes;
-use corten_api::kinds::ResourceDescriptor;
+use corten_api::kinds::Descriptor;
 use corten_api::status::Status;
 use http::Response;
 use jiff::Timestamp;
@@ -50,11 +50,11 @@ pub(super) async fn reply(call: &Call<'_>, list: List) -> Result<Response<Body>,
     Ok(response)
 }
 
-fn list_type(call: &Call<'_>) -> (&'static str, String) {
+fn list_type<'a>(call: &'a Call<'_>) -> (&'a str, String) {
     match call.accepted.view {
         View::Metadata => ("PartialObjectMetadataList", table::API_VERSION.to_owned()),
         _ => (
-            call.target.descriptor.list_kind,
+            call.target.descriptor.list_kind(),
             call.target.descriptor.api_version(),
         ),
     }
@@ -79,7 +79,7 @@ fn metadata(list: &List) -> Value {
 fn empty(call: &Call<'_>, mut head: Value) -> Value {
     if let View::Table(_) = call.accepted.view {
         return table::table(
-            call.target.descriptor,
+            &call.target.descriptor,
             head["metadata"].take(),
             vec![],
             true,
@@ -99,21 +99,21 @@ fn open(call: &Call<'_>, head: Value) -> String {
 /// Encodes items in the version and view that the client requested.
 struct ItemEncoder {
     view: View,
-    descriptor: &'static ResourceDescriptor,
+    descriptor: Descriptor,
     /// Whether the requested version is not the stored one.
     converts: bool,
-    /// The possible `apiVersion` and `kind` prefixes of stored JSON, which list items omit.
+    /// The possible `apiVersion` and `kind` prefixes of stored JSON, which list items of built-in kinds omit.
     types: [String; 2],
     now: Timestamp,
 }
 
 impl ItemEncoder {
     fn new(call: &Call<'_>) -> Self {
-        let descriptor = call.target.descriptor;
-        let (kind, version) = (descriptor.kind, descriptor.api_version());
+        let descriptor = &call.target.descriptor;
+        let (kind, version) = (descriptor.kind(), descriptor.api_version());
         Self {
             view: call.accepted.view,
-            descriptor,
+            descriptor: descriptor.clone(),
             types: [
                 format!(r#"{{"apiVersion":"{version}","kind":"{kind}","#),
                 format!(r#"{{"kind":"{kind}","apiVersion":"{version}","#),
@@ -141,13 +141,16 @@ impl ItemEncoder {
         let mut object = self.object(item);
         match self.view {
             View::Object => {
-                if let Some(fields) = object.as_object_mut() {
+                if let Some(fields) = object
+                    .as_object_mut()
+                    .filter(|_| !self.descriptor.is_custom())
+                {
                     fields.retain(|name, _| !matches!(name.as_str(), "apiVersion" | "kind"));
                 }
                 object
             }
             View::Metadata => table::partial(&object),
-            View::Table(include) => table::row(self.descriptor, object, include, self.now),
+            View::Table(include) => table::row(&self.descriptor, object, include, self.now),
         }
     }
 
@@ -155,7 +158,12 @@ impl ItemEncoder {
     fn json(&self, item: &Item) -> Bytes {
         if self.is_plain() {
             let is_start = |of_type: &&String| item.json.starts_with(of_type.as_bytes());
-            let start = self.types.iter().find(is_start).map_or(1, String::len);
+            let start = self
+                .types
+                .iter()
+                .find(is_start)
+                .filter(|_| !self.descriptor.is_custom())
+                .map_or(1, String::len);
             return item.json.slice(start..);
         }
         let made = match self.view {
@@ -167,7 +175,7 @@ impl ItemEncoder {
 
     fn protobuf(&self, item: &Item) -> Bytes {
         match self.view {
-            _ if self.is_plain() => binary::item_message(item, self.descriptor),
+            _ if self.is_plain() => binary::item_message(item, &self.descriptor),
             View::Metadata if !self.converts => binary::partial_message(item.metadata()).into(),
             // The encoder finds the schema by `apiVersion` and `kind`, which `tree` removes.
             View::Object => binary::message(&self.object(item)).into(),
@@ -178,7 +186,7 @@ impl ItemEncoder {
     /// The item's protobuf message, or only its length if the cache can supply it.
     fn message(&self, item: &Item) -> Message {
         if self.is_plain() {
-            Message::Stored(binary::item_length(item, self.descriptor))
+            Message::Stored(binary::item_length(item, &self.descriptor))
         } else {
             Message::Made(self.protobuf(item))
         }

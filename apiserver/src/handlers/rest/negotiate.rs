@@ -110,10 +110,10 @@ fn view(
     let version = range.parameter("v");
     let ours = range.parameter("g") == "meta.k8s.io" && version == "v1";
     // Virtual resources such as reviews have no Table or metadata view.
-    let own = |kind: &str| kind == target.descriptor.kind || kind == "Scale";
-    let convertible =
-        target.descriptor.has_verb("get") && target.sub().is_none_or(|sub| own(sub.kind));
+    let convertible = target.descriptor.has_verb("get")
+        && (target.is_own_kind() || target.subresource == "scale");
     Ok(match range.parameter("as") {
+        "" if format == Format::Protobuf && target.custom_kind().is_some() => None,
         "" => Some(View::Object),
         // Tables have no protobuf encoding.
         "Table" if ours && convertible && format != Format::Protobuf => {

@@ -31,8 +31,7 @@ const EVENT_CHUNK_BYTES: usize = 8 << 10;
 
 /// A response that streams a watch.
 pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
-    let cache = call.api.registry.caches().of(call.target.descriptor);
-    let stored = cache.is_none_or(|cache| std::ptr::eq(cache.descriptor, call.target.descriptor));
+    let stored = !call.api.registry.caches().converts(&call.target.descriptor);
     let state = WatchEncoder {
         watch,
         binary: call.accepted.format == Format::Protobuf,
@@ -159,7 +158,7 @@ impl WatchEncoder {
     }
 
     fn item_frame(&self, kind: EventType, item: &Item) -> Bytes {
-        binary::frame(kind.as_str(), &binary::item(item, self.target.descriptor))
+        binary::frame(kind.as_str(), &binary::item(item, &self.target.descriptor))
     }
 
     /// The line or frame of any object.
@@ -205,7 +204,7 @@ impl WatchEncoder {
     /// A table of one row. Only the first of a watch names the columns.
     fn table(&mut self, object: Value, include: Include) -> Value {
         let with_columns = !std::mem::replace(&mut self.columns_sent, true);
-        let descriptor = self.target.descriptor;
+        let descriptor = &self.target.descriptor;
         let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
         let row = table::row(descriptor, object, include, Timestamp::now());
         table::table(descriptor, metadata, vec![row], with_columns)
@@ -218,7 +217,7 @@ impl WatchEncoder {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         let object = json!({
-            "kind": self.target.descriptor.kind,
+            "kind": self.target.descriptor.kind(),
             "apiVersion": self.target.descriptor.api_version(),
             "metadata": metadata,
         });

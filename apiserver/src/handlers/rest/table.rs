@@ -3,7 +3,7 @@
 //! Cells come from the kind's strategy. Invariant: every row carries the object's metadata unless the client asked for less,
 //! because kubectl takes label columns and names from there.
 
-use corten_api::kinds::{ResourceDescriptor, duration, table};
+use corten_api::kinds::{Descriptor, duration};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
@@ -29,12 +29,12 @@ pub(super) fn partial_json(metadata: &str) -> String {
 
 /// One row.
 pub(super) fn row(
-    descriptor: &ResourceDescriptor,
+    descriptor: &Descriptor,
     object: Value,
     include: Include,
     now: Timestamp,
 ) -> Value {
-    let cells = table::row(descriptor, &object, now).into();
+    let cells = descriptor.strategy().row(&object, now).into();
     with_object(cells, object, include)
 }
 
@@ -80,13 +80,13 @@ pub(super) fn of_scale(scale: Value, include: Include, now: Timestamp) -> Value 
 
 /// A table of these rows; later events of a watch leave the columns out.
 pub(super) fn table(
-    descriptor: &ResourceDescriptor,
+    descriptor: &Descriptor,
     metadata: Value,
     rows: Vec<Value>,
     with_columns: bool,
 ) -> Value {
     let columns = if with_columns {
-        table::column_definitions(descriptor).into()
+        descriptor.column_definitions().into()
     } else {
         Value::Null
     };

@@ -24,8 +24,8 @@ pub(super) fn validate(
     new: Option<&Value>,
     old: Option<&Value>,
 ) -> Result<(), Status> {
-    let descriptor = review.target.descriptor;
-    let (Some(new), GROUP, RESOURCE) = (new, descriptor.group, descriptor.resource) else {
+    let descriptor = &review.target.descriptor;
+    let (Some(new), GROUP, RESOURCE) = (new, descriptor.group(), descriptor.resource()) else {
         return Ok(());
     };
     let certificate = |object: &Value| object["status"]["certificate"].clone();

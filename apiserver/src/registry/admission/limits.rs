@@ -30,7 +30,7 @@ pub(super) fn validate(
     review: &Review<'_>,
     new: Option<&Value>,
 ) -> Result<(), Status> {
-    let (Some(new), resource) = (new, review.target.descriptor.resource) else {
+    let (Some(new), resource) = (new, review.target.descriptor.resource()) else {
         return Ok(());
     };
     let looked_at = match review.operation {

@@ -16,7 +16,7 @@ pub(super) async fn require_active(registry: &Registry, target: &Target) -> Resu
     let namespace = Target::of("", "namespaces", "", &target.namespace)?;
     let cached = {
         registry.caches().wait_for(Revision::ZERO).await?;
-        let cache = registry.caches().of(namespace.descriptor);
+        let cache = registry.caches().of(&namespace.descriptor);
         cache.and_then(|cache| cache.snapshot().get("", &target.namespace).cloned())
     };
     let item = match cached {

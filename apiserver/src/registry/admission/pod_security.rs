@@ -174,8 +174,8 @@ fn view_of_pod(pod: &Value) -> PodView<'_> {
 /// Pods themselves, and their ephemeral containers.
 fn is_pod(review: &Review<'_>) -> bool {
     let target = review.target;
-    target.descriptor.group.is_empty()
-        && target.descriptor.resource == "pods"
+    target.descriptor.group().is_empty()
+        && target.descriptor.resource() == "pods"
         && matches!(target.subresource.as_str(), "" | "ephemeralcontainers")
 }
 

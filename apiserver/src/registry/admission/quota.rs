@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use corten_api::kinds::ResourceDescriptor;
 use corten_api::rules::quota::{self, Quantities};
 use corten_api::status::Status;
 use serde_json::{Value, json};
@@ -61,9 +60,8 @@ pub(super) async fn charge(
 
 /// Whether the write can raise usage. Decreases are left to the controller, because the write may still fail.
 fn is_charged(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
-    let ResourceDescriptor {
-        group, resource, ..
-    } = *review.target.descriptor;
+    let descriptor = &review.target.descriptor;
+    let (group, resource) = (descriptor.group(), descriptor.resource());
     if review.is_resize() || is_claim_status(review) {
         return true;
     }
@@ -79,14 +77,17 @@ fn is_charged(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
         Operation::Delete => false,
     };
     // Events expire by themselves and are not charged.
-    namespaced && written && resource != "events" && !review.target.descriptor.is_virtual()
+    namespaced
+        && written
+        && (resource != "events" || descriptor.is_custom())
+        && !review.target.descriptor.is_virtual()
 }
 
 /// A claim's allocated resources and attributes class are in its status.
 fn is_claim_status(review: &Review<'_>) -> bool {
-    let descriptor = review.target.descriptor;
+    let descriptor = &review.target.descriptor;
     let sub = review.target.subresource.as_str();
-    (descriptor.group, descriptor.resource, sub) == ("", "persistentvolumeclaims", "status")
+    (descriptor.group(), descriptor.resource(), sub) == ("", "persistentvolumeclaims", "status")
         && review.operation == Operation::Update
 }
 
@@ -97,9 +98,8 @@ fn charge_of(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Option<Value>, Status> {
-    let ResourceDescriptor {
-        group, resource, ..
-    } = *review.target.descriptor;
+    let descriptor = &review.target.descriptor;
+    let (group, resource) = (descriptor.group(), descriptor.resource());
     let name = quota["metadata"]["name"].as_str().unwrap_or_default();
     let forbidden = |why: String| review.target.forbidden(&why);
     let hard = quota::quantities(&quota["status"]["hard"]);

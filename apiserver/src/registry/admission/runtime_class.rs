@@ -49,7 +49,7 @@ async fn class_of(
     let Ok(target) = Target::of("node.k8s.io", "runtimeclasses", "", name) else {
         return Ok(None);
     };
-    let cached = registry.caches().of(target.descriptor);
+    let cached = registry.caches().of(&target.descriptor);
     let cached = cached.and_then(|cache| cache.snapshot().get("", name).cloned());
     let found = match cached {
         Some(item) => Ok(item),

@@ -60,7 +60,7 @@ pub(super) async fn admit(
 
 async fn account(registry: &Registry, review: &Review<'_>, name: &str) -> Result<Value, Status> {
     let target = Target::of("", "serviceaccounts", &review.target.namespace, name)?;
-    let cached = registry.caches().of(target.descriptor);
+    let cached = registry.caches().of(&target.descriptor);
     let cached = cached.and_then(|cache| cache.snapshot().get(&target.namespace, name).cloned());
     let found = match cached {
         Some(item) => Ok(item),

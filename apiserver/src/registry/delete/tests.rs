@@ -6,7 +6,10 @@ use serde_json::{Value, json};
 use super::*;
 
 fn decide(resource: (&str, &str), object: &Value, options: &Value) -> Deletion {
-    let descriptor = kinds::registry().preferred(resource.0, resource.1).unwrap();
+    let descriptor = &kinds::registry()
+        .preferred(resource.0, resource.1)
+        .unwrap()
+        .into();
     let options = DeleteOptions::from_json(options).unwrap();
     plan_deletion(
         descriptor,
@@ -123,7 +126,10 @@ fn namespaces_wait_for_their_content() {
     assert_eq!(marked["status"]["phase"], "Terminating");
     let mut empty = marked.clone();
     empty["spec"]["finalizers"] = json!([]);
-    let descriptor = kinds::registry().preferred("", "namespaces").unwrap();
+    let descriptor = &kinds::registry()
+        .preferred("", "namespaces")
+        .unwrap()
+        .into();
     assert!(is_released(descriptor, &empty));
     assert!(!is_released(descriptor, &marked));
 }

@@ -33,6 +33,11 @@ impl FilterChain {
         }
         let info = std::sync::Arc::clone(&caller.info);
         if !info.is_resource_request {
+            if let Some(publisher) = &self.publisher
+                && let Some(response) = Box::pin(publisher.serve(&request)).await?
+            {
+                return Ok(response);
+            }
             return self.path(&request);
         }
         match websocket::take_upgrade(&info, &mut request)? {
@@ -47,7 +52,8 @@ impl FilterChain {
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
         let info = &caller.info;
-        if info.resource == "pods" || info.subresource == "proxy" {
+        // The request was authorized for its group, and another group may have resources of the same names.
+        if info.api_group.is_empty() && (info.resource == "pods" || info.subresource == "proxy") {
             match info.subresource.as_str() {
                 "log" | "exec" | "attach" | "portforward" => {
                     let _gauge = Running::enter(self.metrics.long_running("stream"));

@@ -26,6 +26,7 @@ pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Par
         admin: AdminServer::new("test"),
         rest: Arc::clone(&handler),
         grpc: handler,
+        publisher: None,
         streaming: Streaming {
             objects: Fake::with(&[]),
             authorizer,

@@ -27,6 +27,16 @@ pub enum EventType {
 type Encoded = ((EventType, u64), Bytes);
 
 impl EventType {
+    /// The event for an object that a watcher selected before a change, and selects after it.
+    pub fn of(before: bool, after: bool) -> Option<Self> {
+        match (before, after) {
+            (false, true) => Some(Self::Added),
+            (true, true) => Some(Self::Modified),
+            (true, false) => Some(Self::Deleted),
+            (false, false) => None,
+        }
+    }
+
     /// The `type` field of a watch event.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -80,6 +90,11 @@ impl Event {
         };
         budget.take(event.base());
         event
+    }
+
+    /// The same change with converted states, of which at least one must be given.
+    pub fn with_items(&self, new: Option<Arc<Item>>, old: Option<Arc<Item>>) -> Arc<Self> {
+        Arc::new(Self::new(self.revision, new, old, self.seen, &self.budget))
     }
 
     /// The new state, or the old one for a deletion.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::kinds::apiextensions::custom_resource_definition::DESCRIPTOR;
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use futures::future::BoxFuture;
@@ -95,7 +96,7 @@ async fn follow(caches: &Arc<Caches>, backoff: &mut Backoff) -> Result<(), Error
             }
             _ = bookmarks.tick() => {
                 let observed = caches.observed();
-                for cache in caches.by_prefix.values() {
+                for cache in caches.all() {
                     cache.progress(observed);
                 }
                 // Encodings are made after their events were counted.
@@ -145,6 +146,7 @@ async fn load(caches: &Caches) -> Result<Revision, Error> {
         .buffer_unordered(LOADS_MAX)
         .try_collect()
         .await?;
+    caches.redefine_all();
     let objects: usize = counts.iter().sum();
     tracing::info!(%revision, objects, elapsed = ?started.elapsed(), "loaded the watch caches");
     Ok(revision)
@@ -155,6 +157,18 @@ async fn load_one(
     cache: &Arc<ResourceCache>,
     revision: Revision,
 ) -> Result<usize, Error> {
+    let items = read_all(caches, cache, revision).await?;
+    let count = items.len();
+    cache.replace(items, revision);
+    Ok(count)
+}
+
+/// The objects of a cache as the store had them at a revision.
+pub(super) async fn read_all(
+    caches: &Caches,
+    cache: &ResourceCache,
+    revision: Revision,
+) -> Result<Vec<Item>, Error> {
     let mut items = Vec::new();
     let mut query = RangeQuery::prefix(cache.prefix());
     query.revision = Some(revision);
@@ -179,42 +193,57 @@ async fn load_one(
             break;
         }
     }
-    let count = items.len();
-    cache.replace(items, revision);
-    Ok(count)
+    Ok(items)
 }
 
 fn apply(caches: &Caches, changes: Vec<Change>) {
     let Some(last) = changes.last().map(|change| change.revision) else {
         return;
     };
-    let now = Instant::now();
     let mut changes = changes.into_iter().peekable();
     while let Some(change) = changes.next() {
-        let Some(cache) = caches.by_key(&change.key) else {
+        let (built_in, catalog) = (caches.by_key(&change.key), caches.catalog());
+        let custom = built_in.map_or_else(|| catalog.by_key(&change.key), |_| None);
+        let Some(cache) = built_in.or(custom.map(|objects| &objects.cache)) else {
             continue;
         };
         let mut run = vec![change];
         while let Some(next) = changes.next_if(|next| next.key.starts_with(cache.prefix())) {
             run.push(next);
         }
-        let run = run.into_iter().filter_map(|change| {
-            let key = change.key[cache.prefix().len()..].to_owned();
-            match change.value {
-                None => Some((key, None, change.revision)),
-                Some(Ok(value)) => decode(cache, &change.key, &value, change.revision)
-                    .map(|item| (key, Some(item), change.revision)),
-                Some(Err(error)) => {
-                    skip(&change.key, &error);
-                    None
-                }
-            }
-        });
-        cache.apply(run.collect(), now);
+        if let Some(objects) = custom {
+            objects.apply(run);
+        } else if cache.descriptor.storage_prefix() == DESCRIPTOR.storage_prefix {
+            let names: Vec<String> = run
+                .iter()
+                .map(|change| change.key[cache.prefix().len()..].to_owned())
+                .collect();
+            apply_to(cache, run);
+            caches.redefine(&names);
+        } else {
+            apply_to(cache, run);
+        }
     }
     caches.trim();
     caches.log.succeeded(Timestamp::now());
     advance(caches, last);
+}
+
+/// Applies changes of keys that all belong to one cache.
+pub(super) fn apply_to(cache: &ResourceCache, run: Vec<Change>) {
+    let run = run.into_iter().filter_map(|change| {
+        let key = change.key[cache.prefix().len()..].to_owned();
+        match change.value {
+            None => Some((key, None, change.revision)),
+            Some(Ok(value)) => decode(cache, &change.key, &value, change.revision)
+                .map(|item| (key, Some(item), change.revision)),
+            Some(Err(error)) => {
+                skip(&change.key, &error);
+                None
+            }
+        }
+    });
+    cache.apply(run.collect(), Instant::now());
 }
 
 fn advance(caches: &Caches, revision: Revision) {
@@ -229,7 +258,7 @@ fn advance(caches: &Caches, revision: Revision) {
 
 fn decode(cache: &ResourceCache, key: &str, value: &[u8], revision: Revision) -> Option<Item> {
     let short = &key[cache.prefix().len()..];
-    match Item::decode(cache.descriptor, short, value, revision) {
+    match Item::decode(&cache.descriptor, short, value, revision) {
         Ok(item) => Some(item),
         Err(error) => {
             skip(key, &error);
@@ -239,7 +268,7 @@ fn decode(cache: &ResourceCache, key: &str, value: &[u8], revision: Revision) ->
 }
 
 /// One broken value must not hide all others; it stays in the store for a person to look at.
-fn skip(key: &str, error: &(dyn std::error::Error + 'static)) {
+pub(super) fn skip(key: &str, error: &(dyn std::error::Error + 'static)) {
     tracing::error!(error, key, "skipping a broken object");
 }
 

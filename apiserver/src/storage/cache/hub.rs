@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use corten_api::kinds::ResourceDescriptor;
+use corten_api::kinds::Descriptor;
 use imbl::OrdMap;
 use parking_lot::Mutex;
 use tokio::sync::watch as latest;
@@ -192,7 +192,7 @@ pub(super) struct Subscription {
 pub struct ResourceCache {
     prefix: String,
     /// The descriptor of the storage version.
-    pub descriptor: &'static ResourceDescriptor,
+    pub descriptor: Descriptor,
     snapshot: ArcSwap<Snapshot>,
     hub: Mutex<Hub>,
     history: Mutex<History>,
@@ -207,11 +207,7 @@ pub struct ResourceCache {
 }
 
 impl ResourceCache {
-    pub(super) fn new(
-        prefix: String,
-        descriptor: &'static ResourceDescriptor,
-        budget: Arc<Budget>,
-    ) -> Self {
+    pub(super) fn new(prefix: String, descriptor: Descriptor, budget: Arc<Budget>) -> Self {
         Self {
             prefix,
             descriptor,
@@ -312,7 +308,7 @@ impl ResourceCache {
             self.budget.limits.waiting_per_watcher,
             replay,
         ));
-        let scope = selection.scope(self.descriptor.namespaced);
+        let scope = selection.scope(self.descriptor.namespaced());
         let subscribers = hub.subscribers.entry(scope).or_default();
         subscribers.add(Arc::clone(&mailbox));
         let snapshot = self.snapshot();

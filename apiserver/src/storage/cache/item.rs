@@ -3,14 +3,18 @@
 //! It does not keep the decoded tree, which would cost several times the bytes. Invariant: `json` carries `revision` as
 //! its `metadata.resourceVersion`, and the index was taken from the same bytes.
 
+mod custom;
+
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use corten_api::kinds::ResourceDescriptor;
+use corten_api::kinds::Descriptor;
 use corten_api::selector::Labels;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
+
+use custom::CustomIndex;
 
 use super::encodings::{CachedEncoding, Encoding, EncodingCache};
 use crate::http::gzip::Deflated;
@@ -40,6 +44,8 @@ pub struct Item {
     pub labels: Box<[(Box<str>, Box<str>)]>,
     /// The fields available to field selectors.
     pub fields: Box<[(&'static str, Box<str>)]>,
+    /// `None` for built-in kinds.
+    custom: Option<Box<CustomIndex>>,
     /// Uids of the owners.
     pub owners: Box<[Box<str>]>,
     /// The protobuf message without envelope, and its length; both computed on first use.
@@ -61,21 +67,24 @@ pub struct DeflatedEntries {
 impl Item {
     /// Parses a stored value, sets its resourceVersion and builds the index.
     pub fn decode(
-        descriptor: &ResourceDescriptor,
+        descriptor: &Descriptor,
         key: &str,
         value: &[u8],
         revision: Revision,
     ) -> Result<Self, DecodeError> {
-        let object: Value = serde_json::from_slice(value).map_err(|source| DecodeError {
+        let mut object: Value = serde_json::from_slice(value).map_err(|source| DecodeError {
             key: key.to_owned(),
             source: Some(source),
         })?;
+        if let Some(kind) = descriptor.custom() {
+            custom::read_stored(kind, &mut object);
+        }
         Self::from_value(descriptor, key, object, revision)
     }
 
     /// Like [`Item::decode`], for an object that is already parsed.
     pub fn from_value(
-        descriptor: &ResourceDescriptor,
+        descriptor: &Descriptor,
         key: &str,
         mut object: Value,
         revision: Revision,
@@ -110,15 +119,13 @@ impl Item {
                 labels.iter().map(pair).collect()
             })
             .unwrap_or_default();
-        let owners = metadata
-            .get("ownerReferences")
-            .and_then(Value::as_array)
-            .map(|owners| {
-                let uid = |owner: &Value| owner.get("uid").and_then(Value::as_str).map(Into::into);
-                owners.iter().filter_map(uid).collect()
-            })
-            .unwrap_or_default();
-        let fields = descriptor.strategy.selectable_fields(&object);
+        let owners = metadata.get("ownerReferences").and_then(Value::as_array);
+        let uid_of = |owner: &Value| owner["uid"].as_str().map(Into::into);
+        let owners = owners.into_iter().flatten().filter_map(uid_of).collect();
+        let custom = descriptor
+            .custom()
+            .map(|kind| CustomIndex::of(kind, &mut object));
+        let fields = descriptor.strategy().selectable_fields(&object);
         let fields = fields
             .iter()
             .map(|(name, value)| (name, value.into()))
@@ -137,6 +144,7 @@ impl Item {
             json: Bytes::copy_from_slice(&json),
             labels,
             fields,
+            custom,
             owners,
             protobuf: CachedEncoding::default(),
             protobuf_length: OnceLock::new(),
@@ -214,7 +222,9 @@ impl Item {
     /// The value of a selectable field.
     pub fn field(&self, name: &str) -> Option<&str> {
         let found = self.fields.iter().find(|(field, _)| *field == name);
-        found.map(|(_, value)| &**value)
+        found
+            .map(|(_, value)| &**value)
+            .or_else(|| self.custom.as_ref()?.field(name))
     }
 
     /// The bytes with another resourceVersion: the last state of an object as its deletion shows it.

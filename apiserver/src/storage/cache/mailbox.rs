@@ -154,6 +154,10 @@ impl Mailbox {
         }
     }
 
+    pub(super) fn initial_items(&self) -> Vec<Arc<Item>> {
+        self.contents.lock().initial.iter().cloned().collect()
+    }
+
     /// An upper limit on the bytes of outdated objects that the unsent initial state pins.
     pub(super) fn initial_holds_at_most(&self) -> usize {
         if self.contents.lock().initial.is_empty() {

@@ -21,11 +21,7 @@ pub(super) fn register(caches: &Arc<Caches>, admin: &AdminServer) {
         let Some(caches) = followed.upgrade() else {
             return LoopReport::default();
         };
-        let history: usize = caches
-            .by_prefix
-            .values()
-            .map(|cache| cache.history_bytes())
-            .sum();
+        let history: usize = caches.all().iter().map(|cache| cache.history_bytes()).sum();
         LoopReport {
             note: format!(
                 "at revision {}, {} watchers, {history} bytes of history",
@@ -79,10 +75,10 @@ impl Collector for CacheCollector {
         };
         for (name, help, value) in PER_RESOURCE {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for cache in caches.by_prefix.values() {
+            for cache in caches.all().iter() {
                 let labels = [
-                    ("group", cache.descriptor.group),
-                    ("resource", cache.descriptor.resource),
+                    ("group", cache.descriptor.group()),
+                    ("resource", cache.descriptor.resource()),
                 ];
                 family.encode_family(&labels)?.encode_gauge(&value(cache))?;
             }

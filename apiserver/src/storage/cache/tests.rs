@@ -23,7 +23,7 @@ fn limits() -> Limits {
 fn cache(resource: &str, budget: &Arc<Budget>) -> ResourceCache {
     let descriptor = kinds::registry().preferred("", resource).expect("a kind");
     let prefix = format!("{ROOT}{}/", descriptor.storage_prefix);
-    ResourceCache::new(prefix, descriptor, Arc::clone(budget))
+    ResourceCache::new(prefix, descriptor.into(), Arc::clone(budget))
 }
 
 /// Writes an object of about `bytes` at a revision.
@@ -31,7 +31,7 @@ fn write(cache: &ResourceCache, name: &str, bytes: usize, revision: u64) {
     let object =
         json!({"metadata": {"namespace": "n", "name": name}, "data": {"x": "y".repeat(bytes)}});
     let (key, revision) = (format!("n/{name}"), Revision::new(revision));
-    let item = Item::from_value(cache.descriptor, &key, object, revision).expect("an object");
+    let item = Item::from_value(&cache.descriptor, &key, object, revision).expect("an object");
     cache.apply(vec![(key, Some(item), revision)], Instant::now());
 }
 
@@ -204,7 +204,7 @@ fn bind(cache: &ResourceCache, name: &str, node: Option<&str>, revision: u64) {
     let item = node.map(|node| {
         let object =
             json!({"metadata": {"namespace": "n", "name": name}, "spec": {"nodeName": node}});
-        Item::from_value(cache.descriptor, &key, object, revision).expect("an object")
+        Item::from_value(&cache.descriptor, &key, object, revision).expect("an object")
     });
     cache.apply(vec![(key, item, revision)], Instant::now());
 }
@@ -246,7 +246,8 @@ fn cached_json_has_no_excess_capacity() {
         .preferred("", "configmaps")
         .expect("a kind");
     let object = json!({"metadata": {"name": "a"}, "data": {"x": "y".repeat(5 * KIB)}});
-    let item = Item::from_value(descriptor, "n/a", object, Revision::new(1)).expect("an object");
+    let item =
+        Item::from_value(&descriptor.into(), "n/a", object, Revision::new(1)).expect("an object");
     let protobuf = item.protobuf(|json| {
         let mut grown = Vec::with_capacity(2 * json.len());
         grown.extend_from_slice(json);

@@ -6,6 +6,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use corten_api::status::Status;
+use futures::future::BoxFuture;
+
 use super::budget::Budget;
 use super::mailbox::{Mailbox, Message, Next};
 use super::{Error, Event, EventType, Item, ResourceCache, Selection};
@@ -35,12 +38,19 @@ pub enum Delivery {
     },
 }
 
+/// A delivery being converted; it yields `None` if the converted object is not selected.
+type Converting = BoxFuture<'static, Result<Option<Delivery>, Status>>;
+type Convert = Box<dyn Fn(Delivery) -> Converting + Send>;
+
 /// An open watch; dropping it closes it.
 pub struct Watch {
     selection: Selection,
     mailbox: Arc<Mailbox>,
     budget: Arc<Budget>,
     last: Revision,
+    convert: Option<Convert>,
+    /// Kept here, so that a cancelled `next` loses nothing.
+    converting: Option<Converting>,
 }
 
 impl Drop for Watch {
@@ -69,6 +79,8 @@ impl Watch {
             mailbox: subscription.mailbox,
             budget: Arc::clone(cache.budget()),
             last: since.unwrap_or_default(),
+            convert: None,
+            converting: None,
         };
         if since.is_none() {
             let snapshot = &subscription.snapshot;
@@ -83,8 +95,43 @@ impl Watch {
         Ok(watch)
     }
 
-    /// The next delivery; `None` if the watcher was too slow or the cache was reloaded. Cancel-safe.
+    /// Passes every delivery through `convert`.
+    #[must_use]
+    pub fn converted(mut self, convert: Convert) -> Self {
+        self.convert = Some(convert);
+        self
+    }
+
+    /// The initial objects that have not been delivered.
+    pub fn initial_items(&self) -> Vec<Arc<Item>> {
+        self.mailbox.initial_items()
+    }
+
+    /// The next delivery; `None` if the watcher was too slow, the cache was reloaded or a conversion failed. Cancel-safe.
     pub async fn next(&mut self) -> Option<Delivery> {
+        loop {
+            if let Some(converting) = &mut self.converting {
+                let converted = converting.await;
+                self.converting = None;
+                match converted {
+                    Ok(None) => {}
+                    Ok(delivery) => return delivery,
+                    // The client resumes before this event, or lists again and is told the error.
+                    Err(_) => {
+                        self.mailbox.terminate();
+                        return None;
+                    }
+                }
+            }
+            let delivery = self.next_stored().await?;
+            let Some(convert) = &self.convert else {
+                return Some(delivery);
+            };
+            self.converting = Some(convert(delivery));
+        }
+    }
+
+    async fn next_stored(&mut self) -> Option<Delivery> {
         loop {
             let event = match self.mailbox.take().await? {
                 Next::Initial(item) => return Some(Delivery::Initial(item)),
@@ -121,11 +168,6 @@ impl Watch {
             item.as_ref()
                 .is_some_and(|item| self.selection.matches(item))
         };
-        match (selected(&event.old), selected(&event.new)) {
-            (false, true) => Some(EventType::Added),
-            (true, true) => Some(EventType::Modified),
-            (true, false) => Some(EventType::Deleted),
-            (false, false) => None,
-        }
+        EventType::of(selected(&event.old), selected(&event.new))
     }
 }

@@ -14,30 +14,6 @@ async fn post(api: &TestApi, path: &str, body: &Value) -> Response<Body> {
     .await
 }
 
-/// kubectl lists CRDs before it creates a review, and treats a 404 as an error.
-#[tokio::test]
-async fn crds_list_as_empty_and_creating_one_explains_the_failure() {
-    let api = TestApi::start().await;
-    let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let list = json_of(send(&api, call(Method::GET, path)).await).await;
-    assert_eq!(
-        (&list["kind"], &list["items"]),
-        (&json!("CustomResourceDefinitionList"), &json!([]))
-    );
-    let definition = json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "a.example.com"},
-        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "a", "kind": "A"}, "versions": []},
-    });
-    let refused = json_of(post(&api, path, &definition).await).await;
-    assert_eq!(refused["code"], 501);
-    assert_eq!(
-        refused["message"],
-        "serving the kinds that CustomResourceDefinitions define is not implemented"
-    );
-    let one = format!("{path}/a.example.com");
-    assert_eq!(send(&api, call(Method::GET, &one)).await.status(), 404);
-}
-
 #[tokio::test]
 async fn an_update_with_the_uid_of_a_deleted_object_conflicts() {
     let api = TestApi::start().await;

@@ -1,0 +1,27 @@
+//! Custom kinds: what a stored CustomResourceDefinition means for its objects.
+//!
+//! The definition's own validation is in `kinds::apiextensions`. Invariant: schemas and rules are compiled on first use,
+//! so a definition without objects costs little more than its JSON.
+
+mod definition;
+mod kind;
+
+mod columns;
+pub(crate) mod formats;
+mod json_path;
+pub(crate) mod prune;
+pub(crate) mod schema;
+mod strategy;
+#[cfg(test)]
+pub(crate) mod tests;
+pub(crate) mod validate;
+
+pub use definition::{Definition, Names, ScalePaths, Version, version_priority};
+pub use json_path::{field_at, set_field_at};
+pub use kind::CustomKind;
+pub use schema::Schema;
+pub use strategy::Findings;
+
+/// In place of a version, over gRPC: reads return each object in the version in which it is stored. Controllers that
+/// need only metadata use it, so that they do not depend on conversion webhooks.
+pub const ANY_VERSION: &str = "*";

@@ -1,0 +1,141 @@
+//! Pruning and defaulting of custom objects.
+//!
+//! Invariant: `apiVersion`, `kind` and `metadata` of the root and of embedded resources are never pruned by the schema.
+
+use serde_json::Value;
+
+use super::Schema;
+use crate::decode::custom::object_meta;
+use crate::kinds::Path;
+
+/// The maximum number of unknown fields that are reported.
+const UNKNOWN_MAX: usize = 100;
+
+/// Where an object comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// Its metadata was checked before.
+    Store,
+    /// Its metadata is decoded as ObjectMeta.
+    Request,
+    /// A request in which nulls are significant.
+    Apply,
+}
+
+/// One pruning pass and what it found.
+pub(crate) struct Pruner {
+    source: Source,
+    /// Paths of the fields that were dropped.
+    pub(crate) unknown: Vec<String>,
+    /// The first malformed metadata.
+    pub(crate) failure: Option<String>,
+}
+
+impl Pruner {
+    /// Drops unknown fields, and nulls where a field is neither nullable nor defaulted.
+    pub(crate) fn run(schema: &Schema, value: &mut Value, source: Source) -> Self {
+        let mut pruner = Self {
+            source,
+            unknown: Vec::new(),
+            failure: None,
+        };
+        pruner.prune(schema, value, &Path::ROOT);
+        pruner
+    }
+
+    fn prune(&mut self, schema: &Schema, value: &mut Value, path: &Path<'_>) {
+        match (value, &schema.items) {
+            (Value::Object(fields), _) => {
+                fields.retain(|name, value| self.field(schema, name, value, &path.child(name)))
+            }
+            (Value::Array(items), Some(schema)) => {
+                for (index, item) in items.iter_mut().enumerate() {
+                    self.prune(schema, item, &path.index(index));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Prunes one field and returns whether it stays.
+    fn field(&mut self, parent: &Schema, name: &str, value: &mut Value, path: &Path<'_>) -> bool {
+        match (name, parent.field(name)) {
+            ("apiVersion" | "kind", _) if parent.resource => true,
+            ("metadata", _) if parent.resource => {
+                if self.source != Source::Store {
+                    self.metadata(value, path);
+                }
+                true
+            }
+            (_, Some(schema)) if value.is_null() => {
+                schema.nullable || schema.default.is_some() || self.source == Source::Apply
+            }
+            (_, Some(schema)) => {
+                self.prune(schema, value, path);
+                true
+            }
+            (_, None) if parent.preserves => true,
+            (_, None) => {
+                self.report(path);
+                false
+            }
+        }
+    }
+
+    fn metadata(&mut self, value: &mut Value, path: &Path<'_>) {
+        match object_meta(value.take(), self.source == Source::Apply) {
+            Ok((metadata, unknown)) => {
+                *value = metadata;
+                unknown
+                    .iter()
+                    .for_each(|name| self.report(&path.child(name)));
+            }
+            Err(why) => {
+                self.failure
+                    .get_or_insert(format!("{}: {why}", path.to_field_path()));
+            }
+        }
+    }
+
+    fn report(&mut self, path: &Path<'_>) {
+        if self.unknown.len() < UNKNOWN_MAX {
+            self.unknown.push(path.to_field_path().to_string());
+        }
+    }
+}
+
+impl Schema {
+    /// Drops the fields that the schema does not know from an object whose metadata is well formed.
+    pub fn prune(&self, object: &mut Value) {
+        Pruner::run(self, object, Source::Store);
+    }
+
+    /// Sets the defaults of absent fields, and of null values that are not nullable.
+    pub fn apply_defaults(&self, value: &mut Value) {
+        if let Some(default) = self
+            .default
+            .as_deref()
+            .filter(|_| value.is_null() && !self.nullable)
+        {
+            *value = default.clone();
+        }
+        match (value, &self.items) {
+            (Value::Object(fields), _) => {
+                for (name, schema) in &self.properties {
+                    if let Some(default) = schema.default.as_deref() {
+                        fields.entry(&**name).or_insert_with(|| default.clone());
+                    }
+                }
+                for (name, value) in fields {
+                    if let Some(schema) = self.field(name) {
+                        schema.apply_defaults(value);
+                    }
+                }
+            }
+            (Value::Array(items), Some(schema)) => items
+                .iter_mut()
+                .for_each(|item| schema.apply_defaults(item)),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! How custom objects are prepared and validated on writes.
+//!
+//! Invariant: objects are compared exactly. Unlike in built-in kinds, an empty value differs from an absent one.
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::validate::validate;
+use super::{CustomKind, field_at};
+use crate::field::FieldError;
+use crate::kinds::value::{Get, keep};
+use crate::kinds::{Errors, Generation, Path, Rules, Strategy, object_meta};
+use crate::meta;
+
+/// The result of validating an object.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// Why the write is refused; empty if it is valid.
+    pub errors: Vec<FieldError>,
+    /// Texts of `Warning` headers: validation rules that fail on parts that the write does not change.
+    pub warnings: Vec<String>,
+}
+
+impl CustomKind {
+    /// Validates metadata, schema, scale paths and validation rules. `old` is `None` for a create.
+    pub fn findings(&self, new: &Value, old: Option<&Value>) -> Findings {
+        let mut errors = object_meta::validate_extension(new, old, self.rules());
+        validate(self.schema(), new, old, &Path::ROOT, &mut errors);
+        self.validate_scale(new, &mut errors);
+        Findings {
+            errors: errors.finish(),
+            warnings: Vec::new(),
+        }
+    }
+
+    fn validate_scale(&self, object: &Value, errors: &mut Errors) {
+        let Some(scale) = self.scale() else { return };
+        for path in [&scale.spec_replicas_path, &scale.status_replicas_path] {
+            let Some(value) = field_at(object, path) else {
+                continue;
+            };
+            let detail = match value.as_i64() {
+                None | Some(..0) => "should be a non-negative integer".to_owned(),
+                Some(replicas) if i32::try_from(replicas).is_ok() => continue,
+                Some(_) => format!("should be less than or equal to {}", i32::MAX),
+            };
+            errors.invalid(&Path::new(path), value, detail);
+        }
+        let path = &scale.label_selector_path;
+        if let Some(value) = field_at(object, path).filter(|value| !value.is_string()) {
+            errors.invalid(&Path::new(path), value, "should be a string");
+        }
+    }
+}
+
+const fn rules(namespaced: bool, status: bool) -> Rules {
+    // `carry_over` increments the generation.
+    Rules {
+        namespaced,
+        status,
+        generation: Generation::First,
+        unconditional_update: false,
+        ..Rules::NAMESPACED
+    }
+}
+
+impl Strategy for CustomKind {
+    fn rules(&self) -> &Rules {
+        match (self.definition().namespaced, self.has_status()) {
+            (true, true) => &const { rules(true, true) },
+            (true, false) => &const { rules(true, false) },
+            (false, true) => &const { rules(false, true) },
+            (false, false) => &const { rules(false, false) },
+        }
+    }
+
+    fn default(&self, object: &mut Value) {
+        self.schema().apply_defaults(object);
+    }
+
+    fn carry_over(&self, new: &mut Value, old: &Value) {
+        let differs = |name: &String| name != "metadata" && new.get(name) != old.get(name);
+        if [&*new, old]
+            .iter()
+            .filter_map(|object| object.as_object())
+            .any(|fields| fields.keys().any(differs))
+        {
+            meta::set_generation(new, meta::generation(old) + 1);
+        }
+    }
+
+    fn carry_over_status(&self, new: &mut Value, old: &Value) {
+        keep(new, old, "metadata");
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        self.findings(object, None).errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        self.findings(new, Some(old)).errors
+    }
+
+    fn validate_status_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        self.validate_update(new, old)
+    }
+
+    /// Managers of a removed version are dropped: their field paths have no schema any more.
+    fn decode_from_storage(&self, object: &mut Value) {
+        if let Some(Value::Array(managers)) = object.pointer_mut("/metadata/managedFields") {
+            managers.retain(|entry| {
+                self.definition()
+                    .version(entry.text("apiVersion"))
+                    .is_some()
+            });
+        }
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        self.cells(object, now)
+    }
+}

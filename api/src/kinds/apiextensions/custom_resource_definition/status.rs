@@ -1,0 +1,199 @@
+//! The status of a CustomResourceDefinition: accepted names and conditions.
+//!
+//! Invariant: a definition keeps a name that it was given until it asks for another one that is free, and an established
+//! definition stays established.
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::conversion::has_invalid_bundle;
+use crate::custom::Names;
+use crate::kinds::registry;
+use crate::kinds::value::{Get, keep, object_at, set};
+use crate::meta;
+
+/// How far the deletion of a definition's objects has come.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cleanup {
+    /// Objects are being deleted.
+    InProgress,
+    /// This many objects wait for their finalizers.
+    Remaining(usize),
+    /// Deleting failed with this message.
+    Failed(String),
+    /// No object is left.
+    Completed,
+    /// The kind was never served.
+    NeverEstablished,
+}
+
+/// Whether the definition asks for other names than it has, so that [`accept_names`] depends on other definitions.
+pub fn claims_names(definition: &Value) -> bool {
+    definition.at("spec").at("names") != definition.at("status").at("acceptedNames")
+}
+
+/// Sets the accepted names and the conditions that follow from them. `others` are the accepted names of the group's other
+/// definitions; the names of built-in kinds are taken too.
+pub fn accept_names(definition: &mut Value, others: &[&Names], now: Timestamp) {
+    let (accepted, conflict) = resolve_names(definition, others);
+    let invalid_bundle = has_invalid_bundle(definition.at("spec"));
+    let approval = approval(definition);
+    let Some(status) = object_at(definition, "status") else {
+        return;
+    };
+    set(status, "acceptedNames", accepted);
+    let names = match &conflict {
+        None => (true, "NoConflicts", "no conflicts found"),
+        Some((reason, message)) => (false, *reason, message.as_str()),
+    };
+    set_condition(status, "NamesAccepted", names, now);
+    if !is_true(status, "Established") {
+        let established = match conflict {
+            Some(_) => (false, "NotAccepted", "not all names are accepted"),
+            None if invalid_bundle => (
+                false,
+                "InvalidCABundle",
+                "The conversion webhook CABundle is invalid",
+            ),
+            None => (
+                true,
+                "InitialNamesAccepted",
+                "the initial names have been accepted",
+            ),
+        };
+        set_condition(status, "Established", established, now);
+    }
+    if let Some((holds, reason, message)) = approval {
+        set_condition(
+            status,
+            "KubernetesAPIApprovalPolicyConformant",
+            (holds, reason, &message),
+            now,
+        );
+    }
+}
+
+/// Sets the condition `Terminating`.
+pub fn set_cleanup(definition: &mut Value, cleanup: &Cleanup, now: Timestamp) {
+    let (holds, reason, message) = match cleanup {
+        Cleanup::InProgress => (
+            true,
+            "InstanceDeletionInProgress",
+            "CustomResource deletion is in progress".to_owned(),
+        ),
+        Cleanup::Remaining(count) => (
+            true,
+            "InstanceDeletionCheck",
+            format!("objects that wait for their finalizers: {count}"),
+        ),
+        Cleanup::Failed(why) => (
+            true,
+            "InstanceDeletionFailed",
+            format!("could not issue all deletes: {why}"),
+        ),
+        Cleanup::Completed => (
+            false,
+            "InstanceDeletionCompleted",
+            "removed all instances".to_owned(),
+        ),
+        Cleanup::NeverEstablished => (
+            false,
+            "NeverEstablished",
+            "resource was never established".to_owned(),
+        ),
+    };
+    if let Some(status) = object_at(definition, "status") {
+        set_condition(status, "Terminating", (holds, reason, &message), now);
+    }
+}
+
+pub(crate) fn is_true(status: &Value, condition: &str) -> bool {
+    status
+        .list("conditions")
+        .iter()
+        .any(|found| found.text("type") == condition && found.text("status") == "True")
+}
+
+/// The names that the definition gets, and the reason and message of the last conflict.
+fn resolve_names(definition: &Value, others: &[&Names]) -> (Value, Option<(&'static str, String)>) {
+    let (mut resources, mut kinds): (Vec<&str>, Vec<&str>) = Default::default();
+    for names in others {
+        resources.extend(
+            [&names.plural, &names.singular]
+                .into_iter()
+                .chain(&names.short_names)
+                .map(String::as_str),
+        );
+        kinds.extend([names.kind.as_str(), names.list_kind.as_str()]);
+    }
+    let spec = definition.at("spec");
+    for built_in in registry()
+        .all()
+        .filter(|kind| kind.group == spec.text("group"))
+    {
+        resources.extend([built_in.resource, built_in.singular]);
+        kinds.extend([built_in.kind, built_in.list_kind]);
+    }
+    let (wanted, held) = (
+        spec.at("names"),
+        definition.at("status").at("acceptedNames"),
+    );
+    let (mut accepted, mut conflict) = (wanted.clone(), None);
+    for (key, taken, reason) in [
+        ("plural", &resources, "PluralConflict"),
+        ("singular", &resources, "SingularConflict"),
+        ("shortNames", &resources, "ShortNamesConflict"),
+        ("kind", &kinds, "KindConflict"),
+        ("listKind", &kinds, "ListKindConflict"),
+    ] {
+        let mut names = wanted
+            .list(key)
+            .iter()
+            .chain([wanted.at(key)])
+            .filter_map(Value::as_str);
+        if wanted.at(key) != held.at(key)
+            && let Some(name) = names.find(|name| taken.contains(name))
+        {
+            keep(&mut accepted, held, key);
+            conflict = Some((reason, format!("{name:?} is already in use")));
+        }
+    }
+    (accepted, conflict)
+}
+
+fn approval(definition: &Value) -> Option<(bool, &'static str, String)> {
+    let annotation = super::validate::approval(definition)?;
+    Some(match annotation.starts_with("unapproved") {
+        true => (
+            false,
+            "UnapprovedAnnotation",
+            format!("not approved: {annotation:?}"),
+        ),
+        false => (
+            true,
+            "ApprovedAnnotation",
+            format!("approved in {annotation}"),
+        ),
+    })
+}
+
+fn set_condition(
+    status: &mut Value,
+    name: &str,
+    (holds, reason, message): (bool, &str, &str),
+    now: Timestamp,
+) {
+    let (value, time) = (if holds { "True" } else { "False" }, meta::format_time(now));
+    let mut new = json!({"type": name, "status": value, "lastTransitionTime": time, "reason": reason, "message": message});
+    let mut conditions = status.list("conditions").to_vec();
+    match conditions.iter_mut().find(|old| old.text("type") == name) {
+        Some(old) => {
+            if old.text("status") == value {
+                keep(&mut new, old, "lastTransitionTime");
+            }
+            *old = new;
+        }
+        None => conditions.push(new),
+    }
+    set(status, "conditions", conditions);
+}

@@ -1,0 +1,158 @@
+//! Custom kinds in OpenAPI. Version 3 has their whole schemas; version 2 has what its clients can check correctly.
+
+use serde_json::{Map, Value, json};
+
+use super::definitions::kind_json;
+use super::{Dialect, Document};
+use crate::custom::CustomKind;
+use crate::custom::schema::{EMBEDDED, INT_OR_STRING, JUNCTORS, PRESERVE, visit_nodes};
+use crate::kinds::value::Get;
+use crate::kinds::{self, Descriptor};
+use crate::meta::{self, GroupVersionKind};
+use crate::schema::{self, META_V1};
+
+/// The v3 document of a group and version with these custom kinds, and the built-in kinds that it may have.
+pub fn v3(group: &str, version: &str, custom: &[CustomKind]) -> Value {
+    let mut document = Document::build(Dialect::V3, &kinds::registry().in_version(group, version));
+    let definitions = document.add_custom(custom);
+    let mut document = document.into_v3();
+    if let Some(schemas) = document["components"]["schemas"].as_object_mut() {
+        schemas.extend(definitions);
+    }
+    document
+}
+
+/// The `paths` and `definitions` that these kinds add to the v2 document. The protobuf encoding of the result can be
+/// appended to that of the document, because protobuf merges repeated messages.
+pub fn v2_fragment(custom: &[CustomKind]) -> Value {
+    let mut document = Document::build(Dialect::V2, &[]);
+    let definitions = document.add_custom(custom);
+    Value::from_iter([("paths", document.paths), ("definitions", definitions)])
+}
+
+/// The name of a kind's definition: `com.example.v1.Widget`.
+pub(super) fn definition_name(gvk: &GroupVersionKind) -> String {
+    let parts: Vec<&str> = gvk
+        .group
+        .rsplit('.')
+        .chain([&*gvk.version, &*gvk.kind])
+        .collect();
+    let name = parts.join(".");
+    // A group such as `core.api.k8s.io` must not replace a built-in definition.
+    if schema::by_name(&name).is_some() {
+        format!("{name}_v2")
+    } else {
+        name
+    }
+}
+
+impl Document {
+    /// Adds the kinds' paths and returns their definitions.
+    fn add_custom(&mut self, custom: &[CustomKind]) -> Map<String, Value> {
+        let mut definitions = Map::new();
+        for kind in custom {
+            self.add_resource(&Descriptor::Custom(kind.clone()));
+            let gvk = kind.gvk();
+            let list_gvk = gvk
+                .group_version()
+                .with_kind(kind.definition().names.list_kind.clone());
+            let mut properties = self.resource_fields("ListMeta", "Standard list metadata.");
+            properties.insert(
+                "items".to_owned(),
+                json!({"type": "array", "items": self.refer(&definition_name(&gvk))}),
+            );
+            let description = format!("{} is a list of {}", list_gvk.kind, gvk.kind);
+            let list = json!({"description": description, "type": "object", "required": ["items"], "properties": properties});
+            for (gvk, mut definition) in [(gvk, self.object_schema(kind)), (list_gvk, list)] {
+                definition["x-kubernetes-group-version-kind"] = json!([kind_json(&gvk)]);
+                let fields: Vec<Value> = kind
+                    .version()
+                    .selectable_fields()
+                    .map(|path| json!({"fieldPath": path}))
+                    .collect();
+                if !fields.is_empty() {
+                    definition["x-kubernetes-selectable-fields"] = fields.into();
+                }
+                definitions.insert(definition_name(&gvk), definition);
+            }
+        }
+        definitions
+    }
+
+    fn object_schema(&mut self, kind: &CustomKind) -> Value {
+        let (mut root, v2) = (
+            kind.version().open_api_schema(),
+            self.dialect == Dialect::V2,
+        );
+        if !root.is_object() || (v2 && root.flag(PRESERVE)) {
+            return json!({"type": "object"});
+        }
+        let fields = self.resource_fields("ObjectMeta", "Standard object's metadata.");
+        visit_nodes(&mut root, &mut |node| {
+            if v2 {
+                reduce_to_v2(node);
+            } else if node.flag(INT_OR_STRING) && !JUNCTORS.iter().any(|key| node.has(key)) {
+                node.insert(
+                    "anyOf".to_owned(),
+                    json!([{"type": "integer"}, {"type": "string"}]),
+                );
+            }
+            if node.flag(EMBEDDED) && node.has("type") {
+                meta::child_mut(node, "properties").extend(fields.clone());
+                let mut required = node.list("required").to_vec();
+                required.retain(|name| name != "kind" && name != "apiVersion");
+                required.extend([json!("kind"), json!("apiVersion")]);
+                node.insert("required".to_owned(), required.into());
+            }
+        });
+        for (name, field) in fields {
+            root["properties"][name] = field;
+        }
+        root
+    }
+
+    /// The schemas of `apiVersion`, `kind` and `metadata`. Conformance tests look for the descriptions' first words.
+    fn resource_fields(&mut self, metadata_type: &str, description: &str) -> Map<String, Value> {
+        let reference = self.refer(&format!("{META_V1}.{metadata_type}"));
+        let mut metadata = match self.dialect {
+            Dialect::V2 => reference,
+            Dialect::V3 => json!({"allOf": [reference]}),
+        };
+        metadata["description"] = description.into();
+        let text = |description: &str| json!({"description": description, "type": "string"});
+        let fields = [
+            (
+                "apiVersion",
+                text("APIVersion defines the group and version of the object's schema."),
+            ),
+            ("kind", text("Kind names the type of the object.")),
+            ("metadata", metadata),
+        ];
+        fields
+            .into_iter()
+            .map(|(name, field)| (name.to_owned(), field))
+            .collect()
+    }
+}
+
+/// Removes what v2 cannot express, and what would make kubectl's client-side validation refuse valid objects.
+fn reduce_to_v2(node: &mut Map<String, Value>) {
+    let (nullable, preserves) = (node.flag("nullable"), node.flag(PRESERVE));
+    let mut required = node.list("required").to_vec();
+    required.retain(|name| {
+        let field = node.at("properties").opt(name.as_str().unwrap_or_default());
+        !field
+            .unwrap_or(node.at("additionalProperties"))
+            .flag("nullable")
+    });
+    node.retain(|key, value| match key.as_str() {
+        "allOf" | "anyOf" | "oneOf" | "not" | "default" | "nullable" | "example"
+        | "externalDocs" | "required" => false,
+        "items" | "properties" => !nullable && !preserves,
+        "type" => !(nullable || (preserves && matches!(value.as_str(), Some("object" | "array")))),
+        _ => true,
+    });
+    if !required.is_empty() {
+        node.insert("required".to_owned(), required.into());
+    }
+}

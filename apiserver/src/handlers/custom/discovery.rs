@@ -1,0 +1,131 @@
+//! Discovery documents with custom kinds. Their groups follow the built-in ones, by name.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use corten_api::custom::{CustomKind, version_priority};
+use corten_api::kinds::Descriptor;
+use corten_api::status::Status;
+use http::{Request, Response};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::Published;
+use crate::handlers::discovery::{Encoded, Form, built_in, documents, send, wanted};
+use crate::http::request::Body;
+use crate::storage::cache::Catalog;
+
+/// `/apis` in each form, with the catalog that it was built from.
+#[derive(Default)]
+pub(super) struct Roots(Mutex<Vec<(Form, Weak<Catalog>, Encoded)>>);
+
+impl Roots {
+    pub(super) fn serve(
+        &self,
+        request: &Request<Body>,
+        catalog: &Arc<Catalog>,
+        kinds: &Published,
+    ) -> Result<Response<Body>, Status> {
+        let (form, catalog) = (wanted(request.headers())?, Arc::downgrade(catalog));
+        let mut known = self.0.lock();
+        known.retain(|(_, source, _)| source.ptr_eq(&catalog));
+        let index = known
+            .iter()
+            .position(|(of, ..)| *of == form)
+            .unwrap_or_else(|| {
+                known.push((form, catalog, Encoded::of(&root(form, kinds))));
+                known.len() - 1
+            });
+        Ok(send(request, &known[index].2, form))
+    }
+}
+
+/// `/apis/<group>` or `/apis/<group>/<version>`, which `kinds` must have.
+pub(super) fn serve_group(
+    request: &Request<Body>,
+    kinds: &Published,
+    group: &str,
+    version: Option<&str>,
+) -> Response<Body> {
+    let mut document = built_in(request.uri().path().trim_end_matches('/'), Form::Classic);
+    document["kind"] = version.map_or("APIGroup", |_| "APIResourceList").into();
+    document["apiVersion"] = "v1".into();
+    if let Some(version) = version {
+        document["groupVersion"] = format!("{group}/{version}").into();
+        for kind in &kinds[group][version] {
+            let storage = kind.definition().storage().gvk();
+            list(&mut document, "resources").extend(documents::resources(
+                &Descriptor::Custom(kind.clone()),
+                Some(storage),
+            ));
+        }
+    } else {
+        add_versions(&mut document, group, &kinds[group]);
+    }
+    send(request, &Encoded::of(&document), Form::Classic)
+}
+
+fn root(form: Form, kinds: &Published) -> Value {
+    let mut document = built_in("/apis", form);
+    for (name, versions) in kinds {
+        if form == Form::Classic {
+            add_versions(
+                entry(list(&mut document, "groups"), |group| {
+                    group["name"] == *name
+                }),
+                name,
+                versions,
+            );
+            continue;
+        }
+        let group = entry(list(&mut document, "items"), |group| {
+            group["metadata"]["name"] == *name
+        });
+        group["metadata"]["name"] = name.as_str().into();
+        for name in by_priority(versions) {
+            let version = entry(list(group, "versions"), |version| {
+                version["version"] == name
+            });
+            version["version"] = name.into();
+            for kind in &versions[name] {
+                list(version, "resources").push(documents::aggregated_resource(
+                    Descriptor::Custom(kind.clone()),
+                ));
+            }
+            version["freshness"] = "Current".into();
+        }
+    }
+    document
+}
+
+fn add_versions(group: &mut Value, name: &str, versions: &BTreeMap<String, Vec<CustomKind>>) {
+    group["name"] = name.into();
+    for version in by_priority(versions) {
+        let slot = entry(list(group, "versions"), |known| known["version"] == version);
+        *slot = json!({"groupVersion": format!("{name}/{version}"), "version": version});
+    }
+    group["preferredVersion"] = group["versions"][0].clone();
+}
+
+fn by_priority(versions: &BTreeMap<String, Vec<CustomKind>>) -> Vec<&str> {
+    let mut names: Vec<&str> = versions.keys().map(String::as_str).collect();
+    names.sort_by_key(|&name| version_priority(name));
+    names
+}
+
+/// The list at `key`, which is added if it is absent.
+fn list<'a>(object: &'a mut Value, key: &str) -> &'a mut Vec<Value> {
+    if !object[key].is_array() {
+        object[key] = json!([]);
+    }
+    object[key].as_array_mut().expect("it was just made a list")
+}
+
+/// The first matching entry, or a new one at the end.
+fn entry(list: &mut Vec<Value>, matches: impl Fn(&Value) -> bool) -> &mut Value {
+    let index = list.iter().position(matches).unwrap_or_else(|| {
+        list.push(json!({}));
+        list.len() - 1
+    });
+    &mut list[index]
+}

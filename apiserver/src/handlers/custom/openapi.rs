@@ -1,0 +1,219 @@
+//! OpenAPI documents with custom kinds.
+//!
+//! Hashes come from the definitions' identity, so the v3 index needs no document. The v2 document is spliced from one
+//! compressed part per kind, so a change costs the time of one kind. Invariant: only compressed parts of current
+//! definitions are kept.
+
+use std::collections::{HashMap, HashSet};
+use std::io::Read;
+use std::sync::{Arc, Weak};
+
+use corten_api::custom::CustomKind;
+use corten_api::openapi::{self, V2_PROTOBUF, V3_PROTOBUF};
+use corten_api::status::Status;
+use http::{HeaderValue, Request, Response};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::{Published, published};
+use crate::handlers::openapi::{
+    Document, Form, V2_FORMS, V3_FORMS, V3_INDEX, accepted, send, send_body, send_hashed,
+};
+use crate::http::gzip::{Deflated, Deflater, Stream};
+use crate::http::request::Body;
+use crate::storage::cache::Catalog;
+
+/// The parts that clients have asked for.
+#[derive(Default)]
+pub(super) struct Documents {
+    /// The catalog that `parts` was last pruned for.
+    catalog: Weak<Catalog>,
+    /// By the hash of the kinds that they describe; the hash of no kinds stands for the built-in ones.
+    parts: HashMap<(String, Dialect, Form), Arc<[Deflated]>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Dialect {
+    V2,
+    V3,
+}
+
+impl Documents {
+    /// `kinds` are those that the path selects, at least one.
+    pub(super) fn serve(
+        &mut self,
+        request: &Request<Body>,
+        catalog: &Arc<Catalog>,
+        kinds: &Published,
+    ) -> Result<Response<Body>, Status> {
+        self.prune(catalog);
+        let all: Vec<CustomKind> = kinds
+            .values()
+            .flat_map(|versions| versions.values().flatten())
+            .cloned()
+            .collect();
+        let path = request.uri().path().trim_matches('/');
+        let (dialect, form, protobuf) = match path {
+            "openapi/v3" => return Ok(send(request, &Document::of(&index(kinds)))),
+            "openapi/v2" => (Dialect::V2, accepted(request, &V2_FORMS)?, V2_PROTOBUF),
+            _ => (Dialect::V3, accepted(request, &V3_FORMS)?, V3_PROTOBUF),
+        };
+        let media_type = HeaderValue::from_static(if form == Form::Json {
+            "application/json"
+        } else {
+            protobuf
+        });
+        let hash = hash(&all);
+        let etag =
+            HeaderValue::try_from(format!("\"{hash}{form:?}\"")).map_err(Status::internal)?;
+        let body = |compressed| {
+            let gzip = match dialect {
+                Dialect::V2 => self.v2(&all, form),
+                Dialect::V3 => self.v3(&all, form),
+            };
+            if compressed {
+                gzip.into()
+            } else {
+                gunzip(&gzip).into()
+            }
+        };
+        let respond = || send_body(request, &etag, &media_type, body);
+        Ok(match path.strip_prefix("openapi/v3/") {
+            Some(name) => send_hashed(request, name, &hash, respond),
+            None => respond(),
+        })
+    }
+
+    fn v3(&mut self, kinds: &[CustomKind], form: Form) -> Vec<u8> {
+        let parts = self.parts(kinds, Dialect::V3, form, || {
+            let gvk = kinds[0].gvk();
+            let document = openapi::custom::v3(&gvk.group, &gvk.version, kinds);
+            vec![match form {
+                Form::Json => document.to_string().into_bytes(),
+                Form::Protobuf => openapi::v3_protobuf(&document),
+            }]
+        });
+        splice(&[parts])
+    }
+
+    fn v2(&mut self, kinds: &[CustomKind], form: Form) -> Vec<u8> {
+        let sources = [&[][..]].into_iter().chain(kinds.chunks(1));
+        let sources: Vec<_> = sources
+            .map(|kind| self.parts(kind, Dialect::V2, form, || v2_parts(kind, form)))
+            .collect();
+        splice(&sources)
+    }
+
+    fn parts(
+        &mut self,
+        kinds: &[CustomKind],
+        dialect: Dialect,
+        form: Form,
+        build: impl FnOnce() -> Vec<Vec<u8>>,
+    ) -> Arc<[Deflated]> {
+        let parts = self
+            .parts
+            .entry((hash(kinds), dialect, form))
+            .or_insert_with(|| {
+                let mut deflater = Deflater::default();
+                build()
+                    .iter()
+                    .map(|part| deflater.deflate(&[part]))
+                    .collect()
+            });
+        Arc::clone(parts)
+    }
+
+    fn prune(&mut self, catalog: &Arc<Catalog>) {
+        if std::mem::replace(&mut self.catalog, Arc::downgrade(catalog)).ptr_eq(&self.catalog) {
+            return;
+        }
+        let mut current = HashSet::from([hash(&[])]);
+        for kinds in published(catalog, None, None)
+            .values()
+            .flat_map(|versions| versions.values())
+        {
+            current.extend(kinds.chunks(1).chain([&kinds[..]]).map(hash));
+        }
+        self.parts.retain(|(hash, ..), _| current.contains(hash));
+    }
+}
+
+/// Changes whenever the description of these kinds does, and is the same on all servers of a release.
+fn hash(kinds: &[CustomKind]) -> String {
+    let mut digest = Sha256::new_with_prefix(env!("CARGO_PKG_VERSION"));
+    for kind in kinds {
+        let (definition, version) = (kind.definition(), &kind.version().name);
+        digest.update(format!(
+            "{} {} {version} {}\n",
+            definition.uid, definition.generation, definition.names.list_kind
+        ));
+    }
+    hex::encode_upper(digest.finalize())
+}
+
+fn index(kinds: &Published) -> Value {
+    let mut index = V3_INDEX.value();
+    for (group, versions) in kinds {
+        for (version, kinds) in versions {
+            let path = format!("apis/{group}/{version}");
+            index["paths"][&path] =
+                json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={}", hash(kinds))});
+        }
+    }
+    index
+}
+
+/// The parts of one custom kind or, without one, of the built-in document. In JSON they are the paths, the definitions
+/// and the document's end.
+fn v2_parts(kind: &[CustomKind], form: Form) -> Vec<Vec<u8>> {
+    let mut document = if kind.is_empty() {
+        openapi::v2()
+    } else {
+        openapi::custom::v2_fragment(kind)
+    };
+    if form == Form::Protobuf {
+        return vec![openapi::v2_protobuf(&document)];
+    }
+    let members = |object: Value| {
+        let text = object.to_string();
+        text[1..text.len() - 1].to_owned()
+    };
+    let [paths, definitions] = ["paths", "definitions"].map(|key| {
+        members(
+            document
+                .as_object_mut()
+                .and_then(|fields| fields.shift_remove(key))
+                .expect("a v2 document has both"),
+        )
+    });
+    let parts = match kind {
+        [] => vec![
+            format!(r#"{{{},"paths":{{{paths}"#, members(document)),
+            format!(r#"}},"definitions":{{{definitions}"#),
+            "}}".to_owned(),
+        ],
+        _ => vec![format!(",{paths}"), format!(",{definitions}")],
+    };
+    parts.into_iter().map(String::into_bytes).collect()
+}
+
+/// A gzip stream of the first part of every source, then their second parts, and so on.
+fn splice(sources: &[Arc<[Deflated]>]) -> Vec<u8> {
+    let mut stream = Stream::start();
+    for index in 0..sources[0].len() {
+        sources
+            .iter()
+            .filter_map(|parts| parts.get(index))
+            .for_each(|part| stream.insert(part));
+    }
+    stream.finish()
+}
+
+fn gunzip(gzip: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::new();
+    flate2::read::GzDecoder::new(gzip)
+        .read_to_end(&mut plain)
+        .expect("this server compressed it");
+    plain
+}

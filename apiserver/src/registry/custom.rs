@@ -1,0 +1,208 @@
+//! Custom resources in the registry: routing requests to them, and presenting objects in the requested version.
+//!
+//! Invariant: a resource is reported as unknown only after this server has caught up with the store, so a kind can be
+//! used on every server as soon as its definition is created.
+
+mod cleanup;
+mod convert;
+mod definitions;
+mod read;
+
+use std::sync::Arc;
+
+use corten_api::custom::ANY_VERSION;
+use corten_api::kinds::{self, Descriptor};
+use corten_api::status::Status;
+use serde_json::Value;
+
+pub use cleanup::maintain_definitions;
+pub(super) use convert::Converter;
+pub(super) use definitions::{NameLocks, is_definition};
+
+use super::{Content, Registry, Reply, Target};
+use crate::storage::Revision;
+use crate::storage::cache::{CustomObjects, Item};
+
+/// The part of a [`Target`] that only custom kinds have.
+#[derive(Debug, Clone)]
+pub struct CustomTarget {
+    pub(super) objects: Arc<CustomObjects>,
+    /// Whether the request named [`ANY_VERSION`], so that responses are not converted.
+    as_stored: bool,
+}
+
+impl Registry {
+    /// Resolves the parts of a path to a built-in or custom resource, and loads the cache of a custom one.
+    ///
+    /// Fails with 404 when nothing is there, and with 503 while the definitions are not loaded.
+    pub async fn resolve(
+        &self,
+        group: &str,
+        version: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+        subresource: &str,
+    ) -> Result<Target, Status> {
+        if !group.contains('.')
+            || kinds::registry()
+                .resource(group, version, resource)
+                .is_some()
+        {
+            return Target::resolve(group, version, resource, namespace, name, subresource);
+        }
+        let find = || {
+            let (descriptor, custom) = self
+                .find(group, version, resource)
+                .ok_or_else(Status::no_such_path)?;
+            Ok::<_, Status>((
+                Target::within(descriptor, namespace, name, subresource)?,
+                custom,
+            ))
+        };
+        let (target, custom) = match find() {
+            Ok(found) => found,
+            Err(_) if self.caches.observed() == Revision::ZERO => {
+                return Err(definitions_not_loaded());
+            }
+            Err(_) => {
+                self.caches.wait_fresh().await?;
+                find()?
+            }
+        };
+        Box::pin(custom.objects.load(&self.caches)).await?;
+        Ok(Target {
+            custom: Some(custom),
+            ..target
+        })
+    }
+
+    /// Converts an object between two versions of a resource. A custom object's own `apiVersion` counts instead of `from`.
+    ///
+    /// Fails with 500 if a conversion webhook fails.
+    pub async fn convert(
+        &self,
+        mut object: Value,
+        from: &Descriptor,
+        to: &Descriptor,
+    ) -> Result<Value, Status> {
+        if let Some(to) = to.custom() {
+            return self.converter.object(object, to).await;
+        }
+        if from.gvk() != to.gvk() {
+            from.strategy().encode_for_storage(&mut object);
+            to.present(&mut object);
+        }
+        Ok(object)
+    }
+
+    fn find(
+        &self,
+        group: &str,
+        version: &str,
+        resource: &str,
+    ) -> Option<(Descriptor, CustomTarget)> {
+        let catalog = self.caches.catalog();
+        let found = catalog.served(group, resource)?;
+        let (storage, mut served) = (found.definition.storage(), found.definition.served());
+        let kind = match version {
+            ANY_VERSION if storage.version().served => storage,
+            // Writes must be validated and admitted in a version that webhooks and policies can name.
+            ANY_VERSION => served.next().unwrap_or(storage),
+            _ => served.find(|kind| kind.version().name == version)?,
+        };
+        let (objects, as_stored) = (Arc::clone(&found.objects), version == ANY_VERSION);
+        Some((
+            Descriptor::Custom(kind),
+            CustomTarget { objects, as_stored },
+        ))
+    }
+
+    /// A stored object in the version of the request. `stored` is the item's value.
+    pub(super) async fn in_request_version(
+        &self,
+        target: &Target,
+        item: &Arc<Item>,
+        stored: &Value,
+    ) -> Result<Value, Status> {
+        let mut object = match target.descriptor.custom() {
+            Some(kind) if !item.is_in(kind) => {
+                self.converter.item(Arc::clone(item), kind).await?.value()
+            }
+            _ => stored.clone(),
+        };
+        target
+            .descriptor
+            .strategy()
+            .decode_from_storage(&mut object);
+        Ok(object)
+    }
+
+    /// A custom object as it is written to the store; other objects are returned unchanged.
+    pub(super) async fn in_storage_version(
+        &self,
+        target: &Target,
+        object: Value,
+    ) -> Result<Value, Status> {
+        let Some(kind) = target
+            .descriptor
+            .custom()
+            .filter(|kind| kind.definition().versions.len() > 1)
+        else {
+            return Ok(object);
+        };
+        let storage = kind.definition().storage();
+        let mut object = self.converter.object(object, &storage).await?;
+        storage.schema().apply_defaults(&mut object);
+        Ok(object)
+    }
+
+    /// The reply with its custom object in the version of the request.
+    pub(super) async fn presented(
+        &self,
+        target: &Target,
+        mut reply: Reply,
+    ) -> Result<Reply, Status> {
+        let as_stored = target
+            .custom
+            .as_ref()
+            .is_some_and(|custom| custom.as_stored)
+            && target.subresource != "scale";
+        reply.content = match (
+            target.descriptor.custom().filter(|_| !as_stored),
+            reply.content,
+        ) {
+            (Some(kind), Content::Item(item)) => {
+                Content::Item(self.converter.item(item, kind).await?)
+            }
+            (Some(kind), Content::Value(object)) => {
+                Content::Value(self.converter.object(object, kind).await?)
+            }
+            (_, content) => content,
+        };
+        Ok(reply)
+    }
+
+    /// Fails with 403 if the target is of a custom kind whose definition is being deleted by now.
+    pub(super) fn require_live_definition(&self, target: &Target) -> Result<(), Status> {
+        let Some(resolved) = target.descriptor.custom().map(|kind| kind.definition()) else {
+            return Ok(());
+        };
+        match self
+            .caches
+            .catalog()
+            .served(&resolved.group, &resolved.plural)
+        {
+            Some(now) if !now.definition.terminating && now.definition.uid == resolved.uid => {
+                Ok(())
+            }
+            _ => Err(target
+                .forbidden("create not allowed while custom resource definition is terminating")),
+        }
+    }
+}
+
+/// The 503 of a starting server. A 404 would tell controllers that objects are gone.
+pub fn definitions_not_loaded() -> Status {
+    Status::service_unavailable("the server has not loaded the custom resource definitions yet")
+}

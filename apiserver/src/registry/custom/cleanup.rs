@@ -1,0 +1,146 @@
+//! The background work on CustomResourceDefinitions: deleting the objects of a deleted one, and accepting names that have
+//! become free. Every API server does it; conditional writes make that safe.
+//!
+//! Invariant: objects are deleted as stored and without admission, so no webhook can hold up a definition's deletion.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::custom::{ANY_VERSION, Definition};
+use corten_api::kinds::apiextensions::custom_resource_definition::status::{self, Cleanup};
+use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, FINALIZER};
+use corten_api::meta;
+use corten_api::status::Status;
+use corten_base::shutdown::Shutdown;
+use futures::future::try_join_all;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::registry::{ListOptions, Registry, Target};
+use crate::storage::cache::Item;
+use crate::storage::{Guard, Txn};
+
+/// How often unfinished work is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+/// Objects that are deleted at the same time.
+const CONCURRENT_MAX: usize = 16;
+
+/// Runs until shutdown.
+pub async fn maintain_definitions(registry: Arc<Registry>, shutdown: Shutdown) {
+    let mut changes = registry.caches.catalog_changes();
+    let work = async {
+        loop {
+            let catalog = Arc::clone(&changes.borrow_and_update());
+            let due: Vec<_> = catalog
+                .definitions()
+                .filter(|found| found.terminating || !found.names_accepted)
+                .cloned()
+                .collect();
+            drop(catalog);
+            let mut unfinished = false;
+            for definition in due {
+                let result = Box::pin(registry.maintain(&definition)).await;
+                if let Err(status) = &result
+                    && status.code() != 404
+                {
+                    tracing::warn!(name = definition.name, %status, "maintaining a custom resource definition failed");
+                }
+                unfinished |= definition.terminating || result.is_err();
+            }
+            tokio::select! {
+                biased;
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(RETRY), if unfinished => {}
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        // Cancel-safe: the next server or start continues from the stored state.
+        () = shutdown.wait() => {}
+        _ = work => {}
+    }
+}
+
+impl Registry {
+    async fn maintain(&self, definition: &Definition) -> Result<(), Status> {
+        let target = Target::of(DESCRIPTOR.group, DESCRIPTOR.resource, "", &definition.name)?;
+        let item = self.item(&target, None).await?;
+        let (old, now) = (item.value(), Timestamp::now());
+        if !meta::is_deleting(&old) {
+            let mut new = old.clone();
+            self.accept_names(&mut new, now);
+            if new["status"] != old["status"] {
+                let mut unchanged = old;
+                meta::set_revision(&mut unchanged, None);
+                self.commit_definition(&target, &mut unchanged, Some(item.revision), now)
+                    .await?;
+            }
+            return Ok(());
+        }
+        if *item.uid != *definition.uid || !meta::has_finalizer(&old, FINALIZER) {
+            return Ok(());
+        }
+        // A slow server must not delete the objects of a definition that was created again meanwhile.
+        let guard = Txn {
+            guards: vec![Guard::Unchanged(target.store_key(), item.revision)],
+            ops: Vec::new(),
+        };
+        let cleanup = self
+            .delete_objects(definition, &guard)
+            .await
+            .unwrap_or_else(|status| Cleanup::Failed(status.message));
+        let mut record = |old: &Value| {
+            let mut new = old.clone();
+            if meta::revision(old) == Some(item.revision) {
+                status::set_cleanup(&mut new, &cleanup, now);
+                if matches!(cleanup, Cleanup::Completed | Cleanup::NeverEstablished) {
+                    meta::remove_finalizer(&mut new, FINALIZER);
+                }
+            }
+            Ok(new)
+        };
+        self.modify_internal(&target, &mut record).await
+    }
+
+    async fn delete_objects(
+        &self,
+        definition: &Definition,
+        guard: &Txn,
+    ) -> Result<Cleanup, Status> {
+        let target = match self
+            .resolve(
+                &definition.group,
+                ANY_VERSION,
+                &definition.plural,
+                "",
+                "",
+                "",
+            )
+            .await
+        {
+            Err(status) if status.code() == 404 => return Ok(Cleanup::NeverEstablished),
+            other => other?,
+        };
+        let all = ListOptions::default();
+        for items in self.list(&target, &all).await?.items.chunks(CONCURRENT_MAX) {
+            let deletions: Vec<_> = items
+                .iter()
+                .map(|item| self.purge(&target, item, guard))
+                .collect();
+            try_join_all(deletions).await?;
+        }
+        Ok(match self.list(&target, &all).await?.items.len() {
+            0 => Cleanup::Completed,
+            count => Cleanup::Remaining(count),
+        })
+    }
+
+    /// Deletes one object, respecting its finalizers. An object that has changed is left for the next round.
+    async fn purge(&self, collection: &Target, item: &Item, guard: &Txn) -> Result<(), Status> {
+        if let Some(txn) = crate::registry::delete::unadmitted(collection, item) {
+            self.store.commit(&txn.and(guard.clone())).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! Commits CustomResourceDefinitions. The transaction that stores a definition also accepts its names and establishes it.
+//!
+//! Invariant: two definitions of a group never hold the same name, whichever servers write them. A transaction that claims
+//! names also advances a guard key of the group, and is conditional on the revision of that key that it was computed from.
+
+use corten_api::custom::Names;
+use corten_api::kinds::Descriptor;
+use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, status};
+use corten_api::meta;
+use corten_api::status::Status;
+use jiff::Timestamp;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use crate::registry::write::encode;
+use crate::registry::{Registry, Target};
+use crate::storage::{Committed, ROOT, Revision, Txn};
+
+/// Groups share this many guard keys, which therefore need no cleanup. All servers must agree on the number.
+const GUARD_KEYS: usize = 32;
+/// Attempts before the request times out; each failed one means that another server succeeded.
+const ATTEMPTS_MAX: usize = 100;
+
+/// Queues this server's writers of each guard key, which would otherwise make each other retry.
+#[derive(Default)]
+pub(in crate::registry) struct NameLocks([tokio::sync::Mutex<()>; GUARD_KEYS]);
+
+pub(in crate::registry) fn is_definition(descriptor: &Descriptor) -> bool {
+    descriptor
+        .built_in()
+        .is_some_and(|kind| std::ptr::eq(kind, &raw const DESCRIPTOR))
+}
+
+impl Registry {
+    /// Completes the status of `definition` and stores it over the revision `old`.
+    pub(in crate::registry) async fn commit_definition(
+        &self,
+        target: &Target,
+        definition: &mut Value,
+        old: Option<Revision>,
+        now: Timestamp,
+    ) -> Result<Committed, Status> {
+        let committed = if status::claims_names(definition) {
+            self.commit_names(target, definition, old, now).await?
+        } else {
+            status::accept_names(definition, &[], now);
+            self.store
+                .commit(&Txn::put(
+                    &target.store_key(),
+                    encode(definition),
+                    old,
+                    None,
+                ))
+                .await?
+        };
+        if let Committed::Applied(revision) = committed {
+            // The client's next request must see the new schema. The write stands even if the cache lags.
+            drop(self.caches.wait_for(revision).await);
+        }
+        Ok(committed)
+    }
+
+    async fn commit_names(
+        &self,
+        target: &Target,
+        definition: &mut Value,
+        old: Option<Revision>,
+        now: Timestamp,
+    ) -> Result<Committed, Status> {
+        let slot = usize::from(Sha256::digest(group_of(definition))[0]) % GUARD_KEYS;
+        let guard_key = format!("{ROOT}customresourcenames/{slot}");
+        let _turn = self.name_locks.0[slot].lock().await;
+        let given = definition["status"].clone();
+        let mut guard = self.store.get(&guard_key).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let guard_revision = guard.map(|stored| stored.mod_revision);
+            self.caches
+                .wait_for(guard_revision.unwrap_or_default())
+                .await?;
+            definition["status"] = given.clone();
+            self.accept_names(definition, now);
+            let txn = Txn::put(&target.store_key(), encode(definition), old, None).and(Txn::put(
+                &guard_key,
+                "{}".into(),
+                guard_revision,
+                None,
+            ));
+            match self.store.commit(&txn).await? {
+                Committed::Refused(mut states)
+                    if states[0].as_ref().map(|stored| stored.mod_revision) == old =>
+                {
+                    guard = states.pop().flatten()
+                }
+                committed => return Ok(committed),
+            }
+        }
+        Err(Status::server_timeout(
+            &target.group_resource(),
+            "update",
+            1,
+        ))
+    }
+
+    /// Gives the definition the names that are free according to the cache.
+    pub(super) fn accept_names(&self, definition: &mut Value, now: Timestamp) {
+        let (catalog, group) = (self.caches.catalog(), group_of(definition).to_owned());
+        let others = catalog
+            .in_group(&group)
+            .filter(|other| other.name != meta::name(definition));
+        let taken: Vec<&Names> = others.map(|other| &other.names).collect();
+        status::accept_names(definition, &taken, now);
+    }
+}
+
+fn group_of(definition: &Value) -> &str {
+    definition["spec"]["group"].as_str().unwrap_or_default()
+}

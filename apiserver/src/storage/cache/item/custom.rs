@@ -1,0 +1,117 @@
+//! What a cached object of a custom kind has in addition: its version, its selectable fields and its conversions.
+
+use std::sync::Arc;
+
+use corten_api::custom::{CustomKind, field_at};
+use serde_json::Value;
+
+use super::Item;
+use crate::storage::cache::encodings::{CachedEncoding, Encoding};
+
+#[derive(Debug)]
+pub(super) struct CustomIndex {
+    version: Box<str>,
+    fields: Box<[(Box<str>, Box<str>)]>,
+    /// The same object in other versions.
+    converted: CachedEncoding<Vec<Arc<Item>>>,
+}
+
+/// Prunes and defaults a stored object by today's schema of its version.
+pub(super) fn read_stored(storage: &CustomKind, object: &mut Value) {
+    let Some(api_version) = object["apiVersion"].as_str() else {
+        return;
+    };
+    let version = match storage.definition().version(api_version) {
+        Some(version) => version,
+        // The version was removed without a migration. Only the webhook knows what its fields mean.
+        None if storage.definition().webhook.is_some() => return,
+        None => {
+            object["apiVersion"] = storage.api_version().into();
+            storage.version()
+        }
+    };
+    version.schema().prune(object);
+    version.schema().apply_defaults(object);
+}
+
+impl CustomIndex {
+    /// Also sorts the object's fields, as upstream sends them.
+    pub(super) fn of(kind: &CustomKind, object: &mut Value) -> Box<Self> {
+        object.sort_all_objects();
+        let api_version = object["apiVersion"].as_str().unwrap_or_default();
+        let names = kind
+            .definition()
+            .version(api_version)
+            .into_iter()
+            .flat_map(|version| version.selectable_fields());
+        let field = |name: &str| {
+            let text = |value: &Value| {
+                value
+                    .as_str()
+                    .map_or_else(|| value.to_string(), str::to_owned)
+            };
+            (
+                name.into(),
+                field_at(object, name).map(text).unwrap_or_default().into(),
+            )
+        };
+        Box::new(Self {
+            version: api_version.rsplit('/').next().unwrap_or_default().into(),
+            fields: names.map(field).collect(),
+            converted: CachedEncoding::default(),
+        })
+    }
+
+    /// Absent fields read as empty, as selectors compare them.
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
+        self.fields
+            .iter()
+            .find(|(field, _)| **field == *name)
+            .map(|(_, value)| &**value)
+    }
+}
+
+impl Item {
+    /// Whether this is a custom object in the version of `kind`.
+    pub fn is_in(&self, kind: &CustomKind) -> bool {
+        self.custom
+            .as_ref()
+            .is_some_and(|custom| *custom.version == kind.version().name)
+    }
+
+    /// The object in the version of `kind`, if that needs no new conversion.
+    pub fn converted(self: &Arc<Self>, kind: &CustomKind) -> Option<Arc<Self>> {
+        if self.is_in(kind) {
+            return Some(Arc::clone(self));
+        }
+        self.custom
+            .as_ref()?
+            .converted
+            .get()?
+            .into_iter()
+            .find(|item| item.is_in(kind))
+    }
+
+    /// Keeps a conversion of this object, if the cache of encodings has capacity.
+    pub fn keep_converted(&self, converted: &Arc<Self>) {
+        if let (Some(custom), Some(new), Some(encodings)) =
+            (&self.custom, &converted.custom, &self.encodings)
+        {
+            let mut all = custom.converted.get().unwrap_or_default();
+            all.retain(|known| {
+                known
+                    .custom
+                    .as_ref()
+                    .is_some_and(|known| known.version != new.version)
+            });
+            all.push(Arc::clone(converted));
+            custom.converted.keep(encodings, &all);
+        }
+    }
+}
+
+impl Encoding for Vec<Arc<Item>> {
+    fn size(&self) -> usize {
+        self.iter().map(|item| item.json.len()).sum()
+    }
+}
