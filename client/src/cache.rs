@@ -79,6 +79,16 @@ impl<T: Cached> CacheOptions<T> {
     }
 }
 
+impl CacheOptions<PartialObject> {
+    /// All objects, without their labels and annotations, to save memory.
+    pub fn without_labels() -> Self {
+        Self::all().strip(|object| {
+            object.metadata.labels = None;
+            object.metadata.annotations = None;
+        })
+    }
+}
+
 struct Shared<T> {
     target: Target,
     store: parking_lot::RwLock<Store<T>>,

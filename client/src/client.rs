@@ -209,6 +209,16 @@ impl Client {
         }
     }
 
+    /// The same client with a connection of its own for watches, because a connection carries a limited number of them.
+    #[must_use]
+    pub fn with_new_watch_connection(&self) -> Self {
+        let mut client = self.clone();
+        if let Some(connector) = &self.connector {
+            client.watches = stub(connect::channel(Arc::clone(connector)));
+        }
+        client
+    }
+
     /// Exports the calls of this client and its clones as `rest_client_*`.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.metrics.register(registry);

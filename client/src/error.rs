@@ -119,6 +119,11 @@ impl Error {
         matches!(self, Self::NotFound(_))
     }
 
+    /// Whether the server does not know the resource at all, which says nothing about the object.
+    pub fn is_unknown_resource(&self) -> bool {
+        matches!(self, Self::NotFound(failure) if failure.message == "the server could not find the requested resource")
+    }
+
     /// Whether the object changed under us.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::Conflict(_))

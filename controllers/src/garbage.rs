@@ -26,7 +26,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-pub use graph::{BY_OWNER, Graph, Node, owners_of};
+pub use graph::{Graph, Kind, Node};
 use verdict::{Owner, Verdict};
 
 use crate::app::Starter;
@@ -63,12 +63,23 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         starter.recorder(NAME),
     );
     let mut runner = starter.runner(controller).workers(WORKERS);
-    // The runner waits until all kinds are synced. Before that, every owner would look absent and cost a GET.
-    for (kind, (_, cache)) in graph.kinds.iter().enumerate() {
-        runner = runner.watch(cache, move |collector, change| {
-            collector.graph.affected_keys(kind, change)
+    // The runner waits until built-in kinds are synced. Before that, every owner would look absent and cost a GET.
+    for kind in graph.built_in.iter() {
+        let id = kind.id;
+        runner = runner.watch(&kind.cache, move |collector, change| {
+            collector.graph.affected_keys(id, change)
         });
     }
+    let queue = runner.queue();
+    graph.custom.clone().listen(move |kind, change| {
+        let nodes = match change {
+            Some(change) => graph.affected_keys(kind.id, change),
+            None => graph.owned_within_group(kind),
+        };
+        for node in nodes {
+            queue.add(node);
+        }
+    });
     starter.spawn(runner);
 }
 
@@ -96,6 +107,11 @@ impl Reconciler for GarbageCollector {
             return Ok(Step::Done);
         };
         if object.metadata.deletion_timestamp.is_some() {
+            let waits = has(&object.metadata, ORPHAN) || has(&object.metadata, FOREGROUND);
+            if waits && !self.graph.is_complete() {
+                // A dependent that is overlooked now would be deleted instead of orphaned.
+                return Ok(Step::RequeueAfter(CATCH_UP_TIMEOUT));
+            }
             if has(&object.metadata, ORPHAN) {
                 return self.orphan(&node, &object).await;
             }
@@ -145,7 +161,7 @@ impl GarbageCollector {
         let message = format!(
             "ownerRef [{version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}] does not exist in namespace {namespace:?}"
         );
-        let regarding = self.graph.reference(node, &object.metadata);
+        let regarding = Graph::reference(object);
         let reason = "OwnerRefInvalidNamespace";
         self.recorder
             .record(regarding, EventKind::Warning, reason, message);
@@ -177,6 +193,12 @@ impl GarbageCollector {
                 if live.metadata.uid.as_deref() == Some(&reference.uid) {
                     return Ok(state(&live.metadata));
                 }
+            }
+            // A server of an older release may not know a kind whose objects exist.
+            Err(error)
+                if error.is_unknown_resource() && !self.graph.custom.is_deleted(owner.kind) =>
+            {
+                return Err(error);
             }
             Err(Error::NotFound(_)) => {}
             Err(error) => return Err(error),

@@ -14,6 +14,7 @@ mod autoscaler;
 mod bootstraptoken;
 pub mod certificates;
 pub mod cronjob;
+pub mod custom_kinds;
 pub mod daemonset;
 pub mod deployment;
 pub mod disruption;

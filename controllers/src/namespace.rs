@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;
 
 use crate::app::Starter;
+use crate::custom_kinds::CustomKinds;
 
 /// Stands for this controller in `spec.finalizers`.
 const FINALIZER: &str = "kubernetes";
@@ -35,6 +36,8 @@ pub struct Namespaces {
     pub client: Client,
     /// All namespaces.
     pub namespaces: Cache<Namespace>,
+    /// The custom kinds.
+    pub custom: CustomKinds,
 }
 
 /// Namespaces that are emptied concurrently.
@@ -44,6 +47,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Namespaces {
         client: starter.client.clone(),
         namespaces: caches.of(),
+        custom: CustomKinds::of(caches),
     };
     let runner = starter
         .runner(controller)
@@ -138,6 +142,17 @@ impl Namespaces {
             let target = Target::resource(kind.group, kind.version, kind.resource);
             if kind.namespaced && kind.has_verb("deletecollection") && target != pods {
                 self.empty_kind(&target, namespace, &mut content).await;
+            }
+        }
+        if !self.custom.is_synced() {
+            content
+                .failures
+                .push("the custom resource definitions are not loaded yet".to_owned());
+        }
+        for kind in self.custom.all() {
+            if kind.namespaced {
+                self.empty_kind(kind.cache.target(), namespace, &mut content)
+                    .await;
             }
         }
         content

@@ -8,14 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::kinds::ResourceDescriptor;
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
 use corten_api::rules::quota::{self, Quantities};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
 use corten_client::runner::{Action, Controller, Plan};
-use corten_client::{ObjectName, PartialObject};
+use corten_client::{ObjectName, PartialObject, Target};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerStatus, PersistentVolumeClaim, Pod, ResourceQuota, Service,
@@ -58,11 +57,28 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .watch(&caches.of::<Pod>(), Quotas::of_pod)
         .watch(&caches.of::<Service>(), Quotas::of_service)
         .watch(&caches.of::<PersistentVolumeClaim>(), Quotas::of_claim);
-    for (kind, cache) in graph.kinds.iter() {
-        if kind.namespaced && !needs_full_object(kind) {
-            runner = runner.watch(cache, Quotas::of_counted);
+    for kind in graph.built_in.iter() {
+        if kind.namespaced && !needs_full_object(kind.cache.target()) {
+            runner = runner.watch(&kind.cache, Quotas::of_counted);
         }
     }
+    let (queue, quotas) = (runner.queue(), caches.of::<ResourceQuota>());
+    graph.custom.listen(move |kind, change| {
+        let candidates = match change {
+            None => quotas.list(),
+            Some(Change::Deleted(object)) => {
+                quotas.list_namespace(&ObjectName::of(&**object).namespace)
+            }
+            Some(_) => return,
+        };
+        let name = quota::count_name(&kind.cache.target().group, &kind.cache.target().resource);
+        for quota in candidates
+            .iter()
+            .filter(|quota| hard_of(quota).contains_key(&name))
+        {
+            queue.add(ObjectName::of(&**quota));
+        }
+    });
     starter.spawn(runner);
 }
 
@@ -82,10 +98,10 @@ fn value(object: &impl Serialize) -> Value {
 }
 
 /// Whether usage depends on the content of a kind's objects. Other kinds are only counted.
-pub(crate) fn needs_full_object(kind: &ResourceDescriptor) -> bool {
+pub(crate) fn needs_full_object(kind: &Target) -> bool {
     kind.group.is_empty()
         && matches!(
-            kind.resource,
+            kind.resource.as_str(),
             "pods" | "services" | "persistentvolumeclaims"
         )
 }
@@ -188,9 +204,13 @@ impl Quotas {
     /// Counts objects from the metadata caches, for the kinds that the quota limits.
     fn counts(&self, namespace: &str, hard: &Quantities) -> BTreeMap<String, i64> {
         let mut counts = BTreeMap::new();
-        let kinds = self.graph.kinds.iter();
-        for (kind, cache) in kinds.filter(|(kind, _)| !needs_full_object(kind)) {
-            let names = quota::counted(kind.group, kind.resource).into_iter();
+        for kind in self
+            .graph
+            .kinds()
+            .filter(|kind| !needs_full_object(kind.cache.target()))
+        {
+            let (cache, target) = (&kind.cache, kind.cache.target());
+            let names = quota::counted(&target.group, &target.resource).into_iter();
             let names: Vec<String> = names.filter(|name| hard.contains_key(name)).collect();
             if names.is_empty() {
                 continue;
@@ -298,9 +318,7 @@ mod tests {
             pods: Cache::fixed([], corten_client::cache::CacheOptions::all()),
             services: Cache::fixed([], corten_client::cache::CacheOptions::all()),
             claims: Cache::fixed([], corten_client::cache::CacheOptions::all()),
-            graph: Graph {
-                kinds: Arc::new(Vec::new()),
-            },
+            graph: Graph::default(),
         };
         let view = View {
             quota: Some(Arc::new(serde_json::from_value(quota).expect("quota"))),

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::{Cache, CacheOptions, MetaCache, Progress};
 use crate::client::{Client, ListOptions};
-use crate::object::{Cached, Object, PartialObject, Target};
+use crate::object::{Cached, Object, Target};
 
 /// A cheap handle; clones share the caches.
 #[derive(Clone)]
@@ -19,6 +19,7 @@ pub struct Caches {
     client: Client,
     shutdown: Shutdown,
     started: Arc<Mutex<HashMap<CacheKey, Entry>>>,
+    shared: Arc<Mutex<HashMap<TypeId, Box<dyn Any + Send>>>>,
 }
 
 type CacheKey = (TypeId, Target, ListOptions);
@@ -36,6 +37,7 @@ impl Caches {
             client: client.clone(),
             shutdown: shutdown.clone(),
             started: Arc::default(),
+            shared: Arc::default(),
         }
     }
 
@@ -56,11 +58,19 @@ impl Caches {
 
     /// The metadata of all objects of any resource. Labels and annotations are dropped to save memory.
     pub fn metadata(&self, target: &Target) -> MetaCache {
-        let options = CacheOptions::all().strip(|object: &mut PartialObject| {
-            object.metadata.labels = None;
-            object.metadata.annotations = None;
-        });
-        self.get_or_start(target.collection(), options)
+        self.get_or_start(target.collection(), CacheOptions::without_labels())
+    }
+
+    /// The one `T` that users of these caches share. The first call makes it with `start`, which must not call this.
+    pub fn shared<T: Any + Clone + Send>(&self, start: impl FnOnce(&Client, &Shutdown) -> T) -> T {
+        let mut shared = self.shared.lock();
+        let entry = shared
+            .entry(TypeId::of::<T>())
+            .or_insert_with(|| Box::new(start(&self.client, &self.shutdown)));
+        entry
+            .downcast_ref::<T>()
+            .expect("the key is the type")
+            .clone()
     }
 
     /// A readiness check over all started caches. The error names the resources that are not synced.

@@ -18,6 +18,8 @@ use crate::watch::{RawEvent, WatchStream};
 /// First and longest wait before a watch is opened again.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(15);
+/// How often a resource that the server does not have is asked for.
+const RETRY_ABSENT: Duration = Duration::from_secs(2);
 
 pub(super) struct Reflector<T: Cached> {
     client: Client,
@@ -63,7 +65,18 @@ impl<T: Cached> Reflector<T> {
                 backoff.reset();
                 outage.over();
             }
+            let delay = match ended {
+                Err(Error::NotFound(_)) => RETRY_ABSENT,
+                _ => backoff.next_delay(),
+            };
             match ended {
+                // A custom kind without its definition has no objects.
+                Err(Error::NotFound(_)) => {
+                    (self.resume, self.named) = (None, Some(HashSet::new()));
+                    self.complete_initial().await;
+                    self.cache.advance(true);
+                }
+
                 Ok(()) => tracing::debug!(target = %self.cache.target(), "watch ended, resuming"),
                 Err(Error::Gone(_)) => {
                     tracing::info!(target = %self.cache.target(), "revision is gone, listing again");
@@ -79,7 +92,7 @@ impl<T: Cached> Reflector<T> {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                () = tokio::time::sleep(backoff.next_delay()) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }

@@ -10,13 +10,17 @@ use corten_client::{ObjectName, PartialObject, Revision, Target};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
+use crate::custom_kinds::CustomKinds;
+
 /// Index of objects by the uids of their owners.
-pub const BY_OWNER: &str = "owner";
+const BY_OWNER: &str = "owner";
+/// Index of objects by the groups of those owners that may be custom objects.
+const BY_OWNER_GROUP: &str = "owner-group";
 
 /// Identifies an object in the graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Node {
-    /// An index into [`Graph::kinds`].
+    /// A [`Kind::id`].
     pub kind: usize,
     /// The object's name.
     pub name: ObjectName,
@@ -28,15 +32,69 @@ impl fmt::Display for Node {
     }
 }
 
-/// The collected kinds, each with its metadata cache.
-#[derive(Clone)]
+/// A collected kind with its metadata cache.
+pub struct Kind {
+    /// Unique within the process. For a built-in kind, its index in the graph.
+    pub id: usize,
+    /// The kind's name. Group and resource are in the cache's target.
+    pub kind: String,
+    /// Whether objects live in a namespace.
+    pub namespaced: bool,
+    /// The objects.
+    pub cache: MetaCache,
+}
+
+/// The collected kinds.
+#[derive(Clone, Default)]
 pub struct Graph {
-    /// The kinds.
-    pub kinds: Arc<Vec<(&'static ResourceDescriptor, MetaCache)>>,
+    pub(crate) built_in: Arc<[Arc<Kind>]>,
+    pub(crate) custom: CustomKinds,
+}
+
+impl Kind {
+    pub(crate) fn new(id: usize, kind: &str, namespaced: bool, cache: MetaCache) -> Arc<Self> {
+        let cache = cache
+            .with_index(BY_OWNER, owners_of)
+            .with_index(BY_OWNER_GROUP, owner_groups_of);
+        Arc::new(Self {
+            id,
+            kind: kind.to_owned(),
+            namespaced,
+            cache,
+        })
+    }
+
+    fn node(&self, object: &PartialObject) -> Node {
+        Node {
+            kind: self.id,
+            name: ObjectName::of(object),
+        }
+    }
+}
+
+fn group_of(reference: &OwnerReference) -> &str {
+    reference
+        .api_version
+        .split_once('/')
+        .map_or("", |(group, _)| group)
+}
+
+/// The keys of [`BY_OWNER_GROUP`]. The group of a custom kind has a dot.
+fn owner_groups_of(object: &PartialObject) -> Vec<String> {
+    let groups = object
+        .metadata
+        .owner_references
+        .iter()
+        .flatten()
+        .map(group_of);
+    groups
+        .filter(|group| group.contains('.'))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// The keys of [`BY_OWNER`].
-pub fn owners_of(object: &PartialObject) -> Vec<String> {
+fn owners_of(object: &PartialObject) -> Vec<String> {
     object
         .metadata
         .owner_references
@@ -49,19 +107,45 @@ pub fn owners_of(object: &PartialObject) -> Vec<String> {
 impl Graph {
     /// The graph over the shared metadata caches of all collected kinds.
     pub fn new(caches: &Caches) -> Self {
-        let kinds = Self::collected().map(|kind| {
+        let kinds = Self::collected().enumerate().map(|(id, kind)| {
             let target = Target::resource(kind.group, kind.version, kind.resource);
-            (
-                kind,
-                caches.metadata(&target).with_index(BY_OWNER, owners_of),
-            )
+            Kind::new(id, kind.kind, kind.namespaced, caches.metadata(&target))
         });
         Self {
-            kinds: Arc::new(kinds.collect()),
+            built_in: kinds.collect(),
+            custom: CustomKinds::of(caches),
         }
     }
 
-    /// All stored kinds that can be deleted, except Events, which have no owners and expire by TTL.
+    /// The built-in kinds, then the custom ones.
+    pub fn kinds(&self) -> impl Iterator<Item = Arc<Kind>> {
+        let custom = std::iter::once(&self.custom).flat_map(CustomKinds::all);
+        self.built_in.iter().cloned().chain(custom)
+    }
+
+    /// The plural resource name of a kind.
+    pub fn resource_of(&self, group: &str, kind: &str) -> Option<String> {
+        Some(self.find(group, kind)?.cache.target().resource.clone())
+    }
+
+    /// Whether all kinds are known and cached, so that no dependent can be overlooked.
+    pub(super) fn is_complete(&self) -> bool {
+        self.custom.is_synced() && self.kinds().all(|kind| kind.cache.is_synced())
+    }
+
+    fn find(&self, group: &str, kind: &str) -> Option<Arc<Kind>> {
+        self.kinds()
+            .find(|known| known.kind == kind && known.cache.target().group == group)
+    }
+
+    fn kind(&self, node: &Node) -> Option<Arc<Kind>> {
+        self.built_in
+            .get(node.kind)
+            .cloned()
+            .or_else(|| self.custom.get(node.kind))
+    }
+
+    /// All built-in stored kinds that can be deleted, except Events, which have no owners and expire by TTL.
     pub fn collected() -> impl Iterator<Item = &'static ResourceDescriptor> {
         let stored = kinds::registry().stored();
         stored.filter(|kind| {
@@ -71,15 +155,15 @@ impl Graph {
 
     /// The object, as cached.
     pub(super) fn get(&self, node: &Node) -> Option<Arc<PartialObject>> {
-        self.kinds.get(node.kind)?.1.get_named(&node.name)
+        self.kind(node)?.cache.get_named(&node.name)
     }
 
     /// The object's request target.
     pub(super) fn target(&self, node: &Node) -> Target {
-        self.kinds[node.kind]
-            .1
-            .target()
-            .clone()
+        // For a kind that has just gone, the server answers the empty resource with 404.
+        self.kind(node)
+            .map(|kind| kind.cache.target().clone())
+            .unwrap_or_default()
             .in_namespace(&node.name.namespace)
             .named(&node.name.name)
     }
@@ -89,18 +173,22 @@ impl Graph {
         let Some(uid) = owner.metadata.uid.as_deref() else {
             return Vec::new();
         };
+        self.indexed(BY_OWNER, uid)
+    }
+
+    /// The objects whose owners may be of a kind that has just become known.
+    pub(super) fn owned_within_group(&self, kind: &Kind) -> Vec<Node> {
+        self.indexed(BY_OWNER_GROUP, &kind.cache.target().group)
+            .into_iter()
+            .map(|(node, _)| node)
+            .collect()
+    }
+
+    fn indexed(&self, index: &'static str, key: &str) -> Vec<(Node, Arc<PartialObject>)> {
         let mut found = Vec::new();
-        for (kind, (_, cache)) in self.kinds.iter().enumerate() {
-            let objects = cache.by_index(BY_OWNER, uid);
-            found.extend(objects.into_iter().map(|object| {
-                (
-                    Node {
-                        kind,
-                        name: ObjectName::of(&*object),
-                    },
-                    object,
-                )
-            }));
+        for kind in self.kinds() {
+            let objects = kind.cache.by_index(index, key).into_iter();
+            found.extend(objects.map(|object| (kind.node(&object), object)));
         }
         found
     }
@@ -108,16 +196,13 @@ impl Graph {
     /// Resolves an owner reference; `None` for an unknown kind or a reference outside the dependent's scope.
     pub(super) fn owner(&self, dependent: &Node, reference: &OwnerReference) -> Option<Node> {
         let kind = self.kind_of(reference)?;
-        let namespace = match (
-            self.kinds[kind].0.namespaced,
-            dependent.name.namespace.as_str(),
-        ) {
+        let namespace = match (kind.namespaced, dependent.name.namespace.as_str()) {
             (true, "") => return None, // a namespaced object cannot own a cluster-scoped one
             (true, namespace) => namespace,
             (false, _) => "",
         };
         Some(Node {
-            kind,
+            kind: kind.id,
             name: ObjectName::new(namespace, reference.name.clone()),
         })
     }
@@ -125,20 +210,17 @@ impl Graph {
     /// Whether a reference names an object that is there, but in a namespace that the dependent is not in.
     pub(super) fn is_elsewhere(&self, dependent: &Node, reference: &OwnerReference) -> bool {
         let own = dependent.name.namespace.as_str();
-        let Some(cache) = self.kind_of(reference).map(|kind| &self.kinds[kind]) else {
+        let Some(kind) = self.kind_of(reference) else {
             return false;
         };
         let is_owner = |namespace: &str| {
-            let found = cache.1.get(namespace, &reference.name);
+            let found = kind.cache.get(namespace, &reference.name);
             found.is_some_and(|found| found.metadata.uid.as_ref() == Some(&reference.uid))
         };
-        if !cache.0.namespaced || is_owner(own) {
+        if !kind.namespaced || is_owner(own) {
             return false;
         }
-        let is_namespace =
-            |kind: &&ResourceDescriptor| (kind.group, kind.kind) == ("", "Namespace");
-        let mut namespaces = self.kinds.iter().filter(|(kind, _)| is_namespace(kind));
-        let namespaces = namespaces.next().map(|(_, cache)| cache.list());
+        let namespaces = self.find("", "Namespace").map(|kind| kind.cache.list());
         let names = namespaces.iter().flatten();
         names
             .filter_map(|namespace| namespace.metadata.name.as_deref())
@@ -146,15 +228,11 @@ impl Graph {
     }
 
     /// The object reference for an event.
-    pub(super) fn reference(&self, node: &Node, meta: &ObjectMeta) -> ObjectReference {
-        let kind = self.kinds[node.kind].0;
-        let version = match kind.group {
-            "" => kind.version.to_owned(),
-            group => format!("{group}/{}", kind.version),
-        };
+    pub(super) fn reference(object: &PartialObject) -> ObjectReference {
+        let meta = &object.metadata;
         ObjectReference {
-            api_version: Some(version),
-            kind: Some(kind.kind.to_owned()),
+            api_version: Some(object.api_version.clone()),
+            kind: Some(object.kind.clone()),
             namespace: meta.namespace.clone(),
             name: meta.name.clone(),
             uid: meta.uid.clone(),
@@ -162,12 +240,9 @@ impl Graph {
         }
     }
 
-    /// The index of a reference's kind; `None` if it is unknown.
-    fn kind_of(&self, reference: &OwnerReference) -> Option<usize> {
-        let version = reference.api_version.split_once('/');
-        let group = version.map_or("", |(group, _)| group);
-        let mut kinds = self.kinds.iter();
-        kinds.position(|(kind, _)| kind.group == group && kind.kind == reference.kind)
+    /// A reference's kind; `None` if it is unknown.
+    fn kind_of(&self, reference: &OwnerReference) -> Option<Arc<Kind>> {
+        self.find(group_of(reference), &reference.kind)
     }
 
     /// The graph node of an object that has `apiVersion` and `kind` set.
@@ -179,21 +254,21 @@ impl Graph {
                 .get_named(&name)
                 .is_some_and(|held| held.metadata.uid == *uid)
         };
-        let kind = self.kinds.iter().position(|(_, cache)| holds(cache))?;
+        let kind = self.kinds().find(|kind| holds(&kind.cache))?.id;
         Some(Node { kind, name })
     }
 
     /// Gives caches a moment to show what was written before this object's last change.
     pub(super) async fn catch_up(&self, meta: &ObjectMeta, limit: Duration) {
         let revision = Revision::of(meta);
-        let waits = self
-            .kinds
+        let kinds: Vec<_> = self.kinds().collect();
+        let waits = kinds
             .iter()
-            .map(|(_, cache)| cache.wait_revision(revision, limit));
+            .map(|kind| kind.cache.wait_revision(revision, limit));
         futures::future::join_all(waits).await;
     }
 
-    /// The objects to enqueue after a change in the cache with index `kind`.
+    /// The objects to enqueue after a change in the cache of the kind with this ID.
     pub fn affected_keys(&self, kind: usize, change: &Change<PartialObject>) -> Vec<Node> {
         let object = change.object();
         let meta = &object.metadata;

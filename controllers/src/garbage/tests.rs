@@ -59,22 +59,26 @@ fn verdicts() {
 
 /// ReplicaSets (kind 0) and pods (kind 1).
 fn graph(sets: Vec<Value>, pods: Vec<Value>) -> Graph {
-    let cache = |group: &str, resource: &str, objects: Vec<Value>| {
+    let cache = |id, group: &str, resource: &str, objects: Vec<Value>| {
         let kind = kinds::registry()
             .resource(group, "v1", resource)
             .expect("a built-in kind");
         let target = Target::resource(group, "v1", resource);
-        let options = CacheOptions::all().index(BY_OWNER, owners_of);
-        (
-            kind,
+        let options = CacheOptions::all();
+        Kind::new(
+            id,
+            kind.kind,
+            kind.namespaced,
             MetaCache::fixed_for(&target, objects.into_iter().map(object), options),
         )
     };
     Graph {
-        kinds: Arc::new(vec![
-            cache("apps", "replicasets", sets),
-            cache("", "pods", pods),
-        ]),
+        built_in: [
+            cache(0, "apps", "replicasets", sets),
+            cache(1, "", "pods", pods),
+        ]
+        .into(),
+        ..Graph::default()
     }
 }
 
