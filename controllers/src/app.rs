@@ -30,6 +30,7 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::accounttoken::cleaner::start,
     crate::accounttoken::start,
     crate::autoscaler::horizontal::start,
+    crate::autoscaler::vertical::start,
     crate::bootstraptoken::start,
     crate::certificates::approver::serving::start,
     crate::certificates::approver::start,

@@ -3,6 +3,7 @@
 pub(crate) mod horizontal;
 mod metrics;
 mod targets;
+pub(crate) mod vertical;
 
 use corten_client::Error;
 use jiff::Timestamp;

@@ -1,8 +1,10 @@
 //! Resource metrics, autoscalers and fenced failover. They share a lab: all but failover use h1, while h2 is lost.
 
+mod adapter;
 mod failover;
 mod horizontal;
 mod metrics;
+mod vertical;
 
 use std::time::Duration;
 
@@ -17,12 +19,20 @@ const IMAGE: &str = "registry.test/web:1";
 #[test]
 fn pods_are_measured_scaled_and_failed_over() {
     let cluster = &start("scale", 1, 2);
-    let scenarios = [metrics::run, horizontal::run, failover::run];
+    let _adapter = adapter::start(cluster).unwrap();
+    let scenarios = [
+        metrics::run,
+        horizontal::run,
+        adapter::run,
+        vertical::run,
+        failover::run,
+    ];
     std::thread::scope(|scope| {
         for scenario in scenarios {
             scope.spawn(move || scenario(cluster).unwrap_or_else(|error| panic!("{error:#}")));
         }
     });
+    adapter::replaces_the_built_in_metrics(cluster).unwrap();
 }
 
 fn start(name: &str, members: u8, nodes: u8) -> Cluster {

@@ -1,0 +1,298 @@
+//! VerticalPodAutoscaler controller, on upstream's `autoscaling.k8s.io/v1`. Watches VerticalPodAutoscalers and reads
+//! pods and metrics; writes their status, their checkpoints and `pods/resize`.
+//!
+//! ```text
+//! usage each minute ─▶ model: decaying histograms ─▶ status.recommendation ─▶ resize: in place
+//! ```
+//!
+//! Invariant: it never evicts a pod, and it leaves a cluster alone whose CRD came with upstream's autoscaler.
+
+mod model;
+mod objects;
+mod resize;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corten_api::rules::selector::compile;
+use corten_api::selector::LabelSelector;
+use corten_client::cache::{Cache, CacheOptions, Caches, Change, MetaCache};
+use corten_client::client::{ListOptions, Patch};
+use corten_client::events::EventKind;
+use corten_client::object::controller_reference;
+use corten_client::runner::{Action, Plan, Reconciler, Run, Step};
+use corten_client::{ObjectName, Result, Target};
+use jiff::Timestamp;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler as Hpa;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use self::model::Model;
+use self::objects::{Recommendations, Vpa};
+use super::targets::{Reader, group_kind, select};
+use super::{message_of, set_condition};
+use crate::app::Starter;
+
+/// The model's confidence assumes one sample a minute.
+const PERIOD: Duration = Duration::from_secs(60);
+/// Until the target's pods have a first sample.
+const FIRST_PERIOD: Duration = Duration::from_secs(15);
+/// A change of leader loses at most this much history.
+const CHECKPOINT_PERIOD: Duration = Duration::from_secs(600);
+/// The CRD's label that turns this controller on.
+const ENABLED: &str = "corten.dev/controller=vertical-pod-autoscaler";
+
+struct Vertical {
+    definitions: MetaCache,
+    autoscalers: Cache<Vpa>,
+    horizontal: Cache<Hpa>,
+    daemon_sets: Cache<DaemonSet>,
+    pods: Cache<Pod>,
+    reader: Reader,
+    states: Mutex<HashMap<ObjectName, State>>,
+}
+
+/// What is remembered of one autoscaler.
+struct State {
+    uid: Option<String>,
+    /// By container name.
+    models: BTreeMap<String, Model>,
+    saved: Option<Instant>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let target = Target::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+    let enabled = CacheOptions::all().select(ListOptions::default().labels(ENABLED));
+    let definitions = MetaCache::start_for(&starter.client, &target, enabled, &starter.shutdown);
+    let controller = Vertical {
+        definitions: definitions.clone(),
+        autoscalers: caches.of(),
+        horizontal: caches.of(),
+        daemon_sets: caches.of(),
+        pods: caches.of(),
+        reader: Reader::new(&starter.client),
+        states: Mutex::default(),
+    };
+    let all = |it: &Vertical, _: &_| {
+        it.autoscalers
+            .list()
+            .iter()
+            .map(|vpa| ObjectName::of(&**vpa))
+            .collect()
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Vpa>(), |_, change| match change {
+            Change::Updated { old, new } if old.spec == new.spec => Vec::new(),
+            _ => vec![ObjectName::from_meta(&change.object().metadata)],
+        })
+        .watch(&definitions, all)
+        .wait_for(&caches.of::<Hpa>())
+        .wait_for(&caches.of::<DaemonSet>())
+        .wait_for(&caches.of::<Pod>());
+    starter.spawn(runner);
+}
+
+impl Reconciler for Vertical {
+    type Key = ObjectName;
+
+    fn name(&self) -> &'static str {
+        "vertical-pod-autoscaler"
+    }
+
+    async fn step(&self, key: ObjectName, run: &Run<'_, ObjectName>) -> Result<Step> {
+        let remembered = self.states.lock().remove(&key);
+        let ours =
+            |vpa: &Arc<Vpa>| !self.definitions.is_empty() && vpa.spec.uses_default_recommender();
+        let Some(vpa) = self.autoscalers.get_named(&key).filter(ours) else {
+            return Ok(Step::Done);
+        };
+        // If the last checkpoint is overdue, another process has led since.
+        let is_current = |state: &State| {
+            state.uid == vpa.metadata.uid
+                && state
+                    .saved
+                    .is_none_or(|at| at.elapsed() < CHECKPOINT_PERIOD * 2)
+        };
+        let mut state = match remembered.filter(is_current) {
+            Some(state) => state,
+            None => self.restore(&key, &vpa).await?,
+        };
+        let pods = self.observe(&key.namespace, &vpa, &mut state).await;
+        let mut plan = self.plan(&key.namespace, &vpa, pods, &state);
+        save(&key, &vpa, &mut state, &mut plan);
+        let period = if state.models.is_empty() {
+            FIRST_PERIOD
+        } else {
+            PERIOD
+        };
+        self.states.lock().insert(key, state);
+        let failures = run.execute(plan).await.into_iter().map(|failed| {
+            let message = format!("{}: {}", failed.action, message_of(failed.error));
+            Action::event(&*vpa, EventKind::Warning, "FailedUpdate", message)
+        });
+        run.execute(Plan::of(failures)).await;
+        Ok(Step::RequeueAfter(period))
+    }
+}
+
+impl Vertical {
+    /// Adds the current usage to the models, and returns the target's pods.
+    async fn observe(
+        &self,
+        namespace: &str,
+        vpa: &Vpa,
+        state: &mut State,
+    ) -> Result<Vec<Arc<Pod>>, String> {
+        let target = &vpa.spec.target_ref;
+        let selector = if group_kind(target) == ("apps".to_owned(), "DaemonSet".to_owned()) {
+            let set = self
+                .daemon_sets
+                .get(namespace, &target.name)
+                .ok_or("the DaemonSet does not exist")?;
+            compile(set.spec.as_ref().map(|spec| &spec.selector))
+        } else {
+            let (_, workload) = self.reader.scale(namespace, target).await?;
+            LabelSelector::parse(&workload.selector).map_err(|error| error.to_string())?
+        };
+        if selector.is_everything() {
+            return Err("the target has no selector".to_owned());
+        }
+        let pods = select(&self.pods, namespace, &selector);
+        // Pods that crash at once have no metrics, but their OOM kills count.
+        let usage = self
+            .reader
+            .pod_metrics(namespace, &selector.to_string())
+            .await;
+        model::observe(
+            &mut state.models,
+            &pods,
+            &usage.unwrap_or_default(),
+            Timestamp::now(),
+        );
+        Ok(pods)
+    }
+
+    fn plan(
+        &self,
+        namespace: &str,
+        vpa: &Vpa,
+        pods: Result<Vec<Arc<Pod>>, String>,
+        state: &State,
+    ) -> Plan {
+        let (now, mut plan, mut status) = (Timestamp::now(), Plan::nothing(), vpa.status.clone());
+        let recommended = model::recommend(&state.models, &vpa.spec);
+        let (horizontal, vertical) = (
+            self.horizontal.list_namespace(namespace),
+            self.autoscalers.list_namespace(namespace),
+        );
+        match resize::check(vpa, &horizontal, &vertical).and(pods) {
+            Ok(pods) => {
+                status
+                    .conditions
+                    .retain(|it| it.type_ != "ConfigUnsupported");
+                let since = state
+                    .models
+                    .values()
+                    .filter_map(|it| it.first_sample_start)
+                    .min();
+                plan = resize::plan(vpa, &recommended, &pods, since.unwrap_or(now), now);
+            }
+            Err(message) => {
+                set_condition(
+                    &mut status.conditions,
+                    "ConfigUnsupported",
+                    true,
+                    ("NotResizing", &message),
+                    now,
+                );
+                plan.push(Action::event(
+                    vpa,
+                    EventKind::Warning,
+                    "NotResizing",
+                    message,
+                ));
+            }
+        }
+        let provided = !recommended.is_empty();
+        let why = if provided {
+            ("", "")
+        } else {
+            ("NoSamples", "no pod of the target has metrics yet")
+        };
+        set_condition(
+            &mut status.conditions,
+            "RecommendationProvided",
+            provided,
+            why,
+            now,
+        );
+        status.recommendation = Recommendations {
+            container_recommendations: recommended,
+        };
+        if status != vpa.status {
+            plan.begin_group();
+            plan.push(Action::merge_status(vpa, json!({"status": status})));
+        }
+        plan
+    }
+
+    async fn restore(&self, key: &ObjectName, vpa: &Vpa) -> Result<State> {
+        let all = self
+            .reader
+            .client
+            .list_raw(&checkpoints(key), &ListOptions::default())
+            .await?;
+        let read = |json: &[u8]| {
+            let checkpoint: Value = serde_json::from_slice(json).ok()?;
+            let spec =
+                Some(&checkpoint["spec"]).filter(|spec| spec["vpaObjectName"] == *key.name)?;
+            let model = serde_json::from_value(checkpoint["status"].clone()).ok()?;
+            Some((spec["containerName"].as_str()?.to_owned(), model))
+        };
+        Ok(State {
+            uid: vpa.metadata.uid.clone(),
+            models: all.items.iter().filter_map(|json| read(json)).collect(),
+            saved: None,
+        })
+    }
+}
+
+/// Adds the writes of the checkpoints if they are due.
+fn save(key: &ObjectName, vpa: &Vpa, state: &mut State, plan: &mut Plan) {
+    if state
+        .saved
+        .is_some_and(|at| at.elapsed() < CHECKPOINT_PERIOD)
+    {
+        return;
+    }
+    for (container, model) in &state.models {
+        let name = format!("{}-{container}", key.name);
+        let object = json!({
+            "apiVersion": Vpa::API_VERSION, "kind": "VerticalPodAutoscalerCheckpoint",
+            "metadata": {"name": name, "ownerReferences": [controller_reference(vpa)]},
+            "spec": {"vpaObjectName": key.name, "containerName": container},
+            "status": model.closed(),
+        });
+        plan.begin_group();
+        plan.push(Action::Patch {
+            target: checkpoints(key).named(&name),
+            patch: Patch::Apply {
+                object,
+                force: true,
+            },
+        });
+        state.saved = Some(Instant::now());
+    }
+}
+
+fn checkpoints(key: &ObjectName) -> Target {
+    Target::resource(Vpa::GROUP, Vpa::VERSION, "verticalpodautoscalercheckpoints")
+        .in_namespace(&key.namespace)
+}

@@ -1,0 +1,228 @@
+//! Usage history of a workload's containers, and the requests that follow from it. Pure; the figures are the defaults of
+//! upstream's recommender. Amounts are millicores and bytes.
+//!
+//! Every CPU sample counts. Of memory only each pod's daily peak does, since one minute above the limit is fatal.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corten_api::quantity::{Format, Quantity};
+use corten_api::rules::quantity::{self, base_units};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::api::resource;
+use serde::{Deserialize, Serialize};
+
+use super::objects::{Recommendation, Spec};
+use crate::autoscaler::metrics::PodMetrics;
+
+/// The half-life of a sample, and the period of memory peaks.
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// A container without a sample for this long is forgotten.
+const HISTORY: SignedDuration = SignedDuration::from_hours(8 * 24);
+/// Each bucket is this much wider than the one before.
+const GROWTH: f64 = 1.05;
+const FIRST_CPU_BUCKET: f64 = 10.0;
+const FIRST_MEMORY_BUCKET: f64 = 1e7;
+const MARGIN: f64 = 1.15;
+const MIB: i64 = 1 << 20;
+
+/// The history of the containers of one name. Serialized, it is the status of a checkpoint.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Model {
+    cpu_histogram: Histogram,
+    memory_histogram: Histogram,
+    pub(super) first_sample_start: Option<Timestamp>,
+    last_sample_start: Timestamp,
+    total_samples_count: u64,
+    /// By pod: when its current day began, and the peak since.
+    #[serde(skip)]
+    peaks: BTreeMap<String, (Timestamp, i64)>,
+}
+
+/// Exponential buckets with exponentially decaying weights.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Histogram {
+    /// When a sample had the weight 1.
+    reference_timestamp: Timestamp,
+    bucket_weights: BTreeMap<i32, f64>,
+}
+
+impl Histogram {
+    fn add(&mut self, first_bucket: f64, amount: i64, now: Timestamp) {
+        let days = now
+            .duration_since(self.reference_timestamp)
+            .div_duration_f64(DAY);
+        let decay = 0.5_f64.powf(days.max(0.0));
+        self.bucket_weights.retain(|_, weight| {
+            *weight *= decay;
+            *weight > 1e-4
+        });
+        self.reference_timestamp = now;
+        let bucket = (amount as f64 * (GROWTH - 1.0) / first_bucket + 1.0).log(GROWTH);
+        *self.bucket_weights.entry(bucket as i32).or_default() += 1.0;
+    }
+
+    /// The upper end of the bucket that holds the percentile; `None` without samples.
+    fn percentile(&self, first_bucket: f64, fraction: f64) -> Option<f64> {
+        let mut left = self.bucket_weights.values().sum::<f64>() * fraction;
+        let (bucket, _) = self.bucket_weights.iter().find(|(_, weight)| {
+            left -= **weight;
+            left <= 0.0
+        })?;
+        Some(first_bucket * (GROWTH.powi(bucket.saturating_add(1)) - 1.0) / (GROWTH - 1.0))
+    }
+}
+
+impl Model {
+    /// A copy whose histogram includes the peaks of the current day.
+    pub(super) fn closed(&self) -> Self {
+        let mut closed = self.clone();
+        closed.close_peaks(self.last_sample_start, |_, _| true);
+        closed
+    }
+
+    fn close_peaks(&mut self, now: Timestamp, is_over: impl Fn(&str, Timestamp) -> bool) {
+        for (_, (_, peak)) in self
+            .peaks
+            .extract_if(.., |pod, (since, _)| is_over(pod, *since))
+        {
+            self.memory_histogram.add(FIRST_MEMORY_BUCKET, peak, now);
+        }
+    }
+
+    fn add_memory(&mut self, pod: &str, bytes: i64, now: Timestamp) {
+        let (_, peak) = self.peaks.entry(pod.to_owned()).or_insert((now, 0));
+        *peak = bytes.max(*peak);
+        self.first_sample_start.get_or_insert(now);
+        self.last_sample_start = now;
+    }
+
+    /// Lower bound, target and upper bound. The bounds start wide, so that a short history causes few resizes.
+    fn estimate(&self, resource: &str) -> Option<[f64; 3]> {
+        let percentile = |fraction| match resource {
+            "cpu" => self.cpu_histogram.percentile(FIRST_CPU_BUCKET, fraction),
+            _ => self
+                .memory_histogram
+                .percentile(FIRST_MEMORY_BUCKET, fraction),
+        };
+        let span = self
+            .last_sample_start
+            .duration_since(self.first_sample_start?);
+        let minutes = (span.as_secs_f64() / 60.0).min(self.total_samples_count as f64);
+        let days = minutes.max(1.0) / 1440.0;
+        let lower = percentile(0.5)? / (1.0 + 0.001 / days).powi(2);
+        let upper = percentile(0.95)? * (1.0 + 1.0 / days);
+        Some([lower, percentile(0.9)?, upper].map(|amount| amount * MARGIN))
+    }
+}
+
+/// Adds one round of samples, and the OOM kills since the last round.
+pub(super) fn observe(
+    models: &mut BTreeMap<String, Model>,
+    pods: &[Arc<Pod>],
+    usage: &[PodMetrics],
+    now: Timestamp,
+) {
+    models.retain(|_, model| now.duration_since(model.last_sample_start) < HISTORY);
+    let last_round = models.values().map(|model| model.last_sample_start).max();
+    let by_name: BTreeMap<&str, &Arc<Pod>> = pods
+        .iter()
+        .filter_map(|pod| Some((pod.metadata.name.as_deref()?, pod)))
+        .collect();
+    for model in models.values_mut() {
+        model.close_peaks(now, |pod, since| {
+            !by_name.contains_key(pod) || now.duration_since(since) >= DAY
+        });
+    }
+    for (name, pod) in by_name {
+        for (container, _, had) in oom_kills(pod).filter(|(_, at, _)| Some(*at) > last_round) {
+            // The true need is unknown, but larger than what the container had.
+            let needed = had.saturating_add((had / 5).max(100 * MIB));
+            models
+                .entry(container.to_owned())
+                .or_default()
+                .add_memory(name, needed, now);
+        }
+    }
+    for pod in usage {
+        for container in pod.containers.iter().flatten() {
+            let used = |resource| quantity::of(Some(&container.usage), resource).unwrap_or(0);
+            let model = models.entry(container.name.clone()).or_default();
+            model.add_memory(&pod.metadata.name, used("memory"), now);
+            model.cpu_histogram.add(FIRST_CPU_BUCKET, used("cpu"), now);
+            model.total_samples_count = model.total_samples_count.saturating_add(1);
+        }
+    }
+}
+
+/// The containers whose last run was OOM-killed: name, time, and memory limit or else request.
+pub(super) fn oom_kills(pod: &Pod) -> impl Iterator<Item = (&str, Timestamp, i64)> {
+    let statuses = pod.status.iter().flat_map(|it| {
+        it.container_statuses
+            .iter()
+            .chain(&it.init_container_statuses)
+    });
+    statuses.flatten().filter_map(|status| {
+        let ended = status.last_state.as_ref()?.terminated.as_ref();
+        let ended = ended.filter(|it| it.reason.as_deref() == Some("OOMKilled"))?;
+        let mut containers = corten_api::rules::pod::long_running_containers(pod.spec.as_ref()?);
+        let resources = containers
+            .find(|it| it.name == status.name)?
+            .resources
+            .as_ref()?;
+        let had = [&resources.limits, &resources.requests]
+            .into_iter()
+            .find_map(|list| quantity::of(list.as_ref(), "memory"))?;
+        Some((status.name.as_str(), ended.finished_at.as_ref()?.0, had))
+    })
+}
+
+/// A recommendation for each container that has samples and a controlled resource.
+pub(super) fn recommend(models: &BTreeMap<String, Model>, spec: &Spec) -> Vec<Recommendation> {
+    let of_container = |(name, model): (&String, &Model)| {
+        let (model, policy) = (model.closed(), spec.policy(name));
+        let mut result = Recommendation {
+            container_name: name.clone(),
+            ..Recommendation::default()
+        };
+        for (resource, pod_minimum) in [("cpu", 25), ("memory", 250 * MIB)] {
+            let Some(estimate) = model
+                .estimate(resource)
+                .filter(|_| spec.controls(Some(name), resource))
+            else {
+                continue;
+            };
+            let unit = if resource == "cpu" { 1.0 } else { MIB as f64 };
+            let minimum = pod_minimum as f64 / models.len() as f64;
+            let [lower, target, upper] =
+                estimate.map(|amount| ((amount.max(minimum) / unit).ceil() * unit) as i64);
+            let [min, max] = [&policy.min_allowed, &policy.max_allowed].map(|list| {
+                Some(base_units(
+                    resource,
+                    Quantity::from_json(list.get(resource)?).ok()?,
+                ))
+            });
+            let capped = |amount: i64| amount.max(min.unwrap_or(0)).min(max.unwrap_or(i64::MAX));
+            for (list, amount) in [
+                (&mut result.lower_bound, capped(lower)),
+                (&mut result.target, capped(target)),
+                (&mut result.upper_bound, capped(upper)),
+                (&mut result.uncapped_target, target),
+            ] {
+                list.insert(resource.to_owned(), quantity_of(resource, amount));
+            }
+        }
+        Some(result).filter(|it| !it.target.is_empty())
+    };
+    models.iter().filter_map(of_container).collect()
+}
+
+pub(super) fn quantity_of(resource: &str, amount: i64) -> resource::Quantity {
+    resource::Quantity(match resource {
+        "cpu" => Quantity::from_milli(amount).to_string(),
+        _ => Quantity::new(amount, Format::BinarySi).to_string(),
+    })
+}

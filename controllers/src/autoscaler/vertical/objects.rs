@@ -1,0 +1,127 @@
+//! The fields of a VerticalPodAutoscaler that are used. Its definition is `examples/autoscaling/vertical-crds.yaml`.
+
+use std::collections::BTreeMap;
+
+use corten_api::rules::quantity::ResourceList;
+use k8s_openapi::api::autoscaling::v2::{
+    CrossVersionObjectReference, HorizontalPodAutoscalerCondition,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Vpa {
+    pub(super) metadata: ObjectMeta,
+    #[serde(skip_serializing)]
+    pub(super) spec: Spec,
+    pub(super) status: Status,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Spec {
+    pub(super) target_ref: CrossVersionObjectReference,
+    pub(super) update_policy: UpdatePolicy,
+    resource_policy: ResourcePolicy,
+    recommenders: Vec<Value>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct UpdatePolicy {
+    pub(super) update_mode: String,
+    pub(super) min_replicas: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ResourcePolicy {
+    container_policies: Vec<ContainerPolicy>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct ContainerPolicy {
+    container_name: String,
+    mode: String,
+    /// Quantities, which in a custom resource may be bare numbers.
+    pub(super) min_allowed: BTreeMap<String, Value>,
+    pub(super) max_allowed: BTreeMap<String, Value>,
+    controlled_resources: Option<Vec<String>>,
+    pub(super) controlled_values: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Status {
+    pub(super) recommendation: Recommendations,
+    pub(super) conditions: Vec<HorizontalPodAutoscalerCondition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Recommendations {
+    pub(super) container_recommendations: Vec<Recommendation>,
+}
+
+/// The requests for one container.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Recommendation {
+    pub(super) container_name: String,
+    pub(super) target: ResourceList,
+    pub(super) lower_bound: ResourceList,
+    pub(super) upper_bound: ResourceList,
+    /// The target before `minAllowed` and `maxAllowed`.
+    pub(super) uncapped_target: ResourceList,
+}
+
+impl Spec {
+    pub(super) fn uses_default_recommender(&self) -> bool {
+        self.recommenders.iter().all(|it| it["name"] == "default")
+    }
+
+    /// The container's own policy, or else the one for `*`.
+    pub(super) fn policy(&self, container: &str) -> ContainerPolicy {
+        let policies = &self.resource_policy.container_policies;
+        let named = |name: &str| policies.iter().find(|it| it.container_name == name);
+        named(container).or(named("*")).cloned().unwrap_or_default()
+    }
+
+    /// Whether the resource may be changed in this container, or with `None` in any.
+    pub(super) fn controls(&self, container: Option<&str>, resource: &str) -> bool {
+        let Some(container) = container else {
+            let mut policies = self.resource_policy.container_policies.iter();
+            return self.controls(Some("*"), resource)
+                || policies.any(|it| self.controls(Some(&it.container_name), resource));
+        };
+        let policy = self.policy(container);
+        policy.mode != "Off"
+            && policy
+                .controlled_resources
+                .is_none_or(|all| all.iter().any(|it| it == resource))
+    }
+}
+
+impl k8s_openapi::Resource for Vpa {
+    const API_VERSION: &'static str = "autoscaling.k8s.io/v1";
+    const GROUP: &'static str = "autoscaling.k8s.io";
+    const KIND: &'static str = "VerticalPodAutoscaler";
+    const VERSION: &'static str = "v1";
+    const URL_PATH_SEGMENT: &'static str = "verticalpodautoscalers";
+    type Scope = k8s_openapi::NamespaceResourceScope;
+}
+
+impl k8s_openapi::Metadata for Vpa {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}

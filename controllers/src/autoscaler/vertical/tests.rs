@@ -1,0 +1,139 @@
+//! From samples to recommendations and resizes, without an API server.
+
+use serde_json::from_value;
+
+use super::*;
+
+type Models = BTreeMap<String, Model>;
+
+fn minute(number: i64) -> Timestamp {
+    Timestamp::from_second(1_000_000_000 + 60 * number).unwrap()
+}
+
+fn pod(request: &str, limit: &str) -> Value {
+    let resources = json!({"requests": {"cpu": request, "memory": "1Gi"}, "limits": {"cpu": limit, "memory": "1Gi"}});
+    json!({"metadata": {"name": "p", "creationTimestamp": minute(-1)},
+        "spec": {"containers": [{"name": "c", "resources": resources}]},
+        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}})
+}
+
+fn typed(pod: Value) -> Arc<Pod> {
+    Arc::new(from_value(pod).unwrap())
+}
+
+fn feed(models: &mut Models, minutes: impl Iterator<Item = i64>, cpu: &str, memory: &str) {
+    let containers = json!([{"name": "c", "usage": {"cpu": cpu, "memory": memory}}]);
+    let usage = json!({"metadata": {"name": "p"}, "timestamp": minute(0), "window": "15s", "containers": containers});
+    let (pods, usage) = ([typed(pod("1", "1"))], [from_value(usage).unwrap()]);
+    minutes.for_each(|number| model::observe(models, &pods, &usage, minute(number)));
+}
+
+/// The target in millicores and MiB.
+fn target(models: &Models) -> (i64, i64) {
+    let recommended = model::recommend(models, &Vpa::default().spec);
+    let read =
+        |resource| corten_api::rules::quantity::of(Some(&recommended[0].target), resource).unwrap();
+    (read("cpu"), read("memory") >> 20)
+}
+
+/// The CPU request and limit of each resize, or the message of its refusal, after an hour at 500m.
+fn resizes(mut policy: Value, pods: &[Value]) -> Vec<String> {
+    policy["containerName"] = "*".into();
+    policy["controlledResources"] = json!(["cpu"]);
+    let vpa: Vpa =
+        from_value(json!({"spec": {"resourcePolicy": {"containerPolicies": [policy]}}})).unwrap();
+    let mut models = Models::new();
+    feed(&mut models, 0..60, "500m", "1Gi");
+    let pods = Vec::from_iter(pods.iter().cloned().map(typed));
+    let plan = resize::plan(
+        &vpa,
+        &model::recommend(&models, &vpa.spec),
+        &pods,
+        minute(0),
+        minute(60),
+    );
+    let describe = |action| match action {
+        Action::Patch {
+            patch: Patch::Strategic(patch),
+            ..
+        } => {
+            let cpu =
+                |list: &str| patch["spec"]["containers"][0]["resources"][list]["cpu"].as_str();
+            Some(format!("{} {}", cpu("requests")?, cpu("limits")?))
+        }
+        Action::Event {
+            kind: EventKind::Warning,
+            message,
+            ..
+        } => Some(message),
+        _ => None,
+    };
+    plan.actions.into_iter().filter_map(describe).collect()
+}
+
+#[test]
+fn a_short_spike_counts_for_memory_but_not_for_cpu_and_fades() {
+    let mut models = Models::new();
+    feed(&mut models, 0..100, "500m", "500Mi");
+    feed(&mut models, 100..101, "4", "2000Mi");
+    assert!(
+        matches!(target(&models), (575..620, 2300..2450)),
+        "{:?}",
+        target(&models)
+    );
+    let checkpoint = from_value(json!(models["c"].closed())).unwrap();
+    assert_eq!(
+        target(&[("c".to_owned(), checkpoint)].into()),
+        target(&models)
+    );
+    feed(&mut models, (101..8 * 1440).step_by(30), "1m", "1Mi");
+    assert_eq!(target(&models), (25, 250));
+}
+
+#[test]
+fn an_oom_kill_raises_the_memory_target_once() {
+    let mut models = Models::new();
+    feed(&mut models, 0..5, "1m", "1Mi");
+    let mut killed = pod("1", "1");
+    let ended = json!({"terminated": {"reason": "OOMKilled", "finishedAt": minute(5)}});
+    killed["status"]["containerStatuses"] = json!([{"name": "c", "lastState": ended}]);
+    for (number, limit) in [(6, "1000Mi"), (7, "1400Mi")] {
+        killed["spec"]["containers"][0]["resources"]["limits"]["memory"] = limit.into();
+        model::observe(&mut models, &[typed(killed.clone())], &[], minute(number));
+        assert!(
+            (1380..1470).contains(&target(&models).1),
+            "{:?}",
+            target(&models)
+        );
+    }
+}
+
+#[test]
+fn half_of_the_pods_outside_the_bounds_are_resized_with_their_limits_in_proportion() {
+    assert_eq!(
+        resizes(json!({}), &vec![pod("100m", "200m"); 4]),
+        ["588m 1176m"; 2]
+    );
+    assert_eq!(
+        resizes(json!({"minAllowed": {"cpu": 2}}), &[pod("1", "1")]),
+        ["2 2"]
+    );
+    assert!(resizes(json!({}), &[pod("1", "1")]).is_empty());
+    let mut new = pod("1", "1");
+    new["metadata"]["creationTimestamp"] = json!(minute(59));
+    assert_eq!(resizes(json!({}), &[new]), ["588m 588m"]);
+}
+
+#[test]
+fn a_resize_neither_changes_the_qos_class_nor_restarts_the_only_pod() {
+    let requests_only = json!({"controlledValues": "RequestsOnly"});
+    assert_eq!(
+        resizes(requests_only.clone(), &[pod("100m", "1")]),
+        ["588m 1"]
+    );
+    assert!(resizes(requests_only, &[pod("100m", "200m")])[0].contains("QoS"));
+    let mut restarting = pod("100m", "1");
+    restarting["spec"]["containers"][0]["resizePolicy"] =
+        json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+    assert!(resizes(json!({}), &[restarting])[0].contains("minReplicas"));
+}
