@@ -9,7 +9,7 @@ export CORTEN_BEGAN := $(or $(CORTEN_BEGAN),$(shell date +%s))
 # Where the benchmarks write their TSV results and SVG plots.
 OUT := docs/plots
 
-.PHONY: help setup-build setup-run setup-test build dist package up down lab test unit fuzz sim check fix tidy e2e e2e-certificates e2e-chart e2e-upgrade e2e-runbooks e2e-upstream conformance bench bench-store bench-api bench-node bench-volume plots ci
+.PHONY: help setup-build setup-run setup-test build dist package up down lab test unit fuzz sim check fix tidy e2e e2e-certificates e2e-chart e2e-upgrade e2e-runbooks e2e-upstream conformance bench bench-store bench-api bench-network bench-node bench-volume plots ci
 
 help: ## Show the verbs
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-12s %s\n", $$1, $$2 }'
@@ -116,6 +116,9 @@ bench-store: setup-test ## Measure the store beside etcd, load by load; ARGS="--
 
 bench-api: setup-test ## Measure the API server beside upstream's kube-apiserver on etcd; ARGS="--percent 5 --turns 1" for less
 	@$(ENV); xtask/setup/bench-api.sh --out "$(OUT)" $(ARGS)
+
+bench-network: setup-test ## Measure the network beside its peers; ARGS="--parts ingress --percent 10 --turns 1" for less
+	@$(ENV); xtask/setup/bench-network.sh --out "$(OUT)" $(ARGS)
 
 bench-node: setup-test ## Measure what a node spends on each container, beside conmon and containerd's shim; ARGS="--containers 5"
 	@xtask/setup/packages.sh node

@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod harness;
+pub mod network;
 mod nodes;
 pub mod scheduler;
 pub mod store;

@@ -2,7 +2,6 @@
 
 use clap::Parser;
 use corten_bench::harness::plot;
-use corten_bench::{api, store};
 
 /// Benchmarks of Corten beside etcd and kube-apiserver.
 #[derive(Parser)]
@@ -15,6 +14,8 @@ enum Command {
     Scheduler(corten_bench::scheduler::Args),
     /// Compare the built-in metrics API with metrics-server.
     Top(corten_bench::top::Args),
+    /// Compare the ingress, policies, load-balancer addresses and DNS with their peers.
+    Network(network::Args),
     /// Measure write latency while many GiB are loaded, compacted and snapshotted.
     Volume(store::volume::Args),
     /// Run one load against etcd endpoints that are already running.
@@ -33,6 +34,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Api(args) => api::run(&args).await,
         Command::Scheduler(args) => corten_bench::scheduler::run(&args).await,
         Command::Top(args) => corten_bench::top::run(&args).await,
+        Command::Network(args) => network::run(&args).await,
         Command::Volume(args) => store::volume::run(&args).await,
         Command::Load(args) => store::load::run(&args).await,
         Command::Watchers(args) => store::hub::run(&args),

@@ -49,14 +49,22 @@ impl Report {
 
     /// Adds a row per side with the medians of its turns. The table also shows ratios to the last side.
     pub(crate) fn add<T: Sample>(&mut self, load: &str, sides: &[(Side, Vec<T>)]) -> Result<()> {
-        for (side, turns) in sides {
-            let name = if *side == Side::Theirs {
-                T::PEER
-            } else {
-                side.name()
-            };
+        let named = sides.iter().map(|(side, turns)| match side {
+            Side::Theirs => (T::PEER, turns.as_slice()),
+            _ => (side.name(), turns.as_slice()),
+        });
+        self.add_named(load, &named.collect::<Vec<_>>())
+    }
+
+    /// Like [`Report::add`], for a suite with several peers.
+    pub(crate) fn add_named<T: Sample>(
+        &mut self,
+        load: &str,
+        sides: &[(&str, &[T])],
+    ) -> Result<()> {
+        for (name, turns) in sides {
             let failed: u64 = turns.iter().map(|turn| turn.outcome().failures()).sum();
-            let reference = sides.last().filter(|(last, _)| last != side);
+            let reference = sides.last().filter(|(last, _)| last != name);
             let mut line = format!("| {load} | {name} | {failed} |");
             self.tsv += &format!("{load}\t{name}\t{failed}");
             for (heading, read) in T::COLUMNS {
