@@ -7,13 +7,16 @@
 //! Invariant: no component has its own copy of a rule, so API server, scheduler, controllers and node agent agree.
 
 pub mod fence;
+pub mod gateway;
 pub mod host_port;
+pub mod ingress;
 pub mod int_or_percent;
 pub mod ip;
 pub mod json;
 pub mod limit_range;
 pub mod load_balancer;
 pub mod network_policy;
+pub mod node;
 pub mod node_affinity;
 pub mod pod;
 pub mod qos;

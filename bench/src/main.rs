@@ -2,6 +2,7 @@
 
 use clap::Parser;
 use corten_bench::harness::plot;
+use corten_bench::{api, network, store};
 
 /// Benchmarks of Corten beside etcd and kube-apiserver.
 #[derive(Parser)]

@@ -62,7 +62,9 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
 
 /// Whether the class is marked as a default.
 pub fn is_default(class: &StorageClass) -> bool {
-    DEFAULT_CLASS.iter().any(|key| annotation(&class.metadata, key) == Some("true"))
+    DEFAULT_CLASS
+        .iter()
+        .any(|key| annotation(&class.metadata, key) == Some("true"))
 }
 
 /// Whether the class's `allowedTopologies` include a node with these labels.
@@ -72,7 +74,11 @@ pub fn allows_topology(class: &StorageClass, labels: &LabelMap) -> bool {
         || terms.iter().any(|term| {
             let required = term.match_label_expressions.as_deref().unwrap_or_default();
             !required.is_empty()
-                && required.iter().all(|it| labels.get(&it.key).is_some_and(|value| it.values.contains(value)))
+                && required.iter().all(|it| {
+                    labels
+                        .get(&it.key)
+                        .is_some_and(|value| it.values.contains(value))
+                })
         })
 }
 

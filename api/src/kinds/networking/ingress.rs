@@ -14,6 +14,7 @@ use crate::kinds::value::{Get, set};
 use crate::kinds::{
     Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
+use crate::rules::ingress::CLASS_ANNOTATION;
 
 /// `ingresses` of networking.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -40,8 +41,6 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &Ingress,
 };
 
-/// The annotation that preceded `ingressClassName`.
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// The maximum number of hosts shown in a table cell; the rest are counted.
 const HOSTS_SHOWN_MAX: usize = 3;
 

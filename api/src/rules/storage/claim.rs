@@ -8,12 +8,16 @@ use crate::rules::quantity;
 
 /// The name of its StorageClass. `Some("")` asks for no class; `None` takes the default once there is one.
 pub fn class(claim: &PersistentVolumeClaim) -> Option<&str> {
-    annotation(&claim.metadata, CLASS_ANNOTATION).or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
+    annotation(&claim.metadata, CLASS_ANNOTATION)
+        .or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
 }
 
 /// The requested size.
 pub fn requested(claim: &PersistentVolumeClaim) -> i64 {
-    let requests = claim.spec.as_ref().and_then(|s| s.resources.as_ref()?.requests.as_ref());
+    let requests = claim
+        .spec
+        .as_ref()
+        .and_then(|s| s.resources.as_ref()?.requests.as_ref());
     quantity::of(requests, "storage").unwrap_or(0)
 }
 
@@ -25,17 +29,28 @@ pub fn capacity(claim: &PersistentVolumeClaim) -> i64 {
 
 /// The requested access modes.
 pub fn access_modes(claim: &PersistentVolumeClaim) -> &[String] {
-    claim.spec.as_ref().and_then(|s| s.access_modes.as_deref()).unwrap_or_default()
+    claim
+        .spec
+        .as_ref()
+        .and_then(|s| s.access_modes.as_deref())
+        .unwrap_or_default()
 }
 
 /// Whether only one pod in the cluster may use it.
 pub fn is_single_pod(claim: &PersistentVolumeClaim) -> bool {
-    access_modes(claim).iter().any(|mode| mode == "ReadWriteOncePod")
+    access_modes(claim)
+        .iter()
+        .any(|mode| mode == "ReadWriteOncePod")
 }
 
 /// `spec.volumeName`, which a user may set before the claim is bound.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
-    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+    claim
+        .spec
+        .as_ref()?
+        .volume_name
+        .as_deref()
+        .filter(|name| !name.is_empty())
 }
 
 /// The name of its volume, once the binder has completed the binding.
@@ -55,12 +70,20 @@ pub fn selected_node(claim: &PersistentVolumeClaim) -> Option<&str> {
 
 /// `Pending`, `Bound` or `Lost`.
 pub fn phase(claim: &PersistentVolumeClaim) -> &str {
-    claim.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
+    claim
+        .status
+        .as_ref()
+        .and_then(|s| s.phase.as_deref())
+        .unwrap_or("Pending")
 }
 
 /// The stage of an expansion in progress, such as `NodeResizePending`.
 pub fn resize_status(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let statuses = claim.status.as_ref()?.allocated_resource_statuses.as_ref()?;
+    let statuses = claim
+        .status
+        .as_ref()?
+        .allocated_resource_statuses
+        .as_ref()?;
     statuses.get("storage").map(String::as_str)
 }
 
@@ -72,5 +95,7 @@ pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, pod_uid: &str) -> R
     }
     let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
     let name = claim.metadata.name.as_deref().unwrap_or_default();
-    Err(format!("PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)"))
+    Err(format!(
+        "PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)"
+    ))
 }

@@ -40,43 +40,69 @@ pub fn size_for(requested: i64) -> i64 {
 
 /// Whether these class parameters or volume attributes ask for a sparse file.
 pub fn is_thin(parameters: Option<&LabelMap>) -> bool {
-    parameters.and_then(|it| it.get(THIN)).is_some_and(|value| value == "true")
+    parameters
+        .and_then(|it| it.get(THIN))
+        .is_some_and(|value| value == "true")
 }
 
 /// The bytes of a pool that a new volume for the claim would take.
 pub fn needed(claim: &PersistentVolumeClaim, class: &StorageClass) -> i64 {
-    if is_thin(class.parameters.as_ref()) { 0 } else { size_for(claim::requested(claim)) }
+    if is_thin(class.parameters.as_ref()) {
+        0
+    } else {
+        size_for(claim::requested(claim))
+    }
 }
 
 /// The node of a local volume. `None` for all other volumes.
 pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
     volume::csi(volume).filter(|source| source.driver == DRIVER)?;
-    volume.metadata.labels.as_ref()?.get(NODE_LABEL).map(String::as_str)
+    volume
+        .metadata
+        .labels
+        .as_ref()?
+        .get(NODE_LABEL)
+        .map(String::as_str)
 }
 
 /// The pool of a local volume, and the bytes that it takes of it.
 pub fn reservation(volume: &PersistentVolume) -> Option<(&str, i64)> {
     let attributes = volume::csi(volume)?.volume_attributes.as_ref()?;
-    let bytes = if is_thin(Some(attributes)) { 0 } else { volume::capacity(volume) };
+    let bytes = if is_thin(Some(attributes)) {
+        0
+    } else {
+        volume::capacity(volume)
+    };
     Some((attributes.get(POOL)?, bytes))
 }
 
 /// Whether the volume's data is to be deleted: its claim is gone, and its reclaim policy says so.
 pub fn is_reclaimed(volume: &PersistentVolume) -> bool {
-    volume::phase(volume) == "Released" && volume::reclaim_policy(volume) == "Delete" && volume::claim_uid(volume).is_some()
+    volume::phase(volume) == "Released"
+        && volume::reclaim_policy(volume) == "Delete"
+        && volume::claim_uid(volume).is_some()
 }
 
 /// Why no local volume can be provisioned for the claim, on any node.
 pub fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     let mut parameters = class.parameters.iter().flatten();
-    if claim::access_modes(claim).iter().any(|mode| mode.ends_with("Many")) {
-        Some("a local volume is on one node: ask for ReadWriteOnce, or use a class with network storage")
+    if claim::access_modes(claim)
+        .iter()
+        .any(|mode| mode.ends_with("Many"))
+    {
+        Some(
+            "a local volume is on one node: ask for ReadWriteOnce, or use a class with network storage",
+        )
     } else if spec.data_source.is_some() || spec.data_source_ref.is_some() {
         Some("a local volume cannot be filled from a data source")
     } else if spec.selector.is_some() {
         Some("a claim with a selector is only bound to existing volumes")
-    } else if spec.volume_attributes_class_name.as_ref().is_some_and(|name| !name.is_empty()) {
+    } else if spec
+        .volume_attributes_class_name
+        .as_ref()
+        .is_some_and(|name| !name.is_empty())
+    {
         Some("local volumes do not support a VolumeAttributesClass")
     } else if parameters.any(|(key, value)| key != THIN || value.parse::<bool>().is_err()) {
         Some("the only parameter of a local StorageClass is thin, which is true or false")

@@ -2,7 +2,9 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+};
 
 use super::{annotation, claim};
 use crate::kinds::core::persistent_volume::CLASS_ANNOTATION;
@@ -17,13 +19,23 @@ pub struct NodeAffinity(Option<Vec<NodeTerm>>);
 impl NodeAffinity {
     /// Compiles `spec.nodeAffinity`. Without one, every node matches.
     pub fn of(volume: &PersistentVolume) -> Self {
-        let required = volume.spec.as_ref().and_then(|s| s.node_affinity.as_ref()?.required.as_ref());
-        Self(required.map(|it| it.node_selector_terms.iter().map(NodeTerm::compile).collect()))
+        let required = volume
+            .spec
+            .as_ref()
+            .and_then(|s| s.node_affinity.as_ref()?.required.as_ref());
+        Self(required.map(|it| {
+            it.node_selector_terms
+                .iter()
+                .map(NodeTerm::compile)
+                .collect()
+        }))
     }
 
     /// Whether a node with this name and these labels can use the volume.
     pub fn matches(&self, name: &str, labels: &impl Labels) -> bool {
-        self.0.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
+        self.0
+            .as_ref()
+            .is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
     }
 }
 
@@ -47,7 +59,11 @@ pub fn capacity(volume: &PersistentVolume) -> i64 {
 
 /// The access modes that it supports.
 pub fn access_modes(volume: &PersistentVolume) -> &[String] {
-    volume.spec.as_ref().and_then(|s| s.access_modes.as_deref()).unwrap_or_default()
+    volume
+        .spec
+        .as_ref()
+        .and_then(|s| s.access_modes.as_deref())
+        .unwrap_or_default()
 }
 
 /// Whether pods get a block device instead of a file system.
@@ -62,12 +78,20 @@ pub fn csi(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
 
 /// `Pending`, `Available`, `Bound`, `Released` or `Failed`.
 pub fn phase(volume: &PersistentVolume) -> &str {
-    volume.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
+    volume
+        .status
+        .as_ref()
+        .and_then(|s| s.phase.as_deref())
+        .unwrap_or("Pending")
 }
 
 /// `Retain`, `Delete` or `Recycle`.
 pub fn reclaim_policy(volume: &PersistentVolume) -> &str {
-    volume.spec.as_ref().and_then(|s| s.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
+    volume
+        .spec
+        .as_ref()
+        .and_then(|s| s.persistent_volume_reclaim_policy.as_deref())
+        .unwrap_or("Retain")
 }
 
 /// The claim that it is bound to, or reserved for.
@@ -77,7 +101,10 @@ pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
 
 /// The UID in its `claimRef`. `None` while it is free, or only reserved for a name.
 pub fn claim_uid(volume: &PersistentVolume) -> Option<&str> {
-    claim_ref(volume)?.uid.as_deref().filter(|uid| !uid.is_empty())
+    claim_ref(volume)?
+        .uid
+        .as_deref()
+        .filter(|uid| !uid.is_empty())
 }
 
 /// Whether its `claimRef` means this claim.
@@ -90,19 +117,26 @@ pub fn refers_to(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bo
 /// Why the volume cannot serve the claim, in upstream's texts. The class of a volume reserved for it is not compared.
 pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&'static str> {
     let (offered, asked) = (volume.spec.as_ref()?, claim.spec.as_ref()?);
-    let attributes = [&offered.volume_attributes_class_name, &asked.volume_attributes_class_name]
-        .map(|name| name.as_deref().unwrap_or_default());
+    let attributes = [
+        &offered.volume_attributes_class_name,
+        &asked.volume_attributes_class_name,
+    ]
+    .map(|name| name.as_deref().unwrap_or_default());
     if volume.metadata.deletion_timestamp.is_some() {
         Some("the volume is marked for deletion")
     } else if capacity(volume) < claim::requested(claim) {
         Some("requested PV is too small")
-    } else if class(volume) != claim::class(claim).unwrap_or_default() && !refers_to(volume, claim) {
+    } else if class(volume) != claim::class(claim).unwrap_or_default() && !refers_to(volume, claim)
+    {
         Some("storageClassName does not match")
     } else if attributes[0] != attributes[1] {
         Some("volumeAttributesClassName does not match")
     } else if is_block(volume) != (asked.volume_mode.as_deref() == Some("Block")) {
         Some("incompatible volumeMode")
-    } else if !claim::access_modes(claim).iter().all(|mode| access_modes(volume).contains(mode)) {
+    } else if !claim::access_modes(claim)
+        .iter()
+        .all(|mode| access_modes(volume).contains(mode))
+    {
         Some("incompatible accessMode")
     } else {
         None
@@ -112,14 +146,18 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
 /// How well the volume fits a claim that names none; lower is better, `None` is no fit. Reserved volumes come first,
 /// then small ones, then those with few access modes. Each claim breaks ties in its own order, so that claims that are
 /// bound concurrently rarely pick the same volume.
-pub fn rank(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<(bool, i64, usize, u64)> {
+pub fn rank(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+) -> Option<(bool, i64, usize, u64)> {
     let reserved = refers_to(volume, claim);
     let wanted = claim.spec.as_ref()?.selector.as_ref();
     let free = claim_ref(volume).is_none()
         && phase(volume) == "Available"
         && wanted.is_none_or(|wanted| selector::selects(wanted, volume.metadata.labels.as_ref()));
     ((reserved || free) && mismatch(volume, claim).is_none()).then(|| {
-        let tie = BuildHasherDefault::<DefaultHasher>::default().hash_one((&claim.metadata.uid, name(volume)));
+        let tie = BuildHasherDefault::<DefaultHasher>::default()
+            .hash_one((&claim.metadata.uid, name(volume)));
         (!reserved, capacity(volume), access_modes(volume).len(), tie)
     })
 }

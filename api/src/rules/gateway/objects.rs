@@ -1,0 +1,277 @@
+//! The fields of Gateway API objects that Corten reads. Their CustomResourceDefinitions default and validate them.
+//!
+//! Other fields are dropped, so these objects must be patched and never updated.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::{ClusterResourceScope, Metadata, NamespaceResourceScope, Resource};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+macro_rules! kind {
+    ($type:ident, $spec:ty, $kind:literal, $version:literal, $plural:literal, $scope:ty) => {
+        #[doc = concat!("An object of kind ", $kind, ".")]
+        #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+        #[serde(default)]
+        pub struct $type {
+            /// Standard metadata.
+            pub metadata: ObjectMeta,
+            /// The desired state.
+            pub spec: $spec,
+            /// Untyped, because other controllers' entries must be kept as they are.
+            pub status: Value,
+        }
+
+        impl Resource for $type {
+            const API_VERSION: &'static str = concat!("gateway.networking.k8s.io/", $version);
+            const GROUP: &'static str = super::GROUP;
+            const KIND: &'static str = $kind;
+            const VERSION: &'static str = $version;
+            const URL_PATH_SEGMENT: &'static str = $plural;
+            type Scope = $scope;
+        }
+
+        impl Metadata for $type {
+            type Ty = ObjectMeta;
+
+            fn metadata(&self) -> &ObjectMeta {
+                &self.metadata
+            }
+
+            fn metadata_mut(&mut self) -> &mut ObjectMeta {
+                &mut self.metadata
+            }
+        }
+    };
+}
+
+kind! { GatewayClass, GatewayClassSpec, "GatewayClass", "v1", "gatewayclasses", ClusterResourceScope }
+kind! { Gateway, GatewaySpec, "Gateway", "v1", "gateways", NamespaceResourceScope }
+kind! { HttpRoute, HttpRouteSpec, "HTTPRoute", "v1", "httproutes", NamespaceResourceScope }
+// Older releases of the definitions have no v1 of this kind.
+kind! { ReferenceGrant, ReferenceGrantSpec, "ReferenceGrant", "v1beta1", "referencegrants", NamespaceResourceScope }
+
+/// The controller of a class.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GatewayClassSpec {
+    /// A domain-prefixed path.
+    pub controller_name: String,
+    /// Not supported.
+    pub parameters_ref: Option<Value>,
+}
+
+/// The ports of a Gateway.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GatewaySpec {
+    /// The GatewayClass.
+    pub gateway_class_name: String,
+    /// One to 64, with unique names.
+    pub listeners: Vec<Listener>,
+    /// Requested addresses. Not supported.
+    pub addresses: Vec<Value>,
+    /// Its `parametersRef` is not supported.
+    pub infrastructure: Value,
+    /// Client certificates. Not supported.
+    pub tls: Option<Value>,
+}
+
+/// One port and host name of a Gateway.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Listener {
+    /// What a route's `sectionName` refers to.
+    pub name: String,
+    /// Exact, `*.suffix`, or empty for any.
+    pub hostname: String,
+    /// The TCP port.
+    pub port: u16,
+    /// `HTTP` and `HTTPS` are supported.
+    pub protocol: String,
+    /// Used with `HTTPS`.
+    pub tls: ListenerTls,
+    /// Which routes may attach.
+    pub allowed_routes: AllowedRoutes,
+}
+
+/// The certificates of a listener.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ListenerTls {
+    /// Secrets; the first is used.
+    pub certificate_refs: Vec<Reference>,
+}
+
+/// Which routes may attach to a listener.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct AllowedRoutes {
+    /// Where they may be.
+    pub namespaces: RouteNamespaces,
+    /// Their groups and kinds; empty for all that fit the protocol.
+    pub kinds: Vec<Reference>,
+}
+
+/// A set of namespaces.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RouteNamespaces {
+    /// `All`, `Selector`, or by default `Same`.
+    pub from: String,
+    /// Used with `Selector`.
+    pub selector: Option<LabelSelector>,
+}
+
+/// Any of the API's references. The defaults of group and kind depend on the place.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Reference {
+    /// Empty for the core group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// The kind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// By default that of the referring object.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// Empty in a grant: every name.
+    pub name: String,
+    /// A listener of a parent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub section_name: Option<String>,
+    /// A port of a parent or of a Service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+}
+
+/// The rules of a route, and where they apply.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct HttpRouteSpec {
+    /// Gateways.
+    pub parent_refs: Vec<Reference>,
+    /// Exact or `*.suffix`; empty for those of the listener.
+    pub hostnames: Vec<String>,
+    /// Of two equal matches, the first wins.
+    pub rules: Vec<Rule>,
+}
+
+/// Where some requests go.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Rule {
+    /// One must hold; empty matches everything.
+    pub matches: Vec<Match>,
+    /// Changes of request and response.
+    pub filters: Vec<Filter>,
+    /// Services.
+    pub backend_refs: Vec<BackendRef>,
+    /// `request` and `backendRequest`, as in `1m30s`.
+    pub timeouts: BTreeMap<String, String>,
+}
+
+/// Conditions that must all hold.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Match {
+    /// By default the prefix `/`.
+    pub path: Field,
+    /// In upper case.
+    pub method: Option<String>,
+    /// The case of names is ignored.
+    pub headers: Vec<Field>,
+    /// The case of names counts.
+    pub query_params: Vec<Field>,
+}
+
+/// A path, header or query parameter.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Field {
+    /// In a match: `Exact`, `PathPrefix` or `RegularExpression`.
+    pub r#type: String,
+    /// Empty for a path.
+    pub name: String,
+    /// The text to compare or to set.
+    pub value: String,
+}
+
+/// A share of a rule's requests.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BackendRef {
+    /// The Service and its port.
+    #[serde(flatten)]
+    pub reference: Reference,
+    /// By default 1.
+    pub weight: Option<u32>,
+    /// Not supported.
+    pub filters: Vec<Value>,
+}
+
+/// A change of a request or response.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Filter {
+    /// Names the one field that is set.
+    pub r#type: String,
+    /// Applied before forwarding.
+    pub request_header_modifier: Option<HeaderFilter>,
+    /// Applied to the backend's response.
+    pub response_header_modifier: Option<HeaderFilter>,
+    /// Responds in place of a backend.
+    pub request_redirect: Option<UrlFilter>,
+    /// Has only host name and path.
+    pub url_rewrite: Option<UrlFilter>,
+}
+
+/// Changes of headers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct HeaderFilter {
+    /// Replace existing values.
+    pub set: Vec<Field>,
+    /// Follow existing values.
+    pub add: Vec<Field>,
+    /// Names.
+    pub remove: Vec<String>,
+}
+
+/// Changes of a URL. What is absent stays as in the request.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct UrlFilter {
+    /// `http` or `https`.
+    pub scheme: Option<String>,
+    /// Without a port.
+    pub hostname: Option<String>,
+    /// By default the port of `scheme`, or else of the listener.
+    pub port: Option<u16>,
+    /// The change of the path.
+    pub path: PathFilter,
+    /// By default 302.
+    pub status_code: Option<u16>,
+}
+
+/// At most one change of a path.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PathFilter {
+    /// The new path.
+    pub replace_full_path: Option<String>,
+    /// Replaces the elements that matched.
+    pub replace_prefix_match: Option<String>,
+}
+
+/// Allows references into the grant's namespace.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ReferenceGrantSpec {
+    /// Groups, kinds and namespaces of the referring objects.
+    pub from: Vec<Reference>,
+    /// Groups, kinds and optional names of the targets.
+    pub to: Vec<Reference>,
+}

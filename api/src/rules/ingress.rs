@@ -1,0 +1,108 @@
+//! Which Ingresses the built-in ingress serves, on which nodes, and with which Secrets.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{Node, Secret, Service, ServicePort};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+/// The controller that IngressClasses and GatewayClasses name to select the built-in ingress.
+pub const CONTROLLER: &str = "corten.dev/ingress";
+/// The name of the IngressClass and of the GatewayClass that a cluster comes with.
+pub const CLASS: &str = "corten";
+/// The annotation that preceded `spec.ingressClassName`.
+pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+/// Marks a default IngressClass, with the value `true`.
+pub const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
+/// If any node has this label, with any value, only such nodes run the ingress.
+pub const NODE_LABEL: &str = "corten.dev/ingress";
+/// The Node annotation in which the proxy reports the TCP ports of the ingress, as in `80,443`.
+pub const PORTS_ANNOTATION: &str = "corten.dev/ingress-ports";
+/// The only type of Secret that the ingress may read.
+pub const SECRET_TYPE: &str = "kubernetes.io/tls";
+/// The port of Ingresses without TLS.
+pub const HTTP_PORT: u16 = 80;
+/// The port of Ingresses with TLS.
+pub const HTTPS_PORT: u16 = 443;
+
+/// The name of the Ingress's class. The annotation wins, as it does in other controllers.
+pub fn class_of(ingress: &Ingress) -> Option<&str> {
+    let annotated = ingress
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(CLASS_ANNOTATION));
+    annotated
+        .or_else(|| ingress.spec.as_ref()?.ingress_class_name.as_ref())
+        .map(String::as_str)
+}
+
+/// Whether the built-in ingress serves this class.
+pub fn is_built_in(class: &IngressClass) -> bool {
+    class
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.controller.as_deref())
+        == Some(CONTROLLER)
+}
+
+/// The names of the Ingress's TLS Secrets, which are in its namespace.
+pub fn secrets_of(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    let entries = ingress
+        .spec
+        .iter()
+        .flat_map(|spec| spec.tls.iter().flatten());
+    entries
+        .filter_map(|tls| tls.secret_name.as_deref())
+        .filter(|name| !name.is_empty())
+}
+
+/// The certificate chain and the private key of a TLS Secret, in PEM. A missing part is empty.
+pub fn key_pair(secret: &Secret) -> [&[u8]; 2] {
+    ["tls.crt", "tls.key"].map(|key| {
+        let part = secret.data.as_ref().and_then(|data| data.get(key));
+        part.map_or(&[][..], |bytes| bytes.0.as_slice())
+    })
+}
+
+/// Whether the node has [`NODE_LABEL`].
+pub fn is_labelled(node: &Node) -> bool {
+    node.metadata
+        .labels
+        .iter()
+        .any(|labels| labels.contains_key(NODE_LABEL))
+}
+
+/// The TCP ports on which the node's ingress listens.
+pub fn open_ports(node: &Node) -> BTreeSet<u16> {
+    let text = node
+        .metadata
+        .annotations
+        .iter()
+        .filter_map(|all| all.get(PORTS_ANNOTATION));
+    text.flat_map(|text| text.split(','))
+        .filter_map(|port| port.parse().ok())
+        .collect()
+}
+
+/// The key by which conflicts between objects are decided: the oldest wins, then the first by namespace and name.
+pub fn precedence(meta: &ObjectMeta) -> impl Ord {
+    (&meta.creation_timestamp, &meta.namespace, &meta.name)
+}
+
+/// The TCP port of a backend's Service that has this number or name. An ExternalName Service has none: it would let a
+/// route reach any address that the node can.
+pub fn service_port<'a>(
+    service: &'a Service,
+    number: Option<i32>,
+    name: Option<&str>,
+) -> Option<&'a ServicePort> {
+    let spec = service
+        .spec
+        .as_ref()
+        .filter(|spec| spec.type_.as_deref() != Some("ExternalName"))?;
+    spec.ports.iter().flatten().find(|port| {
+        port.protocol.as_deref().unwrap_or("TCP") == "TCP"
+            && (number == Some(port.port) || (name.is_some() && port.name.as_deref() == name))
+    })
+}
