@@ -9,6 +9,7 @@ pub mod aggregate;
 pub mod client_ca;
 pub mod endpoints;
 mod flow_control;
+mod ingress_class;
 mod roles;
 mod service_range;
 #[cfg(test)]
@@ -57,6 +58,7 @@ pub async fn reconcile(objects: &dyn Objects, services: Ipv4Net) -> Result<(), S
     // Roles first: a binding without its role grants nothing and looks like a mistake.
     ensure_all(objects, roles::roles(), merge_role).await?;
     ensure_all(objects, roles::bindings(), merge_binding).await?;
+    ingress_class::ensure(objects).await?;
     // Levels first, so that no schema is reported as dangling.
     for wanted in flow_control::levels() {
         ensure_flow_control(objects, "prioritylevelconfigurations", wanted).await?;

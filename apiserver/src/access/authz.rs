@@ -4,6 +4,7 @@
 //! the object (NodeRestriction, privilege escalation) run during admission. Invariant: requests are denied by default.
 
 pub mod escalation;
+mod ingress;
 pub mod live;
 pub mod node;
 pub mod policy;

@@ -165,6 +165,7 @@ const ROLES: &[Role] = &[
          watch create update patch | core,events.k8s.io | events",
     ),
     Role { name: "corten:metrics-reader", aggregates_to: Some("view"), collects: false, rules: "get list watch | metrics.k8s.io | nodes pods" },
+    role("corten:ingress", INGRESS),
     role("corten:controllers", CONTROLLERS),
     role("corten:proxy", PROXY),
 ];
@@ -193,12 +194,19 @@ const BINDINGS: &[(&str, &[&str])] = &[
     ("system:volume-scheduler", &["User system:kube-scheduler"]),
     ("system:kube-dns", &["ServiceAccount kube-system/kube-dns"]),
     ("system:node", &[]),
+    ("corten:ingress", &["Group system:nodes"]),
     (
         "corten:controllers",
         &["User system:kube-controller-manager"],
     ),
     ("corten:proxy", &["User system:kube-proxy"]),
 ];
+
+/// What a node's proxy reads to build the ingress's routes. For Secrets, see `access/authz/ingress.rs`.
+const INGRESS: &str = "\
+list watch | core | namespaces
+list watch | networking.k8s.io | ingresses ingressclasses networkpolicies
+list watch | gateway.networking.k8s.io | gatewayclasses gateways httproutes referencegrants";
 
 const ADMIN: &str = "\
 create | authorization.k8s.io | localsubjectaccessreviews
@@ -316,6 +324,7 @@ create | core | configmaps endpoints events namespaces nodes persistentvolumecla
 create | apps | controllerrevisions daemonsets deployments replicasets statefulsets
 create | autoscaling.k8s.io | verticalpodautoscalercheckpoints
 create | batch | cronjobs jobs
+create | gateway.networking.k8s.io | gatewayclasses
 create | discovery.k8s.io | endpointslices
 create | events.k8s.io | events
 create | coordination.k8s.io | leases

@@ -5,6 +5,7 @@
 //! or RuntimeClass as missing.
 
 mod certificates;
+mod ingress;
 mod limits;
 mod namespace;
 mod nodes;
@@ -107,6 +108,7 @@ impl Admission {
             nodes::taint(object);
         }
         if review.operation == Operation::Create {
+            ingress::choose_class(registry, review, object);
             storage::protect(review, object);
             storage::choose_class(registry, review, object);
         }

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::access::authz::node::{self, Graph};
 use crate::access::authz::policy::{Policy, Rule};
-use crate::access::authz::{Attributes, Authorizer, Decision, escalation, rbac};
+use crate::access::authz::{Attributes, Authorizer, Decision, escalation, ingress, rbac};
 use crate::access::user::{GROUP_MASTERS, User};
 use crate::access::webhook::ReviewWebhook;
 use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
@@ -38,6 +38,7 @@ pub struct ClusterAuthorizer {
     /// Serializes writers of `policy`. Tracks each resource's keys, so that a reset can remove stale entries.
     writer: Mutex<KeysByResource>,
     graph: RwLock<Graph>,
+    certificates: Arc<RwLock<ingress::Certificates>>,
     synced: watch::Sender<usize>,
     /// True during startup, while default rules may still be missing.
     loading: AtomicBool,
@@ -52,6 +53,7 @@ impl Default for ClusterAuthorizer {
             policy: ArcSwap::default(),
             writer: Mutex::default(),
             graph: RwLock::default(),
+            certificates: Arc::default(),
             synced: watch::Sender::new(0),
             loading: AtomicBool::new(false),
             webhook: None,
@@ -96,6 +98,7 @@ impl ClusterAuthorizer {
     /// Starts watching the registry. Denials are not final until [`ClusterAuthorizer::loaded`] is called.
     pub fn start(self: &Arc<Self>, objects: &Arc<dyn Objects>, shutdown: &Shutdown) {
         self.loading.store(true, Ordering::Release);
+        ingress::follow(&self.certificates, objects, shutdown);
         for resource in FOLLOWED {
             let (sender, receiver) = mpsc::channel(FOLLOW_QUEUE);
             let (source, stop) = (Arc::clone(objects), shutdown.clone());
@@ -208,6 +211,9 @@ impl Authorizer for ClusterAuthorizer {
         if let Decision::Allow(_) | Decision::Deny(_) = by_node {
             return by_node;
         }
+        if attributes.resource == "secrets" && self.certificates.read().allows(attributes) {
+            return Decision::Allow("a certificate of the node's ingress".to_owned());
+        }
         match rbac::authorize(&self.policy.load(), attributes) {
             Decision::NoOpinion(reason) => {
                 let reasons = [by_node.reason(), &reason];
@@ -244,7 +250,7 @@ fn everything() -> Vec<Rule> {
     ]
 }
 
-fn key_of(object: &Value) -> (String, String) {
+pub(super) fn key_of(object: &Value) -> (String, String) {
     let field = |name: &str| {
         object["metadata"][name]
             .as_str()

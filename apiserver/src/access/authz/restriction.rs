@@ -223,6 +223,10 @@ fn may_set(label: &str) -> bool {
         "failure-domain.beta.kubernetes.io/region",
         "node.kubernetes.io/windows-build",
     ];
+    // It gives access to the certificates of all Ingresses.
+    if label == corten_api::rules::ingress::NODE_LABEL {
+        return false;
+    }
     let Some((domain, _)) = label.split_once('/') else {
         return true;
     };

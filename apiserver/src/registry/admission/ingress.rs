@@ -1,0 +1,38 @@
+//! The DefaultIngressClass admission plugin.
+
+use std::cmp::Reverse;
+
+use corten_api::rules::ingress::{CLASS, CLASS_ANNOTATION, DEFAULT_ANNOTATION};
+use serde_json::Value;
+
+use super::Review;
+use crate::registry::Registry;
+
+/// Gives a new Ingress that names no class the default one; of several the newest, and of those the first by name.
+/// The cluster's own class comes last at any age: an upgrade may have added it after a controller was installed.
+pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, ingress: &mut Value) {
+    if !review.is("networking.k8s.io", "ingresses")
+        || !ingress["spec"].is_object()
+        || !ingress["spec"]["ingressClassName"].is_null()
+        || !ingress["metadata"]["annotations"][CLASS_ANNOTATION].is_null()
+    {
+        return;
+    }
+    let cache = registry
+        .caches()
+        .builtin("networking.k8s.io", "ingressclasses");
+    let classes = cache.snapshot();
+    let chosen = classes
+        .iter()
+        .map(|item| item.value()["metadata"].take())
+        .filter(|meta| meta["annotations"][DEFAULT_ANNOTATION] == "true")
+        .min_by_key(|meta| {
+            (
+                meta["name"] == CLASS,
+                Reverse(meta["creationTimestamp"].to_string()),
+            )
+        });
+    if let Some(meta) = chosen {
+        ingress["spec"]["ingressClassName"] = meta["name"].clone();
+    }
+}
