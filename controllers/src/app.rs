@@ -44,6 +44,8 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::endpointslice::mirror::start,
     crate::endpointslice::start,
     crate::garbage::start,
+    crate::gateway::start,
+    crate::ingress::start,
     crate::job::start,
     crate::jobttl::start,
     crate::namespace::start,

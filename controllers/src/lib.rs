@@ -21,6 +21,8 @@ pub mod disruption;
 pub mod endpoints;
 pub mod endpointslice;
 pub mod garbage;
+pub mod gateway;
+pub mod ingress;
 pub mod job;
 pub mod jobttl;
 pub mod namespace;

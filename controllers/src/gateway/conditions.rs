@@ -1,0 +1,63 @@
+//! Conditions and status patches of Gateway API objects. Invariant: an unchanged status causes no write.
+
+use corten_api::meta::format_time;
+use corten_api::rules::gateway::Fault;
+use corten_client::Object;
+use corten_client::runner::{Action, Plan};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
+
+/// Builds conditions that keep their transition time while their status stays the same.
+pub(super) struct Conditions<'a> {
+    generation: i64,
+    before: &'a Value,
+    now: Timestamp,
+}
+
+impl<'a> Conditions<'a> {
+    /// `holder` has the present conditions in its field `conditions`.
+    pub(super) fn new(meta: &ObjectMeta, holder: &'a Value, now: Timestamp) -> Self {
+        Self {
+            generation: meta.generation.unwrap_or(0),
+            before: &holder["conditions"],
+            now,
+        }
+    }
+
+    /// The condition for the result of a check. A true one has its type as reason.
+    pub(super) fn of<T>(&self, type_: &str, result: &Result<T, Fault>) -> Value {
+        match result {
+            Ok(_) => self.with(type_, true, type_, ""),
+            Err(fault) => self.with(type_, false, fault.reason, &fault.message),
+        }
+    }
+
+    pub(super) fn with(&self, type_: &str, holds: bool, reason: &str, message: &str) -> Value {
+        let status = if holds { "True" } else { "False" };
+        let mut before = self.before.as_array().into_iter().flatten();
+        let since = match before.find(|it| it["type"] == type_ && it["status"] == status) {
+            Some(same) => same["lastTransitionTime"].clone(),
+            None => json!(format_time(self.now)),
+        };
+        json!({
+            "type": type_, "status": status, "reason": reason, "message": message,
+            "observedGeneration": self.generation, "lastTransitionTime": since,
+        })
+    }
+}
+
+/// Patches the lists in `wanted` into the status, if one differs. An absent list counts as empty.
+pub(super) fn write_status<K: Object>(plan: &mut Plan, object: &K, present: &Value, wanted: Value) {
+    let mut lists = wanted.as_object().into_iter().flatten();
+    if lists
+        .all(|(key, list)| present[key] == *list || (present[key].is_null() && *list == json!([])))
+    {
+        return;
+    }
+    // The precondition protects the entries that another controller has written since.
+    let mut patch = json!({"metadata": {"resourceVersion": object.metadata().resource_version}});
+    patch["status"] = wanted;
+    plan.begin_group();
+    plan.push(Action::merge_status(object, patch));
+}

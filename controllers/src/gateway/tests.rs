@@ -1,0 +1,190 @@
+//! The status that Gateways and routes get.
+
+use corten_client::cache::CacheOptions;
+use serde_json::from_value;
+
+use super::*;
+
+fn object<T: serde::de::DeserializeOwned>(name: &str, spec: Value) -> T {
+    from_value(json!({"metadata": {"namespace": "a", "name": name, "generation": 3}, "spec": spec}))
+        .unwrap()
+}
+
+fn view(listener: &Value, route: Value) -> View {
+    let node = json!({
+        "metadata": {"annotations": {"corten.dev/ingress-ports": "80,443"}},
+        "status": {"conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]},
+    });
+    View {
+        is_class_missing: false,
+        classes: vec![object("c", json!({"controllerName": CONTROLLER}))],
+        gateways: vec![object(
+            "g",
+            json!({"gatewayClassName": "c", "listeners": [listener]}),
+        )],
+        routes: vec![object("r", route)],
+        grants: Vec::new(),
+        nodes: vec![from_value(node).unwrap()],
+        referents: Referents {
+            namespaces: Cache::fixed([], CacheOptions::all()),
+            services: Cache::fixed(
+                [object("web", json!({"ports": [{"port": 80}]}))],
+                CacheOptions::all(),
+            ),
+            secrets: Cache::fixed([], CacheOptions::all()),
+        },
+    }
+}
+
+/// Applies the plan to the view, and checks that nothing is left to do.
+fn settle(view: &mut View) {
+    for action in view.plan(Timestamp::UNIX_EPOCH).actions {
+        let Action::Patch {
+            target,
+            patch: corten_client::client::Patch::Merge(mut patch),
+        } = action
+        else {
+            panic!("only patches are expected");
+        };
+        *match target.name.as_str() {
+            "c" => &mut Arc::make_mut(&mut view.classes[0]).status,
+            "g" => &mut Arc::make_mut(&mut view.gateways[0]).status,
+            _ => &mut Arc::make_mut(&mut view.routes[0]).status,
+        } = patch["status"].take();
+    }
+    assert!(
+        view.plan(Timestamp::from_second(60).unwrap())
+            .actions
+            .is_empty()
+    );
+}
+
+fn reasons(holder: &Value) -> String {
+    let conditions = holder["conditions"].as_array().unwrap();
+    assert!(conditions.iter().all(|it| it["observedGeneration"] == 3));
+    let failed = conditions.iter().filter(|it| it["status"] == "False");
+    Vec::from_iter(failed.map(|it| it["reason"].as_str().unwrap())).join(" ")
+}
+
+#[test]
+fn a_listener_says_why_it_is_not_served() {
+    let https = |secret: Value| json!({"protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [secret]}});
+    for (listener, expected, of_gateway) in [
+        (json!({"protocol": "HTTP", "port": 80}), "", ""),
+        (
+            json!({"protocol": "HTTP", "port": 81}),
+            "Pending",
+            "Pending",
+        ),
+        (
+            json!({"protocol": "HTTP", "port": 443}),
+            "PortUnavailable Invalid",
+            "ListenersNotValid Invalid",
+        ),
+        (
+            json!({"protocol": "HTTP", "port": 6443}),
+            "PortUnavailable Invalid",
+            "ListenersNotValid Invalid",
+        ),
+        (
+            json!({"protocol": "UDP", "port": 80}),
+            "UnsupportedProtocol Invalid",
+            "ListenersNotValid Invalid",
+        ),
+        (
+            json!({"protocol": "HTTP", "port": 80, "allowedRoutes": {"kinds": [{"kind": "X"}]}}),
+            "InvalidRouteKinds",
+            "",
+        ),
+        (
+            https(json!({"name": "s"})),
+            "Invalid InvalidCertificateRef",
+            "Pending",
+        ),
+        (
+            https(json!({"name": "s", "namespace": "b"})),
+            "Invalid RefNotPermitted",
+            "Pending",
+        ),
+    ] {
+        let mut view = view(&listener, json!({}));
+        settle(&mut view);
+        let status = &view.gateways[0].status;
+        assert_eq!(
+            [reasons(&status["listeners"][0]), reasons(status)],
+            [expected, of_gateway],
+            "{listener}"
+        );
+        assert_eq!(
+            status["addresses"][0]["value"] == "192.0.2.1",
+            of_gateway.is_empty()
+        );
+        assert!(view.routes[0].status.is_null());
+    }
+}
+
+#[test]
+fn a_route_says_why_it_is_not_served_and_keeps_the_entries_of_others() {
+    let backend = |reference: Value| json!([{"backendRefs": [reference]}]);
+    for (field, value, expected, attached) in [
+        ("rules", backend(json!({"name": "web", "port": 80})), "", 1),
+        (
+            "rules",
+            backend(json!({"name": "web", "port": 81})),
+            "BackendNotFound",
+            1,
+        ),
+        (
+            "rules",
+            backend(json!({"name": "web", "kind": "Bucket"})),
+            "InvalidKind",
+            1,
+        ),
+        (
+            "rules",
+            backend(json!({"name": "web", "namespace": "b"})),
+            "RefNotPermitted",
+            1,
+        ),
+        (
+            "rules",
+            json!([{"filters": [{"type": "ExtensionRef"}]}]),
+            "UnsupportedValue",
+            0,
+        ),
+        (
+            "hostnames",
+            json!(["x.test"]),
+            "NoMatchingListenerHostname",
+            0,
+        ),
+        (
+            "parentRefs",
+            json!([{"name": "g", "port": 81}]),
+            "NoMatchingParent",
+            0,
+        ),
+    ] {
+        let mut route = json!({"parentRefs": [{"name": "g"}]});
+        route[field] = value;
+        let mut view = view(
+            &json!({"protocol": "HTTP", "port": 80, "hostname": "*.x.test"}),
+            route,
+        );
+        let (stale, foreign) = (
+            json!({"controllerName": CONTROLLER}),
+            json!({"controllerName": "other"}),
+        );
+        Arc::make_mut(&mut view.routes[0]).status = json!({"parents": [stale, foreign]});
+        settle(&mut view);
+        let parents = &view.routes[0].status["parents"];
+        assert_eq!(
+            (&parents[0], reasons(&parents[1]).as_str()),
+            (&foreign, expected)
+        );
+        assert_eq!(
+            view.gateways[0].status["listeners"][0]["attachedRoutes"],
+            attached
+        );
+    }
+}

@@ -1,0 +1,112 @@
+//! Ingress status: publishes the addresses of the ready nodes whose ingress listens. Watches Ingresses, IngressClasses
+//! and Nodes. Invariant: the status of another class's Ingress is never written.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_api::rules::ingress::{HTTP_PORT, HTTPS_PORT, class_of, is_built_in, open_ports};
+use corten_api::rules::node::{external_addresses, is_ready};
+use corten_client::ObjectName;
+use corten_client::cache::{Cache, Caches, Change};
+use corten_client::runner::{Action, Controller, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use serde_json::json;
+
+use crate::app::Starter;
+
+struct IngressStatus {
+    ingresses: Cache<Ingress>,
+    classes: Cache<IngressClass>,
+    nodes: Cache<Node>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let controller = IngressStatus {
+        ingresses: caches.of(),
+        classes: caches.of(),
+        nodes: caches.of(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Ingress>(), |_, change| {
+            vec![ObjectName::of(&**change.object())]
+        })
+        .watch(&caches.of::<IngressClass>(), |this, _| this.all())
+        .watch(&caches.of::<Node>(), |this, change| {
+            if affects_addresses(change) {
+                this.all()
+            } else {
+                Vec::new()
+            }
+        });
+    starter.spawn(runner);
+}
+
+impl IngressStatus {
+    fn all(&self) -> Vec<ObjectName> {
+        self.ingresses
+            .list()
+            .iter()
+            .map(|it| ObjectName::of(&**it))
+            .collect()
+    }
+}
+
+impl Controller for IngressStatus {
+    type Key = ObjectName;
+    /// An Ingress of the built-in ingress, and its addresses.
+    type View = Option<(Arc<Ingress>, BTreeSet<IpAddr>)>;
+
+    fn name(&self) -> &'static str {
+        "ingress-controller"
+    }
+
+    fn view(&self, key: &ObjectName) -> Self::View {
+        let ingress = self.ingresses.get_named(key)?;
+        self.classes
+            .get("", class_of(&ingress)?)
+            .filter(|class| is_built_in(class))?;
+        let has_tls = ingress.spec.as_ref()?.tls.iter().any(|tls| !tls.is_empty());
+        let port = if has_tls { HTTPS_PORT } else { HTTP_PORT };
+        Some((ingress, addresses(&self.nodes.list(), port)))
+    }
+
+    fn plan(&self, view: &Self::View, _now: Timestamp) -> Plan {
+        let Some((ingress, addresses)) = view else {
+            return Plan::nothing();
+        };
+        let wanted: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
+        let present = json!(ingress.status);
+        if present["loadBalancer"]["ingress"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .eq(&wanted)
+        {
+            return Plan::nothing();
+        }
+        let patch = json!({"status": {"loadBalancer": {"ingress": wanted}}});
+        Plan::of([Action::merge_status(&**ingress, patch)])
+    }
+}
+
+/// The addresses of the ready nodes whose ingress listens on `port`.
+pub(crate) fn addresses(nodes: &[Arc<Node>], port: u16) -> BTreeSet<IpAddr> {
+    let listening = nodes
+        .iter()
+        .filter(|node| is_ready(node) && open_ports(node).contains(&port));
+    listening
+        .flat_map(|node| external_addresses(node))
+        .collect()
+}
+
+/// Whether the change can alter the result of [`addresses`].
+pub(crate) fn affects_addresses(change: &Change<Node>) -> bool {
+    let inputs = |node: &Node| (is_ready(node), open_ports(node), external_addresses(node));
+    change
+        .old()
+        .is_none_or(|old| inputs(old) != inputs(change.object()))
+}
