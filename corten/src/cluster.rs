@@ -266,7 +266,7 @@ impl HostSettings {
     /// The proxy.
     pub fn proxy(&self) -> corten_proxy::Config {
         corten_proxy::Config {
-            client: self.client("proxy"),
+            client: self.client(&format!("node-{}", self.name)),
             node_name: Some(self.name.clone()),
             node_ip: Some(IpAddr::V4(self.ip)),
             cluster_cidr: Some(self.networks.pods),
@@ -274,6 +274,7 @@ impl HostSettings {
             cluster_dns: Some(self.networks.dns),
             cluster_domain: Some(self.networks.domain.clone()),
             healthz_bind_address: Some(SocketAddr::from(([127, 0, 0, 1], ports::PROXY))),
+            ingress_dir: Some(self.run_dir.join("ingress")),
             ..corten_proxy::Config::default()
         }
     }

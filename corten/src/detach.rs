@@ -160,6 +160,8 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: Ipv4Addr) -> Result<()
         quiet("ip", &["link", "delete", &link]);
     }
     remove_node_state(&paths.run_dir.join("node"))?;
+    // The ingress process exits when its control socket is gone.
+    remove_node_state(&paths.run_dir.join("ingress"))?;
     for root in cgroup_roots() {
         remove_cgroups(&root.join(paths.cgroup_prefix().trim_start_matches('/')));
     }

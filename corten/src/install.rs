@@ -157,7 +157,7 @@ async fn finish(
     retry(STEP_TIMEOUT, async || {
         let node: Node = client.get("", &name).await?;
         ensure!(
-            crate::up::is_ready(&node),
+            corten_api::rules::node::is_ready(&node),
             "the node is not Ready (see `kubectl describe node {name}`)"
         );
         Ok(())

@@ -15,6 +15,7 @@ fn main() -> ExitCode {
     match args.peek().and_then(|word| word.to_str()) {
         Some("supervise") => return corten_node_agent::supervise_main(args.skip(1)),
         Some("pause") => return corten_node_agent::pause_main(args.skip(1)),
+        Some("ingress") => return corten_proxy::ingress::main(args),
         _ => {}
     }
     cli::main()

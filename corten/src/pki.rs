@@ -173,11 +173,10 @@ impl Pki {
         self.issue_by(STORE_CA, &name, request(&name, &[], Usage::Both, dns, all))
     }
 
-    /// The identities of the control plane's clients: scheduler, controllers, proxy and the administrator.
+    /// The identities of the control plane's clients: scheduler, controllers and the administrator.
     pub fn control_plane(&self) -> Result<()> {
         self.client("scheduler", "system:kube-scheduler", &[])?;
         self.client("controllers", "system:kube-controller-manager", &[])?;
-        self.client("proxy", "system:kube-proxy", &[])?;
         self.client("admin", "kubernetes-admin", &["system:masters"])
     }
 
@@ -326,14 +325,7 @@ mod tests {
             assert_eq!(issuer(&pki.store_tls(name)), "corten-store-ca", "{name}");
             assert_eq!(pki.store_tls(name).ca, dir.path().join("store-ca.crt"));
         }
-        for name in [
-            "node-n1",
-            "proxy",
-            "scheduler",
-            "controllers",
-            "admin",
-            "apiserver",
-        ] {
+        for name in ["node-n1", "scheduler", "controllers", "admin", "apiserver"] {
             assert_eq!(issuer(&pki.tls(name)), "corten-ca", "{name}");
         }
     }

@@ -3,11 +3,10 @@
 use std::fmt::Write;
 
 use anyhow::Result;
+use corten_api::rules::node::is_ready;
 use corten_client::client::ListOptions;
 use corten_client::{Client, ClientConfig};
 use k8s_openapi::api::core::v1::{Node, Pod};
-
-use crate::up::is_ready;
 
 /// A short report, read from the API.
 pub async fn report(config: &ClientConfig) -> Result<String> {

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use corten_api::rules::node::is_ready;
 use corten_apiserver::User;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -89,7 +90,7 @@ async fn start(
     let scheduler = as_user("system:kube-scheduler", &[]);
     let controllers = as_user("system:kube-controller-manager", &[]);
     let node = as_user(&node_user, &["system:nodes"]);
-    let proxy = as_user("system:kube-proxy", &[]);
+    let proxy = as_user(&node_user, &["system:nodes"]);
     launch(running, "apiserver", shutdown, |stop| async move {
         server.run(stop).await.map_err(Into::into)
     });
@@ -157,16 +158,4 @@ async fn wait_ready(admin: &Client, node: &str, shutdown: &Shutdown) {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-}
-
-/// Whether the node's Ready condition is true.
-pub fn is_ready(node: &Node) -> bool {
-    let conditions = node
-        .status
-        .as_ref()
-        .and_then(|status| status.conditions.as_ref());
-    conditions
-        .into_iter()
-        .flatten()
-        .any(|c| c.type_ == "Ready" && c.status == "True")
 }

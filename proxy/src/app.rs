@@ -155,7 +155,7 @@ impl Proxy {
             synced,
             durations: self.register_metrics(),
         };
-        self.start_policies_and_announcer(&sync, &shutdown);
+        self.start_policies_ingress_and_announcer(&sync, &shutdown);
         let done = spawn(
             "service-rules",
             TaskKind::Critical,
@@ -167,9 +167,22 @@ impl Proxy {
         Ok(())
     }
 
-    fn start_policies_and_announcer(&self, sync: &Sync, shutdown: &Shutdown) {
+    fn start_policies_ingress_and_announcer(&self, sync: &Sync, shutdown: &Shutdown) {
         let sources = crate::policy::Sources::start(&self.client, shutdown);
-        crate::policy::Enforcer::start(&self.node, &sources, &self.admin, shutdown);
+        let shared = crate::ingress::Shared {
+            client: self.client.clone(),
+            node: self.node.clone(),
+            services: sync.services.clone(),
+            slices: sync.slices.clone(),
+            policy_changes: crate::policy::Enforcer::start(
+                &self.node,
+                &sources,
+                &self.admin,
+                shutdown,
+            ),
+            policies: sources,
+        };
+        crate::ingress::start(&self.config, shared, &self.admin, shutdown);
         let (nodes, synced) = (sync.nodes.clone(), sync.synced.subscribe());
         crate::announce::Announcer::start(&self.client, &self.node, nodes, synced, shutdown);
     }

@@ -41,6 +41,12 @@ pub struct Config {
     /// Name of the nftables table.
     #[arg(long)]
     pub table: Option<String>,
+    /// Directory for the control socket of the ingress process. Without it, the node runs no ingress.
+    #[arg(long)]
+    pub ingress_dir: Option<std::path::PathBuf>,
+    /// Threads of the ingress process [default: one for each core, at most 8]
+    #[arg(long)]
+    pub ingress_threads: Option<std::num::NonZeroUsize>,
 }
 
 impl Config {
@@ -59,6 +65,8 @@ impl Config {
             cluster_dns,
             cluster_domain,
             healthz_bind_address,
+            ingress_dir,
+            ingress_threads,
             table
         );
         if !flags.upstream_dns.is_empty() {

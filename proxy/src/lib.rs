@@ -17,6 +17,7 @@ pub mod dns;
 pub mod health;
 pub mod hints;
 pub mod host;
+pub mod ingress;
 pub mod model;
 pub mod nft;
 pub mod policy;

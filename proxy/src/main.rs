@@ -16,8 +16,16 @@ struct Args {
     flags: Config,
 }
 
+fn main() -> ExitCode {
+    let mut args = std::env::args_os().skip(1).peekable();
+    if args.peek().is_some_and(|word| word == "ingress") {
+        return corten_proxy::ingress::main(args);
+    }
+    proxy()
+}
+
 #[tokio::main]
-async fn main() -> ExitCode {
+async fn proxy() -> ExitCode {
     let Args { common, flags } = Args::parse();
     let role = common.run("corten-proxy", async |shutdown| {
         let config = common.load::<Config>()?.overridden_by(&flags);

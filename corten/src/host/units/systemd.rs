@@ -83,6 +83,8 @@ fn unit_file(layout: &Layout, unit: Unit) -> String {
     // Containers have cgroups outside the service, but a supervisor that is just starting is still inside it.
     let kill_mode = match unit {
         Unit::Role(Role::NodeAgent) => "process",
+        // The ingress process outlives the proxy.
+        Unit::Role(Role::Proxy) => "process",
         // The executor of an upgrade step outlives the daemon, to put it back if it does not start.
         Unit::Host => "process",
         _ => "mixed",

@@ -1,0 +1,73 @@
+//! Request paths. Routes match the decoded path with merged slashes; backends get the path as the client wrote it.
+//!
+//! Invariant: no path with a dot segment is forwarded, since a backend might resolve it to another route's path.
+
+use std::borrow::Cow;
+
+use corten_api::rules::gateway::objects::PathFilter;
+
+/// The path as routes see it.
+pub(super) fn decode(path: &str) -> Cow<'_, [u8]> {
+    if !path.contains('%') && !path.contains("//") {
+        return Cow::Borrowed(path.as_bytes());
+    }
+    merged(path).map(|(_, byte)| byte).collect()
+}
+
+/// Whether a decoded path has a segment `.` or `..`. Backslashes and path parameters count as delimiters too.
+pub(super) fn has_dot_segment(path: &[u8]) -> bool {
+    let mut segments = path.split(|byte| matches!(byte, b'/' | b'\\' | b';'));
+    segments.any(|segment| matches!(segment, b"." | b".."))
+}
+
+/// Applies `filter` to a path whose first `matched` decoded bytes are the route's prefix. `None` if it changes nothing.
+pub(super) fn rewrite(path: &str, matched: usize, filter: &PathFilter) -> Option<String> {
+    let rewritten = filter.replace_full_path.clone().or_else(|| {
+        let prefix = filter.replace_prefix_match.as_ref()?.trim_end_matches('/');
+        let rest = merged(path)
+            .nth(matched)
+            .and_then(|(offset, _)| path.get(offset..));
+        Some(format!("{prefix}{}", rest.unwrap_or_default()))
+    })?;
+    Some(if rewritten.starts_with('/') {
+        rewritten
+    } else {
+        format!("/{rewritten}")
+    })
+}
+
+/// Whether the first query parameter with this name has this value.
+pub(super) fn has_parameter(query: &str, name: &str, value: &str) -> bool {
+    let equals = |encoded: &str, plain: &str| {
+        unescaped(&encoded.replace('+', " "))
+            .map(|(_, byte)| byte)
+            .eq(plain.bytes())
+    };
+    let mut pairs = query
+        .split('&')
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs
+        .find(|pair| equals(pair.0, name))
+        .is_some_and(|pair| equals(pair.1, value))
+}
+
+fn merged(path: &str) -> impl Iterator<Item = (usize, u8)> {
+    let mut previous = 0;
+    unescaped(path)
+        .filter(move |&(_, byte)| (std::mem::replace(&mut previous, byte), byte) != (b'/', b'/'))
+}
+
+/// Each decoded byte with its offset in `text`. A malformed escape stays as it is.
+fn unescaped(text: &str) -> impl Iterator<Item = (usize, u8)> {
+    let (bytes, mut next) = (text.as_bytes(), 0);
+    std::iter::from_fn(move || {
+        let offset = next;
+        let digit = |at: usize| u8::try_from(char::from(*bytes.get(at)?).to_digit(16)?).ok();
+        let (byte, length) = match (*bytes.get(offset)?, digit(offset + 1), digit(offset + 2)) {
+            (b'%', Some(high), Some(low)) => (high * 16 + low, 3),
+            (byte, ..) => (byte, 1),
+        };
+        next += length;
+        Some((offset, byte))
+    })
+}

@@ -1,0 +1,152 @@
+//! The annotations of ingress-nginx that the ingress understands.
+//!
+//! Invariant: an access restriction that cannot be enforced closes the route.
+
+use std::time::Duration;
+
+use corten_api::kinds::addresses::{meant_ip, sloppy_range};
+use corten_api::rules::gateway::objects::PathFilter;
+use http::Uri;
+use ipnet::IpNet;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::ingress::model::{Limits, Protocol};
+
+const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// The ends of regular expressions that stand for "the rest of the path", each with the group that captures it.
+const REST_PATTERNS: [(&str, &str); 3] =
+    [("(/|$)(.*)", "/$2"), ("/?(.*)", "/$1"), ("/(.*)", "/$1")];
+
+#[derive(Default)]
+pub(super) struct Annotations<'a> {
+    pub(super) ssl_redirect: Option<bool>,
+    pub(super) force_ssl_redirect: bool,
+    pub(super) permanent_redirect: Option<&'a str>,
+    pub(super) app_root: Option<&'a str>,
+    rewrite_target: Option<&'a str>,
+    use_regex: bool,
+    pub(super) protocol: Option<Protocol>,
+    pub(super) limits: Limits,
+    pub(super) allowed: Option<Vec<IpNet>>,
+    /// Whether all requests get 503.
+    pub(super) is_closed: bool,
+    /// Messages about annotations that are unknown or invalid.
+    pub(super) faults: Vec<String>,
+}
+
+impl<'a> Annotations<'a> {
+    pub(super) fn parse(meta: &'a ObjectMeta) -> Self {
+        let mut parsed = Self::default();
+        for (key, value) in meta.annotations.iter().flatten() {
+            if key
+                .strip_prefix(PREFIX)
+                .is_some_and(|name| parsed.set(name, value.trim()).is_none())
+            {
+                parsed.faults.push(format!("{key} has an invalid value"));
+            }
+        }
+        parsed
+    }
+
+    /// The literal part of a rule's path, and its rewrite. Fails for other regular expressions than [`REST_PATTERNS`].
+    pub(super) fn path<'p>(&self, path: &'p str) -> Result<(&'p str, PathFilter), String> {
+        let mut filter = PathFilter::default();
+        if !self.use_regex && self.rewrite_target.is_none() {
+            return Ok((path, filter));
+        }
+        let split = REST_PATTERNS
+            .iter()
+            .find_map(|(end, group)| Some((path.strip_suffix(end)?, *group)));
+        let literal = split.map_or(path, |(literal, _)| literal);
+        let prefix = split.and_then(|(_, group)| self.rewrite_target?.strip_suffix(group));
+        if literal.contains(['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'])
+            || prefix
+                .or(self.rewrite_target)
+                .is_some_and(|target| target.contains('$'))
+        {
+            return Err(format!(
+                "the path {path} is not served: of regular expressions, only (/|$)(.*) with /$2 is supported"
+            ));
+        }
+        match prefix {
+            Some(prefix) => filter.replace_prefix_match = Some(prefix.to_owned()),
+            None => filter.replace_full_path = self.rewrite_target.map(str::to_owned),
+        }
+        Ok((literal, filter))
+    }
+
+    /// `None` if the value is invalid.
+    fn set(&mut self, name: &str, value: &'a str) -> Option<()> {
+        let flag = || value.to_ascii_lowercase().parse::<bool>().ok();
+        let url = || value.parse::<Uri>().ok().map(|_| value);
+        let path = || url().filter(|path| path.starts_with('/'));
+        match name {
+            "ssl-redirect" => self.ssl_redirect = Some(flag()?),
+            "force-ssl-redirect" => self.force_ssl_redirect = flag()?,
+            "use-regex" => self.use_regex = flag()?,
+            "permanent-redirect" => {
+                self.permanent_redirect = Some(url().filter(|url| !url.contains('$'))?)
+            }
+            "app-root" => self.app_root = Some(path().filter(|path| *path != "/")?),
+            "rewrite-target" => {
+                self.rewrite_target = Some(path().filter(|path| !path.contains(['?', '#']))?)
+            }
+            "backend-protocol" => self.protocol = Some(protocol(value)?),
+            "proxy-body-size" => self.limits.body_bytes = bytes(value)?,
+            "proxy-connect-timeout" => self.limits.connect = seconds(value)?,
+            "proxy-send-timeout" => self.limits.send = seconds(value)?,
+            "proxy-read-timeout" => self.limits.read = seconds(value)?,
+            "whitelist-source-range" | "allowlist-source-range" => {
+                self.allowed = Some(Vec::new());
+                let range = |text| sloppy_range(text).or_else(|| meant_ip(text).map(IpNet::from));
+                self.allowed = Some(
+                    value
+                        .split(',')
+                        .map(str::trim)
+                        .map(range)
+                        .collect::<Option<_>>()?,
+                );
+            }
+            "auth-type" | "auth-url" | "auth-tls-secret" | "denylist-source-range" => {
+                self.is_closed = true;
+                self.faults.push(format!(
+                    "{PREFIX}{name} is not supported, so all requests get 503"
+                ));
+            }
+            _ => self
+                .faults
+                .push(format!("{PREFIX}{name} is not supported and is ignored")),
+        }
+        Some(())
+    }
+}
+
+/// The protocol of a `backend-protocol` or of a Service port's `appProtocol`.
+pub(super) fn protocol(name: &str) -> Option<Protocol> {
+    let (http2, tls) = match name.to_ascii_lowercase().as_str() {
+        "http" => (false, false),
+        "https" | "kubernetes.io/wss" => (false, true),
+        "grpc" | "kubernetes.io/h2c" => (true, false),
+        "grpcs" => (true, true),
+        _ => return None,
+    };
+    Some(Protocol { http2, tls })
+}
+
+/// A size as in `8m`; 0 is unlimited.
+fn bytes(text: &str) -> Option<u64> {
+    let text = text.to_ascii_lowercase();
+    let units = [("k", 1 << 10), ("m", 1 << 20), ("g", 1 << 30), ("", 1)];
+    let (number, unit) = units
+        .iter()
+        .find_map(|(suffix, unit)| Some((text.strip_suffix(suffix)?, *unit)))?;
+    match number.parse::<u64>().ok()? {
+        0 => Some(u64::MAX),
+        number => number.checked_mul(unit),
+    }
+}
+
+fn seconds(text: &str) -> Option<Duration> {
+    let seconds = text.parse().ok().filter(|seconds| *seconds > 0)?;
+    Some(Duration::from_secs(seconds).min(Limits::TIMEOUT_MAX))
+}

@@ -1,0 +1,185 @@
+//! The TLS Secrets that routes name. Each has its own watch, because a node may not list Secrets.
+//!
+//! Invariant: when a Secret becomes invalid or is deleted, its last valid certificate stays.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use corten_api::rules::ingress::{SECRET_TYPE, key_pair};
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tls::check_pair;
+use corten_client::cache::{Cache, CacheOptions};
+use corten_client::client::ListOptions;
+use corten_client::{Client, ClientConfig, ObjectName};
+use k8s_openapi::api::core::v1::Secret;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use tokio::sync::watch;
+use x509_parser::extensions::GeneralName;
+
+use super::model::{Certificate, Certificates};
+
+/// The API server allows 250 streams on a connection.
+const WATCHES_PER_CONNECTION: usize = 200;
+
+pub(super) struct Secrets {
+    config: ClientConfig,
+    /// The reference count tells how many watches use a connection.
+    clients: Vec<Arc<Client>>,
+    watched: BTreeMap<ObjectName, Watched>,
+    changed: watch::Sender<()>,
+}
+
+struct Watched {
+    cache: Cache<Secret>,
+    stop: Shutdown,
+    _client: Arc<Client>,
+    /// The version that was parsed last.
+    seen: Option<Arc<Secret>>,
+    valid: Option<Arc<Certificate>>,
+    fault: Option<String>,
+}
+
+impl Secrets {
+    pub(super) fn new(config: ClientConfig, changed: watch::Sender<()>) -> Self {
+        Self {
+            config,
+            clients: Vec::new(),
+            watched: BTreeMap::new(),
+            changed,
+        }
+    }
+
+    /// Watches exactly these Secrets from now on.
+    pub(super) fn watch(&mut self, names: &BTreeSet<ObjectName>) -> corten_client::Result<()> {
+        self.watched.retain(|name, _| names.contains(name));
+        self.clients.retain(|client| Arc::strong_count(client) > 1);
+        for name in names {
+            if !self.watched.contains_key(name) {
+                let watched = Watched::start(self.client()?, name, self.changed.clone());
+                self.watched.insert(name.clone(), watched);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn wait_synced(&self) {
+        for watched in self.watched.values() {
+            watched.cache.wait_synced().await;
+        }
+    }
+
+    /// The usable certificates, and what is wrong with the present version of the others. Both by `namespace/name`.
+    pub(super) fn read(&mut self) -> (Certificates, BTreeMap<String, String>) {
+        let (mut certificates, mut faults) = (BTreeMap::new(), BTreeMap::new());
+        for (name, watched) in &mut self.watched {
+            watched.refresh(name);
+            certificates.extend(watched.valid.clone().map(|valid| (name.to_string(), valid)));
+            faults.extend(watched.fault.clone().map(|fault| (name.to_string(), fault)));
+        }
+        (certificates, faults)
+    }
+
+    fn client(&mut self) -> corten_client::Result<Arc<Client>> {
+        if let Some(client) = self
+            .clients
+            .iter()
+            .find(|it| Arc::strong_count(it) <= WATCHES_PER_CONNECTION)
+        {
+            return Ok(Arc::clone(client));
+        }
+        let client = Arc::new(Client::connect(&self.config)?);
+        self.clients.push(Arc::clone(&client));
+        Ok(client)
+    }
+}
+
+impl Watched {
+    fn start(client: Arc<Client>, name: &ObjectName, changed: watch::Sender<()>) -> Self {
+        let fields = format!("metadata.name={},type={SECRET_TYPE}", name.name);
+        let options =
+            CacheOptions::all().select(ListOptions::namespace(&name.namespace).fields(&fields));
+        let stop = Shutdown::new();
+        let cache = Cache::start(
+            &client,
+            options.strip(|it: &mut Secret| it.metadata.annotations = None),
+            &stop,
+        );
+        let (source, stopped) = (cache.clone(), stop.clone());
+        spawn("ingress-secret", TaskKind::Critical, async move {
+            let notify = async {
+                source.wait_synced().await;
+                let mut changes = source.subscribe();
+                // An absent Secret causes no change, but must be reported.
+                changed.send_replace(());
+                while changes.next().await.is_some() {
+                    changed.send_replace(());
+                }
+            };
+            tokio::select! {
+                biased;
+                () = stopped.wait() => {}
+                () = notify => {}
+            }
+        });
+        Self {
+            cache,
+            stop,
+            _client: client,
+            seen: None,
+            valid: None,
+            fault: None,
+        }
+    }
+
+    fn refresh(&mut self, name: &ObjectName) {
+        let is_synced = self.cache.is_synced();
+        let Some(secret) = self.cache.get_named(name) else {
+            self.fault = is_synced.then(|| format!("not found, or not of type {SECRET_TYPE}"));
+            return;
+        };
+        if !self
+            .seen
+            .as_ref()
+            .is_some_and(|seen| Arc::ptr_eq(seen, &secret))
+        {
+            let [chain, key] = key_pair(&secret);
+            match parse(chain, key) {
+                Ok(certificate) => (self.valid, self.fault) = (Some(Arc::new(certificate)), None),
+                Err(fault) => self.fault = Some(fault),
+            }
+            self.seen = Some(secret);
+        }
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.stop.trigger();
+    }
+}
+
+pub(super) fn parse(chain: &[u8], key: &[u8]) -> Result<Certificate, String> {
+    check_pair(chain, key)?;
+    let leaf = CertificateDer::from_pem_slice(chain).map_err(|error| error.to_string())?;
+    let (_, leaf) =
+        x509_parser::parse_x509_certificate(&leaf).map_err(|error| error.to_string())?;
+    let alternative = leaf
+        .subject_alternative_name()
+        .map_err(|error| error.to_string())?;
+    let names = alternative
+        .iter()
+        .flat_map(|it| &it.value.general_names)
+        .filter_map(|name| match name {
+            GeneralName::DNSName(name) if !name.is_empty() && !name.starts_with('.') => {
+                Some(name.to_ascii_lowercase())
+            }
+            _ => None,
+        });
+    Ok(Certificate {
+        chain: String::from_utf8_lossy(chain).into_owned(),
+        key: String::from_utf8_lossy(key).into_owned(),
+        names: names.collect(),
+    })
+}

@@ -1,0 +1,309 @@
+//! Connections to endpoints: round robin, pooling, and one retry where it cannot repeat an effect.
+//!
+//! Invariant: an endpoint's connections close once it has left the table and their requests have ended.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use corten_base::process::Failure;
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tls::unverified_client_config;
+use http::{Request, Response, StatusCode};
+use http_body::Body;
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpSocket;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsConnector;
+
+use super::body::RequestBody;
+use super::connection::{HEADER_BYTES_MAX, set_options};
+use crate::ingress::model::{self, Protocol};
+
+/// Shorter than the 5 s after which Node.js and Apache close, so that a request rarely meets a closing connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Idle HTTP/1.1 connections to one endpoint.
+const IDLE_MAX: usize = 512;
+/// Streams on one HTTP/2 connection: the least that RFC 9113 recommends servers to allow.
+const STREAMS_MAX: u32 = 100;
+/// Bytes that one response may have in transit. The connection's window fits all, so a slow client stalls no other.
+const STREAM_WINDOW: u32 = 256 << 10;
+
+pub(super) struct Backend {
+    pub(super) protocol: Protocol,
+    endpoints: Vec<Arc<Endpoint>>,
+    next: AtomicUsize,
+}
+
+struct Endpoint {
+    spec: model::Endpoint,
+    protocol: Protocol,
+    /// Idle HTTP/1.1 connections, or all HTTP/2 connections, with the time of their last use.
+    pool: Mutex<Vec<(Instant, Sender)>>,
+    denied: Shutdown,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<RequestBody>),
+    /// The reference count is one more than the number of streams.
+    Http2(Arc<http2::SendRequest<RequestBody>>),
+}
+
+/// A connection in use by one request. Dropping it returns the connection to the pool.
+pub(super) struct Lease {
+    endpoint: Arc<Endpoint>,
+    sender: Option<Sender>,
+}
+
+impl Backend {
+    /// Keeps the connections to the endpoints that `old` has too.
+    pub(super) fn new(spec: &model::Backend, old: Option<&Self>) -> Self {
+        let mut known = HashMap::new();
+        for endpoint in old.iter().flat_map(|old| &old.endpoints) {
+            if spec.denied.contains(&endpoint.spec.address) {
+                endpoint.denied.trigger();
+            }
+            known.insert((endpoint.spec, endpoint.protocol), Arc::clone(endpoint));
+        }
+        let protocol = spec.protocol;
+        let endpoints = spec.endpoints.iter().map(|&spec| {
+            let new = || {
+                Arc::new(Endpoint {
+                    spec,
+                    protocol,
+                    pool: Mutex::default(),
+                    denied: Shutdown::new(),
+                })
+            };
+            known.remove(&(spec, protocol)).unwrap_or_else(new)
+        });
+        // A random start, or all nodes would pick the same pod after each change.
+        Self {
+            protocol,
+            endpoints: endpoints.collect(),
+            next: AtomicUsize::new(rand::random::<u16>().into()),
+        }
+    }
+
+    /// Sends the request to the next endpoint. The error is the status for the client.
+    pub(super) async fn send(
+        &self,
+        mut request: Request<RequestBody>,
+        connect: Duration,
+    ) -> Result<(Response<Incoming>, Lease), StatusCode> {
+        let first = self.next.fetch_add(1, Ordering::Relaxed);
+        let mut index = first
+            .checked_rem(self.endpoints.len())
+            .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        if let Some(mut lease) = self.endpoints[index].reuse() {
+            let copy = (request.method().is_idempotent() && request.body().is_end_stream())
+                .then(|| copy(&request));
+            match lease.send(request).await {
+                Ok(response) => return Ok((response, lease)),
+                // The pod may have closed the connection just now.
+                Err(mut error) => {
+                    let copy = copy.filter(|_| !error.error().is_parse());
+                    request = error
+                        .take_message()
+                        .or(copy)
+                        .ok_or(StatusCode::BAD_GATEWAY)?;
+                }
+            }
+            index += 1;
+        }
+        // Boxed: handshakes need large futures, and most requests need none.
+        let mut lease = Box::pin(self.connect(index, connect)).await?;
+        let response = lease
+            .send(request)
+            .await
+            .map_err(|_| StatusCode::BAD_GATEWAY)?;
+        Ok((response, lease))
+    }
+
+    /// Connects to the endpoint at `index`, or else to the one after it.
+    async fn connect(&self, index: usize, limit: Duration) -> Result<Lease, StatusCode> {
+        let mut status = StatusCode::BAD_GATEWAY;
+        for endpoint in self
+            .endpoints
+            .iter()
+            .cycle()
+            .skip(index)
+            .take(self.endpoints.len().min(2))
+        {
+            status = match timeout(limit, endpoint.connect()).await {
+                Ok(Ok(sender)) => return Ok(endpoint.lease(sender)),
+                Ok(Err(error)) => {
+                    tracing::debug!(endpoint = %endpoint.spec.address, %error, "cannot connect");
+                    StatusCode::BAD_GATEWAY
+                }
+                Err(_) => StatusCode::GATEWAY_TIMEOUT,
+            };
+        }
+        Err(status)
+    }
+
+    pub(super) fn close_idle(&self) {
+        for endpoint in &self.endpoints {
+            endpoint
+                .pool
+                .lock()
+                .retain(|(used, _)| used.elapsed() < IDLE_TIMEOUT);
+        }
+    }
+}
+
+impl Endpoint {
+    fn reuse(self: &Arc<Self>) -> Option<Lease> {
+        let now = Instant::now();
+        let mut pool = self.pool.lock();
+        // The most recent first, so that surplus connections expire.
+        for index in (0..pool.len()).rev() {
+            match &mut pool[index] {
+                (used, sender) if now - *used >= IDLE_TIMEOUT || sender.is_closed() => {
+                    drop(pool.remove(index))
+                }
+                (_, Sender::Http1(sender)) if sender.is_ready() => {
+                    return Some(self.lease(pool.remove(index).1));
+                }
+                (used, Sender::Http2(sender))
+                    if Arc::strong_count(sender) <= STREAMS_MAX as usize =>
+                {
+                    *used = now;
+                    return Some(self.lease(Sender::Http2(Arc::clone(sender))));
+                }
+                _ => {}
+            }
+        }
+        None
+    }
+
+    fn lease(self: &Arc<Self>, sender: Sender) -> Lease {
+        Lease {
+            endpoint: Arc::clone(self),
+            sender: Some(sender),
+        }
+    }
+
+    async fn connect(&self) -> Result<Sender, Failure> {
+        let model::Endpoint { address, source } = self.spec;
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
+        set_options(&socket)?;
+        if let Some(source) = source {
+            // Otherwise all endpoints together would be limited to one range of local ports.
+            setsockopt(&socket, IpBindAddressNoPort, &true)?;
+            socket.bind((source, 0).into())?;
+        }
+        let stream = socket.connect(address).await?;
+        if !self.protocol.tls {
+            return self.handshake(stream).await;
+        }
+        let mut config = Arc::unwrap_or_clone(unverified_client_config()?);
+        config
+            .alpn_protocols
+            .extend(self.protocol.http2.then(|| b"h2".to_vec()));
+        let stream = TlsConnector::from(Arc::new(config))
+            .connect(address.ip().into(), stream)
+            .await?;
+        self.handshake(Box::new(stream)).await
+    }
+
+    async fn handshake(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Sender, Failure> {
+        let stream = TokioIo::new(stream);
+        if !self.protocol.http2 {
+            let (sender, connection) = http1::Builder::new()
+                .max_buf_size(HEADER_BYTES_MAX as usize)
+                .handshake(stream)
+                .await?;
+            spawn(
+                "backend",
+                TaskKind::Connection,
+                Box::pin(connection.with_upgrades()),
+            );
+            return Ok(Sender::Http1(sender));
+        }
+        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(STREAM_WINDOW * STREAMS_MAX)
+            .handshake(stream)
+            .await?;
+        spawn("backend", TaskKind::Connection, Box::pin(connection));
+        let sender = Arc::new(sender);
+        self.pool
+            .lock()
+            .push((Instant::now(), Sender::Http2(Arc::clone(&sender))));
+        Ok(Sender::Http2(sender))
+    }
+}
+
+impl Sender {
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_closed(),
+            Self::Http2(sender) => sender.is_closed(),
+        }
+    }
+}
+
+impl Lease {
+    /// Fires when a NetworkPolicy no longer admits the ingress to the endpoint.
+    pub(super) fn denied(&self) -> &Shutdown {
+        &self.endpoint.denied
+    }
+
+    async fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        match self.sender.as_mut().expect("only the destructor takes it") {
+            Sender::Http1(sender) => sender.try_send_request(request).await,
+            Sender::Http2(shared) => {
+                let result = http2::SendRequest::clone(shared)
+                    .try_send_request(request)
+                    .await;
+                if result.is_err() {
+                    // After a GOAWAY it stays open for its old streams, but takes no new ones.
+                    let mut pool = self.endpoint.pool.lock();
+                    pool.retain(
+                        |(_, it)| !matches!(it, Sender::Http2(it) if Arc::ptr_eq(it, shared)),
+                    );
+                }
+                result
+            }
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        // A connection whose exchange is incomplete does not become ready, so it is not reused.
+        if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
+            let mut pool = self.endpoint.pool.lock();
+            if pool.len() < IDLE_MAX {
+                pool.push((Instant::now(), sender));
+            }
+        }
+    }
+}
+
+fn copy(request: &Request<RequestBody>) -> Request<RequestBody> {
+    let mut copy = Request::new(RequestBody::default());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.headers_mut() = request.headers().clone();
+    copy
+}

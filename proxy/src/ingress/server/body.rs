@@ -1,0 +1,133 @@
+//! The bodies of requests and responses. Invariant: they are streamed, never buffered.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use corten_base::process::Failure;
+use http::StatusCode;
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::backend::Lease;
+use super::connection::InFlight;
+use crate::ingress::model::Limits;
+
+type NextFrame = Poll<Option<Result<Frame<Bytes>, Failure>>>;
+
+/// `None` is the empty body.
+#[derive(Default)]
+pub(super) struct RequestBody(Option<(Incoming, Arc<Mutex<Upload>>)>);
+
+/// The progress of a request's body, for the task that waits for the response.
+pub(super) struct Upload {
+    /// `body_bytes` counts down.
+    limits: Limits,
+    /// Moves on with each frame.
+    pub(super) deadline: Instant,
+    /// The status for the client, if the request failed through its fault.
+    pub(super) fault: Option<StatusCode>,
+}
+
+pub(super) struct ResponseBody {
+    pub(super) content: Content,
+    pub(super) _request: InFlight,
+}
+
+pub(super) enum Content {
+    Text(Bytes),
+    Backend(Incoming, Lease),
+}
+
+impl RequestBody {
+    pub(super) fn new(body: Incoming, limits: Limits) -> Self {
+        let upload = || Upload {
+            limits,
+            deadline: Instant::now() + limits.send,
+            fault: None,
+        };
+        Self((!body.is_end_stream()).then(|| (body, Arc::new(Mutex::new(upload())))))
+    }
+
+    pub(super) fn upload(&self) -> Option<Arc<Mutex<Upload>>> {
+        self.0.as_ref().map(|(_, upload)| Arc::clone(upload))
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Failure;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> NextFrame {
+        let Some((body, upload)) = &mut self.0 else {
+            return Poll::Ready(None);
+        };
+        let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
+        let mut upload = upload.lock();
+        // Trailers are dropped: they have not passed the checks of headers.
+        let frame = frame
+            .inspect_err(|_| upload.fault = Some(StatusCode::BAD_REQUEST))?
+            .filter(Frame::is_data);
+        let length = frame
+            .as_ref()
+            .and_then(Frame::data_ref)
+            .map_or(0, Bytes::len);
+        let Some(left) = upload.limits.body_bytes.checked_sub(length as u64) else {
+            upload.fault = Some(StatusCode::PAYLOAD_TOO_LARGE);
+            return Poll::Ready(Some(Err("the body is too large".into())));
+        };
+        upload.limits.body_bytes = left;
+        let is_complete = frame.is_none() || body.is_end_stream();
+        upload.deadline = Instant::now()
+            + if is_complete {
+                upload.limits.read
+            } else {
+                upload.limits.send
+            };
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0
+            .as_ref()
+            .map_or(SizeHint::with_exact(0), |(body, _)| body.size_hint())
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Failure;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> NextFrame {
+        match &mut self.content {
+            Content::Text(text) => {
+                Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text)))))
+            }
+            Content::Backend(_, lease) if lease.denied().is_triggered() => {
+                Poll::Ready(Some(Err("denied by a NetworkPolicy".into())))
+            }
+            Content::Backend(body, _) => Pin::new(body).poll_frame(cx).map_err(Into::into),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.content {
+            Content::Text(text) => text.is_empty(),
+            Content::Backend(body, _) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.content {
+            Content::Text(text) => SizeHint::with_exact(text.len() as u64),
+            Content::Backend(body, _) => body.size_hint(),
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! The connections of clients: accepting, TLS, HTTP/1.1 or HTTP/2, timeouts and draining.
+//!
+//! One slow timer for each connection checks its timeouts, which is cheaper than timers for each request.
+
+use std::io::{self, IoSlice};
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use corten_base::tasks::{TaskKind, spawn};
+use http::HeaderValue;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::{State, forward, tls};
+
+/// The limit for the headers of a request or response. It also bounds an HTTP/1.1 connection's buffers.
+pub(super) const HEADER_BYTES_MAX: u32 = 64 << 10;
+/// Concurrent HTTP/2 streams of a client. The h2 crate bounds reset streams by default.
+const STREAMS_MAX: u32 = 250;
+/// The time for a TLS handshake, and for the headers of a request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than the 60 s of common load balancers, so that they close first.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// The precision of these timeouts.
+const TICK: Duration = Duration::from_secs(2);
+/// A client that acknowledges or reads nothing for this long is disconnected.
+const STALL_MILLISECONDS: u32 = 120_000;
+/// The pause after a failed accept, for example for lack of descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// Accepts connections until it is dropped; then they drain.
+pub(super) struct Listener {
+    pub(super) socket: Arc<TcpListener>,
+    port: Arc<Port>,
+    task: JoinHandle<()>,
+}
+
+pub(super) struct Port {
+    pub(super) state: Arc<State>,
+    pub(super) number: u16,
+    pub(super) number_header: HeaderValue,
+    pub(super) is_draining: AtomicBool,
+    tls: Option<TlsAcceptor>,
+    http: auto::Builder<TokioExecutor>,
+}
+
+/// One connection. It counts as open while a request or tunnel holds this.
+pub(super) struct Client {
+    pub(super) port: Arc<Port>,
+    pub(super) address: IpAddr,
+    pub(super) address_header: HeaderValue,
+    pub(super) server_name: Option<String>,
+    started: AtomicU64,
+    finished: AtomicU64,
+    is_http2: AtomicBool,
+    /// Whether the connection is new, or bytes have arrived since the last response.
+    awaits_headers: AtomicBool,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// A request, until its response has been sent.
+pub(super) struct InFlight(pub(super) Arc<Client>);
+
+/// A stream that tells its client when bytes arrive.
+struct Observed<S>(S, Arc<Client>);
+
+impl Listener {
+    pub(super) fn start(
+        state: &Arc<State>,
+        number: u16,
+        tls: bool,
+        socket: std::net::TcpListener,
+    ) -> io::Result<Self> {
+        // Accepted sockets inherit these options.
+        set_options(&socket)?;
+        sockopt::set_tcp_user_timeout(&socket, STALL_MILLISECONDS)?;
+        socket.set_nonblocking(true)?;
+        let socket = Arc::new(TcpListener::from_std(socket)?);
+        let mut http = auto::Builder::new(TokioExecutor::new());
+        http.http1()
+            .max_buf_size(HEADER_BYTES_MAX as usize)
+            .header_read_timeout(None);
+        http.http2()
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .max_send_buf_size(HEADER_BYTES_MAX as usize);
+        let port = Arc::new(Port {
+            state: Arc::clone(state),
+            number,
+            number_header: number.into(),
+            is_draining: AtomicBool::new(false),
+            tls: tls
+                .then(|| tls::acceptor(state, number))
+                .transpose()
+                .map_err(io::Error::other)?,
+            http,
+        });
+        let task = spawn(
+            "accept",
+            TaskKind::Critical,
+            accept(Arc::clone(&socket), Arc::clone(&port)),
+        );
+        Ok(Self { socket, port, task })
+    }
+
+    pub(super) fn has_tls(&self) -> bool {
+        self.port.tls.is_some()
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.task.abort();
+        self.port.is_draining.store(true, Relaxed);
+    }
+}
+
+impl Port {
+    pub(super) fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.0.awaits_headers.store(false, Relaxed);
+        self.0.finished.fetch_add(1, Relaxed);
+    }
+}
+
+/// Sends at once, and detects peers that vanished, since tunnels and streams have no idle timeout.
+pub(super) fn set_options(socket: &impl AsFd) -> io::Result<()> {
+    sockopt::set_tcp_nodelay(socket, true)?;
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, Duration::from_secs(60))?;
+    Ok(sockopt::set_tcp_keepintvl(socket, Duration::from_secs(10))?)
+}
+
+async fn accept(socket: Arc<TcpListener>, port: Arc<Port>) {
+    loop {
+        let Ok((stream, peer)) = socket.accept().await else {
+            sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        let Ok(permit) = Arc::clone(&port.state.permits).acquire_owned().await else {
+            return;
+        };
+        let address = peer.ip().to_canonical();
+        let client = Client {
+            port: Arc::clone(&port),
+            address,
+            address_header: address.to_string().try_into().expect("an address is ASCII"),
+            server_name: None,
+            started: AtomicU64::new(0),
+            finished: AtomicU64::new(0),
+            is_http2: AtomicBool::new(false),
+            awaits_headers: AtomicBool::new(true),
+            _permit: permit,
+        };
+        // Boxed, or the wrappers of `spawn` would each hold a copy of the future.
+        match port.tls.clone() {
+            Some(tls) => spawn(
+                "client",
+                TaskKind::Connection,
+                Box::pin(serve_tls(tls, stream, client)),
+            ),
+            None => spawn(
+                "client",
+                TaskKind::Connection,
+                Box::pin(serve(stream, client)),
+            ),
+        };
+    }
+}
+
+async fn serve_tls(tls: TlsAcceptor, stream: TcpStream, mut client: Client) {
+    let handshake = timeout(HEADER_TIMEOUT, tls.accept(stream));
+    if let Some(stream) = handshake.await.ok().and_then(Result::ok).map(Box::new) {
+        client.server_name = stream.get_ref().1.server_name().map(str::to_owned);
+        serve(stream, client).await;
+    }
+}
+
+async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: Client) {
+    let client = Arc::new(client);
+    let service = service_fn(|request: http::Request<_>| {
+        client.started.fetch_add(1, Relaxed);
+        client
+            .is_http2
+            .store(request.version() == http::Version::HTTP_2, Relaxed);
+        forward::respond(InFlight(Arc::clone(&client)), request)
+    });
+    let stream = TokioIo::new(Observed(stream, Arc::clone(&client)));
+    let mut connection = pin!(
+        client
+            .port
+            .http
+            .serve_connection_with_upgrades(stream, service)
+    );
+    let mut tick = pin!(sleep(TICK));
+    let (mut seen, mut idle, mut reading) = (0, Duration::ZERO, Duration::ZERO);
+    let mut is_closing = false;
+    loop {
+        tokio::select! {
+            biased;
+            // Both are pinned, and so cancel-safe. Errors of a connection are the client's concern.
+            () = &mut tick => tick.as_mut().reset(Instant::now() + TICK),
+            _ = &mut connection => return,
+        }
+        let is_http2 = client.is_http2.load(Relaxed);
+        let is_idle = std::mem::replace(&mut seen, client.finished.load(Relaxed))
+            == client.started.load(Relaxed);
+        let is_reading = is_idle && !is_http2 && client.awaits_headers.load(Relaxed);
+        idle = if is_idle { idle + TICK } else { Duration::ZERO };
+        reading = if is_reading {
+            reading + TICK
+        } else {
+            Duration::ZERO
+        };
+        if reading >= HEADER_TIMEOUT || idle >= IDLE_TIMEOUT + HEADER_TIMEOUT {
+            return;
+        }
+        // Closing a busy HTTP/1.1 connection would race with its next request: it gets `Connection: close` instead.
+        let drains = client.port.is_draining.load(Relaxed) && (is_http2 || is_idle);
+        if (drains || idle >= IDLE_TIMEOUT) && !is_reading && !is_closing {
+            is_closing = true;
+            connection.as_mut().graceful_shutdown();
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Observed<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let result = Pin::new(&mut self.0).poll_read(cx, buffer);
+        if result.is_ready() {
+            self.1.awaits_headers.store(true, Relaxed);
+        }
+        result
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Observed<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,202 @@
+//! The headers that the ingress checks, removes and sets.
+//!
+//! Invariant: a backend never sees a client's own framing or forwarding headers; the ingress writes them anew.
+
+use std::borrow::Cow;
+
+use corten_api::rules::gateway::objects::{Field, HeaderFilter};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Version};
+
+use super::connection::Client;
+
+/// The longest DNS name, with a final dot and a port.
+const AUTHORITY_BYTES_MAX: usize = 260;
+
+/// The host and port that the request is for. `None` if they are missing or ambiguous.
+pub(super) fn authority(request: &Parts) -> Option<HeaderValue> {
+    let mut hosts = request.headers.get_all(HOST).iter();
+    match (request.uri.authority(), hosts.next(), hosts.next()) {
+        (_, _, Some(_)) => None,
+        (Some(authority), ..) => authority.as_str().try_into().ok(),
+        (None, Some(host), _) => Some(host.clone()),
+        (None, None, _) => {
+            (request.version == Version::HTTP_10).then(|| HeaderValue::from_static(""))
+        }
+    }
+}
+
+/// The host of an authority, in lower case and without port or final dot. `None` if it is malformed.
+pub(super) fn host(authority: &HeaderValue) -> Option<Cow<'_, str>> {
+    let text = authority
+        .to_str()
+        .ok()
+        .filter(|text| text.len() <= AUTHORITY_BYTES_MAX)?;
+    let host = match text.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => text,
+    };
+    let host = host.strip_suffix('.').unwrap_or(host);
+    let is_valid = match host.strip_prefix('[') {
+        Some(rest) => rest
+            .strip_suffix(']')?
+            .parse::<std::net::Ipv6Addr>()
+            .is_ok(),
+        None => {
+            let is_name = host
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_'));
+            is_name && !host.starts_with('.') && !host.ends_with('.')
+        }
+    };
+    let has_upper_case = host.bytes().any(|byte| byte.is_ascii_uppercase());
+    is_valid.then(|| {
+        if has_upper_case {
+            host.to_ascii_lowercase().into()
+        } else {
+            host.into()
+        }
+    })
+}
+
+/// Whether the body has no other transfer coding than one `chunked`. hyper refuses the other ambiguous lengths.
+pub(super) fn has_plain_framing(headers: &HeaderMap) -> bool {
+    let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
+    codings
+        .next()
+        .is_none_or(|it| it.as_bytes().eq_ignore_ascii_case(b"chunked"))
+        && codings.next().is_none()
+}
+
+/// The protocol that the client wants to switch to. Not HTTP or TLS, whose requests would not be routed.
+pub(super) fn upgrade(request: &Parts) -> Option<HeaderValue> {
+    let protocol = request.headers.get(UPGRADE)?;
+    let name = protocol.to_str().ok()?.to_ascii_lowercase();
+    let is_allowed = request.version == Version::HTTP_11
+        && tokens(&request.headers, CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"))
+        && !["h2", "http", "tls"]
+            .iter()
+            .any(|refused| name.contains(refused));
+    is_allowed.then(|| protocol.clone())
+}
+
+pub(super) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, protocol);
+}
+
+/// Turns the headers of a client into those for a backend, except `Host` and the framing.
+pub(super) fn forward_request(request: &mut Parts, client: &Client, authority: &HeaderValue) {
+    let headers = &mut request.headers;
+    // gRPC servers insist on this one.
+    let takes_trailers = tokens(headers, TE).any(|token| token.eq_ignore_ascii_case("trailers"));
+    remove_hop_by_hop(headers, |name| {
+        // Some servers do not tell `_` from `-`.
+        let name = if name.contains('_') {
+            name.replace('_', "-").into()
+        } else {
+            Cow::from(name)
+        };
+        name.starts_with("x-forwarded-")
+            || matches!(&*name, "forwarded" | "x-real-ip" | "proxy" | "expect")
+    });
+    if takes_trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+    }
+    // HTTP/2 may split the one Cookie header of HTTP/1.1 (RFC 9113, 8.2.3).
+    if request.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
+        let parts: Vec<&[u8]> = headers
+            .get_all(COOKIE)
+            .iter()
+            .map(HeaderValue::as_bytes)
+            .collect();
+        if let Ok(joined) = HeaderValue::try_from(parts.join(&b"; "[..])) {
+            headers.insert(COOKIE, joined);
+        }
+    }
+    let scheme = HeaderValue::from_static(client.port.scheme());
+    headers.insert(
+        const { HeaderName::from_static("x-forwarded-for") },
+        client.address_header.clone(),
+    );
+    headers.insert(
+        const { HeaderName::from_static("x-real-ip") },
+        client.address_header.clone(),
+    );
+    headers.insert(
+        const { HeaderName::from_static("x-forwarded-host") },
+        authority.clone(),
+    );
+    headers.insert(
+        const { HeaderName::from_static("x-forwarded-port") },
+        client.port.number_header.clone(),
+    );
+    headers.insert(
+        const { HeaderName::from_static("x-forwarded-proto") },
+        scheme,
+    );
+}
+
+pub(super) fn forward_response(headers: &mut HeaderMap) {
+    if headers.contains_key(TRANSFER_ENCODING) {
+        headers.remove(CONTENT_LENGTH);
+    }
+    remove_hop_by_hop(headers, |_| false);
+}
+
+/// Describes the body that will really be sent: of this length, or of an unknown one.
+pub(super) fn set_framing(headers: &mut HeaderMap, length: Option<u64>, is_http2: bool) {
+    let had_length = headers.remove(CONTENT_LENGTH).is_some();
+    match length {
+        Some(length) if had_length || length > 0 => headers.insert(CONTENT_LENGTH, length.into()),
+        None if !is_http2 => headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
+        _ => None,
+    };
+}
+
+/// Applies a route's filter. A field that is no valid header is skipped.
+pub(super) fn modify(headers: &mut HeaderMap, filter: &HeaderFilter) {
+    let parse = |it: &Field| {
+        HeaderName::try_from(&it.name)
+            .ok()
+            .zip(HeaderValue::try_from(&it.value).ok())
+    };
+    for name in &filter.remove {
+        headers.remove(name);
+    }
+    for (name, value) in filter.set.iter().filter_map(parse) {
+        headers.insert(name, value);
+    }
+    for (name, value) in filter.add.iter().filter_map(parse) {
+        headers.append(name, value);
+    }
+}
+
+/// Removes the headers that concern one connection only (RFC 9110, 7.6.1), and those that `also` selects.
+fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
+    let fixed = headers.keys().filter(|name| {
+        let name = name.as_str();
+        matches!(
+            name,
+            "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade"
+        ) || matches!(
+            name,
+            "proxy-connection" | "proxy-authenticate" | "proxy-authorization"
+        ) || also(name)
+    });
+    let listed = tokens(headers, CONNECTION)
+        .filter(|name| headers.contains_key(*name))
+        .filter_map(|name| name.parse().ok());
+    for name in fixed.cloned().chain(listed).collect::<Vec<HeaderName>>() {
+        headers.remove(name);
+    }
+}
+
+fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let values = headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
+}

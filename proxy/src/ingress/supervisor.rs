@@ -1,0 +1,210 @@
+//! Binds the ingress's ports, and starts, adopts, configures and replaces its process. All calls block.
+//!
+//! Invariant: proxy and process both hold each listening socket, so no client is refused while one of them restarts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Permissions};
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::num::NonZeroUsize;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+
+use super::control::{self, CURRENT, Counters, NEXT, PORTS_MAX, Request};
+use super::model::{Config, Ports};
+
+/// Works even after the file was replaced or deleted.
+const EXECUTABLE: &str = "/proc/self/exe";
+/// The time for one response, which may include loading thousands of keys.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The process is not trusted, and has little to say.
+const RESPONSE_BYTES_MAX: u32 = 4096;
+/// Connections that may wait while a crashed process is replaced. The kernel caps it at `net.core.somaxconn`.
+const BACKLOG: i32 = 4096;
+
+pub(super) struct Supervisor {
+    dir: PathBuf,
+    threads: NonZeroUsize,
+    sockets: BTreeMap<u16, TcpListener>,
+    link: Option<Link>,
+    /// Processes to reap.
+    children: Vec<Child>,
+}
+
+/// The result of [`Supervisor::apply`].
+#[derive(Default)]
+pub(super) struct Applied {
+    pub(super) open: BTreeSet<u16>,
+    /// The ports that could not be bound, each with the reason.
+    pub(super) failed: BTreeMap<u16, String>,
+    pub(super) counters: Counters,
+}
+
+struct Link {
+    stream: UnixStream,
+    sent: Option<Config>,
+}
+
+impl Supervisor {
+    pub(super) fn new(dir: PathBuf, threads: NonZeroUsize) -> Self {
+        Self {
+            dir,
+            threads,
+            sockets: BTreeMap::new(),
+            link: None,
+            children: Vec::new(),
+        }
+    }
+
+    /// Makes a process serve `config` on `ports`. Without a port, no process runs.
+    pub(super) fn apply(&mut self, ports: &Ports, config: &Config) -> io::Result<Applied> {
+        self.children
+            .retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        let was_linked = self.link.is_some();
+        self.try_apply(ports, config).or_else(|error| {
+            if !was_linked {
+                return Err(error);
+            }
+            tracing::warn!(%error, "lost the connection to the ingress process");
+            self.try_apply(ports, config)
+        })
+    }
+
+    fn try_apply(&mut self, ports: &Ports, config: &Config) -> io::Result<Applied> {
+        let link = match self.link.take() {
+            Some(link) => Some(link),
+            None => {
+                remove(&self.dir.join(NEXT))?;
+                // There may be no process, or one of another release.
+                self.connect(CURRENT).ok()
+            }
+        };
+        let mut applied = self.bind(ports);
+        if self.sockets.is_empty() {
+            return remove(&self.dir.join(CURRENT)).map(|()| applied);
+        }
+        let is_new = link.is_none();
+        let mut link = link.map_or_else(|| self.spawn(), Ok)?;
+        let request = Request {
+            ports: self
+                .sockets
+                .keys()
+                .map(|port| (*port, ports[port]))
+                .collect(),
+            update: config.since(link.sent.as_ref()),
+        };
+        let sockets: Vec<_> = self.sockets.values().map(AsFd::as_fd).collect();
+        control::send(&link.stream, &request, &sockets)?;
+        applied.counters = control::receive(&link.stream, RESPONSE_BYTES_MAX)?.0;
+        if is_new {
+            // Only now that the new process serves does the old one begin to drain.
+            fs::rename(self.dir.join(NEXT), self.dir.join(CURRENT))?;
+        }
+        link.sent = Some(config.clone());
+        self.link = Some(link);
+        Ok(applied)
+    }
+
+    fn bind(&mut self, ports: &Ports) -> Applied {
+        self.sockets.retain(|port, _| ports.contains_key(port));
+        let mut applied = Applied::default();
+        for &port in ports.keys() {
+            let socket = match self.sockets.remove(&port) {
+                Some(socket) => Ok(socket),
+                None if self.sockets.len() < PORTS_MAX => listen(port),
+                None => Err(io::Error::other(format!(
+                    "{PORTS_MAX} ports are open already"
+                ))),
+            };
+            match socket {
+                Ok(socket) => drop(self.sockets.insert(port, socket)),
+                Err(error) => drop(applied.failed.insert(port, error.to_string())),
+            }
+        }
+        applied.open = self.sockets.keys().copied().collect();
+        applied
+    }
+
+    /// Takes the sockets of a process. Then fails if the process has another executable or other settings.
+    fn connect(&mut self, name: &str) -> io::Result<Link> {
+        let stream = UnixStream::connect(self.dir.join(name))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        let (identity, sockets) = control::receive::<String>(&stream, RESPONSE_BYTES_MAX)?;
+        for socket in sockets {
+            self.sockets
+                .entry(socket.local_addr()?.port())
+                .or_insert(socket);
+        }
+        if identity != self.identity()? {
+            return Err(io::Error::other("the process is out of date"));
+        }
+        Ok(Link { stream, sent: None })
+    }
+
+    fn identity(&self) -> io::Result<String> {
+        let file = fs::metadata(EXECUTABLE)?;
+        Ok(format!("{}-{}-{}", file.dev(), file.ino(), self.threads))
+    }
+
+    fn spawn(&mut self) -> io::Result<Link> {
+        let path = self.dir.join(NEXT);
+        fs::create_dir_all(&self.dir)?;
+        // The process must be able to look at the sockets; only root may connect to them.
+        fs::set_permissions(&self.dir, Permissions::from_mode(0o711))?;
+        let control = UnixListener::bind(&path)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+        let child = Command::new(EXECUTABLE)
+            .arg0("corten-proxy")
+            .arg("ingress")
+            .arg(&self.dir)
+            .arg(format!("--identity={}", self.identity()?))
+            .arg(format!("--inode={}", fs::metadata(&path)?.ino()))
+            .arg(format!("--threads={}", self.threads))
+            .env_clear()
+            .envs(
+                std::env::vars_os()
+                    .filter(|(name, _)| name == "CORTEN_LOG" || name == "CORTEN_LOG_FORMAT"),
+            )
+            .stdin(OwnedFd::from(control))
+            .stdout(Stdio::null())
+            .process_group(0)
+            .spawn()?;
+        tracing::info!(pid = child.id(), "started the ingress process");
+        self.children.push(child);
+        self.connect(NEXT)
+    }
+}
+
+/// One socket for both IP families, or for IPv4 if the kernel has no IPv6.
+fn listen(port: u16) -> io::Result<TcpListener> {
+    let open = |family| net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None);
+    let (socket, address): (_, SocketAddr) = match open(AddressFamily::INET6) {
+        Ok(socket) => {
+            sockopt::set_ipv6_v6only(&socket, false)?;
+            (socket, (Ipv6Addr::UNSPECIFIED, port).into())
+        }
+        Err(_) => (
+            open(AddressFamily::INET)?,
+            (Ipv4Addr::UNSPECIFIED, port).into(),
+        ),
+    };
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &address)?;
+    net::listen(&socket, BACKLOG)?;
+    Ok(socket.into())
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}

@@ -1,0 +1,217 @@
+//! Which backend and certificate Gateways and HTTPRoutes give.
+
+use super::*;
+
+/// A Gateway `g` with HTTP listeners named after their host names.
+fn gateway(hostnames: &[&str], routes: impl IntoIterator<Item = Value>) -> Fixture {
+    let listeners = hostnames
+        .iter()
+        .map(|name| json!({"name": name, "hostname": name, "port": 80, "protocol": "HTTP"}));
+    let class = object(
+        "GatewayClass",
+        "corten",
+        json!({"controllerName": "corten.dev/ingress"}),
+    );
+    let gateway = object(
+        "Gateway",
+        "g",
+        json!({"gatewayClassName": "corten", "listeners": listeners.collect::<Value>()}),
+    );
+    Fixture::new([class, gateway].into_iter().chain(routes))
+}
+
+fn route(name: &str, listener: &str, hostnames: &[&str], rules: Value) -> Value {
+    let parent = json!({"namespace": "default", "name": "g", "sectionName": listener});
+    object(
+        "HTTPRoute",
+        name,
+        json!({"parentRefs": [parent], "hostnames": hostnames, "rules": rules}),
+    )
+}
+
+fn rule(matches: Value, service: &str) -> Value {
+    json!({"matches": [matches], "backendRefs": [{"name": service, "port": 80}]})
+}
+
+fn prefix(path: &str) -> Value {
+    json!({"path": {"type": "PathPrefix", "value": path}})
+}
+
+fn grant(from: &str, to: Value, namespaces: [&str; 2]) -> Value {
+    let spec = json!({"from": [{"kind": from, "namespace": namespaces[0]}], "to": [to]});
+    object("ReferenceGrant", &format!("{}/grant", namespaces[1]), spec)
+}
+
+#[tokio::test]
+async fn matches_rank_by_path_method_headers_and_query() {
+    let rules = json!([
+        rule(json!({}), "a"),
+        rule(json!({"queryParams": [{"name": "q", "value": "x y"}]}), "b"),
+        rule(json!({"headers": [{"name": "Tier", "value": "gold"}]}), "c"),
+        rule(json!({"method": "PUT"}), "b"),
+        rule(prefix("/p"), "a"),
+        rule(json!({"path": {"type": "Exact", "value": "/p"}}), "c"),
+    ]);
+    let cases = "
+        GET x /?q=z tier:Gold -> a /?q=z
+        GET x /?r&q=x%20y -> b /?r&q=x%20y
+        GET x /?q=x+y tier:gold -> c /?q=x+y
+        PUT x / tier:gold -> b /
+        PUT x /p/ -> a /p/
+        PUT x /p -> c /p";
+    gateway(&[""], [route("r", "", &[], rules)])
+        .check(cases)
+        .await;
+}
+
+#[tokio::test]
+async fn a_request_sees_only_the_routes_of_its_most_exact_listener() {
+    let routes = [
+        route("any", "", &[], json!([rule(prefix("/"), "a")])),
+        route(
+            "shadowed",
+            "",
+            &["one.x.test"],
+            json!([rule(prefix("/"), "a")]),
+        ),
+        route(
+            "wildcard",
+            "*.x.test",
+            &[],
+            json!([rule(prefix("/w"), "b")]),
+        ),
+        route(
+            "named",
+            "*.x.test",
+            &["one.x.test", "other.test"],
+            json!([rule(prefix("/n"), "c")]),
+        ),
+        route("foreign/r", "", &[], json!([rule(prefix("/foreign"), "c")])),
+    ];
+    let cases = "
+        GET x.test /foreign -> a /foreign
+        GET other.test /n -> a /n
+        GET a.b.x.test /w -> b /w
+        GET one.x.test /n -> c /n
+        GET one.x.test /w -> b /w
+        GET one.x.test / -> 404";
+    gateway(&["", "*.x.test"], routes).check(cases).await;
+}
+
+#[tokio::test]
+async fn another_namespace_needs_a_grant() {
+    let rules = json!([{"backendRefs": [{"namespace": "shared", "name": "a", "port": 80}]}, {"matches": [prefix("/none")]}]);
+    let mut fixture = gateway(&[""], [route("r", "", &[], rules)]);
+    for (grant, expected) in [
+        (
+            grant("Gateway", json!({"kind": "Service"}), ["default", "shared"]),
+            "500",
+        ),
+        (
+            grant("HTTPRoute", json!({"kind": "Service"}), ["other", "shared"]),
+            "500",
+        ),
+        (
+            grant(
+                "HTTPRoute",
+                json!({"kind": "Service"}),
+                ["default", "default"],
+            ),
+            "500",
+        ),
+        (
+            grant(
+                "HTTPRoute",
+                json!({"kind": "Service", "name": "b"}),
+                ["default", "shared"],
+            ),
+            "500",
+        ),
+        (
+            grant(
+                "HTTPRoute",
+                json!({"kind": "Service", "name": "a"}),
+                ["default", "shared"],
+            ),
+            "a /",
+        ),
+    ] {
+        fixture.add(grant);
+        fixture.apply();
+        fixture
+            .check(&format!("GET x / -> {expected}\nGET x /none -> 500"))
+            .await;
+    }
+    let listener = json!({"port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"namespace": "default", "name": "s"}]}});
+    fixture.add(object(
+        "Gateway",
+        "edge/g",
+        json!({"gatewayClassName": "corten", "listeners": [listener]}),
+    ));
+    let certificate = fixture.issue("s", &["x"]);
+    assert!(fixture.objects.secrets().is_empty());
+    assert_ne!(presented(&fixture.connect_tls("x").await), certificate);
+    fixture.add(grant(
+        "Gateway",
+        json!({"kind": "Secret"}),
+        ["edge", "default"],
+    ));
+    fixture.apply();
+    assert_eq!(presented(&fixture.connect_tls("x").await), certificate);
+}
+
+#[tokio::test]
+async fn requests_are_shared_by_weight() {
+    let backends = [("a", 0), ("b", 9), ("c", 1)]
+        .map(|(name, weight)| json!({"name": name, "port": 80, "weight": weight}));
+    let fixture = gateway(
+        &[""],
+        [route("r", "", &[], json!([{"backendRefs": backends}]))],
+    );
+    let mut seen = String::new();
+    for _ in 0..300 {
+        seen += &outcome(&fixture.raw("GET / HTTP/1.0\r\n\r\n").await);
+    }
+    // The bounds fail by chance less than once in 10^13 runs.
+    let [b, c] = ["b", "c"].map(|name| seen.matches(name).count());
+    assert!(b + c == 300 && (1..100).contains(&c), "{b} and {c}");
+}
+
+#[tokio::test]
+async fn filters_redirect_rewrite_and_change_headers() {
+    let filtered = |path: &str, filters: Value| json!({"matches": [prefix(path)], "filters": filters, "backendRefs": [{"name": "a", "port": 80}]});
+    let changes = json!({"set": [{"name": "S", "value": "2"}], "add": [{"name": "A", "value": "2"}], "remove": ["R"]});
+    let rules = json!([
+        filtered(
+            "/host",
+            json!([{"type": "RequestRedirect", "requestRedirect": {"hostname": "y"}}])
+        ),
+        filtered(
+            "/old",
+            json!([{"type": "RequestRedirect", "requestRedirect":
+            {"scheme": "https", "port": 8443, "statusCode": 301, "path": {"replacePrefixMatch": "/new"}}}])
+        ),
+        filtered(
+            "/api/",
+            json!([
+                {"type": "URLRewrite", "urlRewrite": {"hostname": "inner", "path": {"replacePrefixMatch": "/"}}},
+                {"type": "RequestHeaderModifier", "requestHeaderModifier": changes},
+                {"type": "ResponseHeaderModifier", "responseHeaderModifier": changes},
+            ])
+        ),
+    ]);
+    let fixture = gateway(&[""], [route("r", "", &[], rules)]);
+    let cases = "
+        GET x /host?q -> 302 http://y/host?q
+        GET x /old/p -> 301 https://x:8443/new/p
+        GET x /api -> a /
+        GET x /api/p/ -> a /p/";
+    fixture.check(cases).await;
+    let response = fixture
+        .raw("GET /api HTTP/1.0\r\nS: 1\r\nA: 1\r\nR: 1\r\n\r\n")
+        .await;
+    assert!(
+        response.contains("a=1\na=2\nhost=inner\ns=2\n") && response.contains("\ns: 2\r"),
+        "{response}"
+    );
+}

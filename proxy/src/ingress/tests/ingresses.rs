@@ -1,0 +1,220 @@
+//! Which backend, redirect and certificate the rules of Ingresses give.
+
+use super::*;
+
+fn warnings(fixture: &mut Fixture) -> Vec<String> {
+    let all = fixture.apply().warnings.into_iter();
+    all.map(|it| format!("{} {}", it.owner.name.as_ref().unwrap(), it.reason))
+        .collect()
+}
+
+#[tokio::test]
+async fn the_most_exact_host_and_the_longest_path_win() {
+    let rules = [
+        "- / Prefix c",
+        "- /shop/cart/item Prefix c",
+        "*.x.test / ImplementationSpecific b",
+        "a.x.test /shop/ Prefix a",
+        "a.x.test /shop Exact b",
+        "a.x.test /shop/cart Prefix b",
+        "a.x.test /dir/ Exact a",
+    ];
+    let cases = "
+        GET a.x.test /shop -> b /shop
+        GET a.x.test /shop/ -> a /shop/
+        GET a.x.test /shop/carts?q=1 -> a /shop/carts?q=1
+        GET a.x.test /shop/cart/item -> b /shop/cart/item
+        GET A.X.Test.:8080 /shop/x -> a /shop/x
+        GET a.x.test /shopping -> 404
+        GET a.x.test /Shop -> 404
+        GET a.x.test /dir -> 404
+        GET a.x.test /shop//%63art -> b /shop//%63art
+        GET a.x.test /shop/./x -> 400
+        GET a.x.test /shop/%2e%2e -> 400
+        GET b.x.test /shop -> b /shop
+        GET b.b.x.test / -> c /
+        GET x.test / -> c /
+        GET [::1]:80 / -> c /
+        GET other http://a.x.test/dir/ -> a /dir/
+        GET a.x.test / Host:b.x.test -> 400
+        GET a/b / -> 400
+        CONNECT x.test x.test:80 -> 405";
+    Fixture::new([ingress("i", &rules, &[])]).check(cases).await;
+}
+
+#[tokio::test]
+async fn the_older_ingress_wins_a_conflict_and_gives_the_default_backend() {
+    let mut young = ingress(
+        "a-young",
+        &["x /p/ Prefix b", "x /q Prefix b", "own /p Prefix a"],
+        &[],
+    );
+    young["spec"]["defaultBackend"] = service("b");
+    let mut old = ingress("z-old", &["x /p Prefix a"], &[]);
+    old["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
+    old["spec"]["defaultBackend"] = service("c");
+    let mut fixture = Fixture::new([young, old, ingress("plain", &["plain /p Prefix a"], &[])]);
+    assert_eq!(warnings(&mut fixture), ["a-young PathConflict"]);
+    let cases = "
+        GET x /p -> a /p
+        GET x /q -> b /q
+        GET x / -> c /
+        GET own / -> b /
+        GET plain / -> c /
+        GET unknown / -> c /";
+    fixture.check(cases).await;
+}
+
+#[tokio::test]
+async fn terminating_endpoints_serve_only_while_none_is_ready() {
+    let mut fixture = Fixture::new([ingress("i", &["x / Prefix a"], &[])]);
+    let mut endpoints = vec![
+        (backend("unready"), json!({"ready": false})),
+        (
+            backend("draining"),
+            json!({"ready": false, "serving": true, "terminating": true}),
+        ),
+        (backend("ready"), json!({"ready": true})),
+    ];
+    for expected in ["ready /", "draining /", "503"] {
+        fixture.services.insert("a", endpoints.clone());
+        fixture.apply();
+        fixture
+            .check(&format!("GET x / -> {expected}\n").repeat(3))
+            .await;
+        endpoints.pop();
+    }
+}
+
+#[tokio::test]
+async fn annotations_rewrite_redirect_and_restrict() {
+    let annotated = [
+        ("strip", "/api(/|$)(.*)", "rewrite-target", "/v1/$2"),
+        ("full", "/api", "rewrite-target", "/"),
+        ("regex", "/[ab]", "use-regex", "true"),
+        ("moved", "/", "permanent-redirect", "https://new.test/x"),
+        ("root", "/", "app-root", "/app"),
+        ("forced", "/", "force-ssl-redirect", "true"),
+        (
+            "inside",
+            "/",
+            "whitelist-source-range",
+            "10.0.0.0/8, 127.0.0.1",
+        ),
+        ("outside", "/", "whitelist-source-range", "10.0.0.0/8"),
+        ("typo", "/", "whitelist-source-range", "127.0.0.0/88"),
+        ("auth", "/", "auth-type", "basic"),
+        ("small", "/", "proxy-body-size", "1k"),
+        ("unknown", "/", "enable-cors", "true"),
+    ];
+    let mut fixture = Fixture::new(annotated.map(|(host, path, key, value)| {
+        ingress(
+            host,
+            &[&format!("{host} {path} ImplementationSpecific a")],
+            &[(key, value)],
+        )
+    }));
+    let cases = "
+        GET strip /%61pi/a%20b?q -> a /v1/a%20b?q
+        GET strip /apis -> 404
+        GET full /api/x?q -> a /?q
+        GET regex /a -> 404
+        GET moved /y -> 301 https://new.test/x
+        GET root / -> 302 /app
+        GET root /app -> a /app
+        GET forced:80 /y?q -> 308 https://forced/y?q
+        GET inside / -> a /
+        GET outside / X-Forwarded-For:10.0.0.1 -> 403
+        GET typo / -> 403
+        GET auth / -> 503
+        POST small / Content-Length:1025 -> 413
+        GET unknown / -> a /";
+    fixture.check(cases).await;
+    for (bytes, expected) in [(1024, "a /"), (1025, "413")] {
+        let head =
+            "POST / HTTP/1.1\r\nHost: small\r\nConnection: close\r\nTransfer-Encoding: chunked";
+        let request = format!(
+            "{head}\r\n\r\n{bytes:x}\r\n{}\r\n0\r\n\r\n",
+            "x".repeat(bytes)
+        );
+        assert_eq!(outcome(&fixture.raw(&request).await), expected);
+    }
+    let expected = [
+        "auth UnsupportedAnnotation",
+        "regex UnsupportedPath",
+        "typo UnsupportedAnnotation",
+        "unknown UnsupportedAnnotation",
+    ];
+    assert_eq!(warnings(&mut fixture), expected);
+}
+
+fn with_tls() -> Fixture {
+    let rules = [
+        "a.x.test / Prefix a",
+        "b.x.test / Prefix b",
+        "c.test / Prefix c",
+        "a.x.test /.well-known/acme-challenge/t Exact c",
+    ];
+    let mut ingress = ingress("i", &rules, &[]);
+    ingress["spec"]["tls"] =
+        json!([{"secretName": "wildcard"}, {"secretName": "exact", "hosts": ["a.x.test"]}]);
+    Fixture::new([ingress])
+}
+
+#[tokio::test]
+async fn a_connection_serves_the_names_of_its_certificate() {
+    let mut fixture = with_tls();
+    let (wildcard, exact) = (
+        fixture.issue("wildcard", &["*.x.test"]),
+        fixture.issue("exact", &["a.x.test"]),
+    );
+    assert_eq!(presented(&fixture.connect_tls("a.x.test").await), exact);
+    assert!(![&exact, &wildcard].contains(&&presented(&fixture.connect_tls("c.test").await)));
+    let stream = fixture.connect_tls("b.x.test").await;
+    assert_eq!(presented(&stream), wildcard);
+    let mut sender = super::connections::http2(stream).await;
+    for (host, status, seen) in [
+        ("b.x.test", 200, Some("b /")),
+        ("a.x.test", 200, Some("a /")),
+        ("c.test", 421, None),
+    ] {
+        let request = Request::get(format!("https://{host}/")).body(Full::default());
+        let response = sender.send_request(request.unwrap()).await.unwrap();
+        assert_eq!(response.status(), status);
+        assert_eq!(
+            response
+                .headers()
+                .get("seen")
+                .map(|it| it.to_str().unwrap()),
+            seen
+        );
+    }
+    let cases = "
+        GET a.x.test /p -> 308 https://a.x.test/p
+        GET b.x.test / -> 308 https://b.x.test/
+        GET c.test / -> c /
+        GET a.x.test /.well-known/acme-challenge/t -> c /.well-known/acme-challenge/t";
+    fixture.check(cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_never_shows_the_fallback_certificate() {
+    let mut fixture = with_tls();
+    let address = fixture.sockets[1].local_addr().unwrap();
+    let mut old = fixture.issue("exact", &["a.x.test"]);
+    for _ in 0..100 {
+        let concurrent = spawn(
+            "client",
+            TaskKind::Connection,
+            handshake(address, "a.x.test"),
+        );
+        let new = fixture.issue("exact", &["a.x.test"]);
+        assert!([&old, &new].contains(&&presented(&concurrent.await.unwrap())));
+        old = new;
+    }
+    // The Secret is deleted, and then the proxy restarts.
+    fixture.certificates.clear();
+    fixture.sent = None;
+    fixture.apply();
+    assert_eq!(presented(&handshake(address, "a.x.test").await), old);
+}
