@@ -65,6 +65,9 @@ e2e: setup-test ## Black-box tests over real processes, containers and kubectl
 e2e-certificates: setup-test ## Four hosts with certificates of 60 seconds, for ten minutes
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_install -- --ignored --nocapture ten_minutes
 
+e2e-ipv6: setup-test ## A cluster on hosts that have only IPv6
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_dual_stack -- --ignored --nocapture
+
 e2e-upgrade: setup-test ## Upgrade, roll back and upgrade six hosts under load, with short and with default gates
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_upgrade -- --ignored --nocapture --test-threads 1 its_rollback time_targets cut_off
 

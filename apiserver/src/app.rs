@@ -7,7 +7,7 @@ mod startup;
 mod tasks;
 mod virtual_resources;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -238,14 +238,13 @@ async fn listen(checked: &Checked) -> Result<(TcpListener, Advertised), BuildErr
     };
     let listener = TcpListener::bind(checked.listen).await.map_err(fault)?;
     let port = listener.local_addr().map_err(fault)?.port();
-    let first = u32::from(checked.service_cidr.network()) + 1;
     // Stable across restarts, so that a server takes over the lease of its killed predecessor.
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let advertised = Advertised {
         server: format!("{}_{}_{port}", host.trim(), checked.advertise),
         file: checked.advertise_file.clone(),
         address: SocketAddr::new(checked.advertise, port),
-        cluster_ip: Ipv4Addr::from(first).into(),
+        cluster_ip: corten_api::rules::ip::nth(checked.service_cidr.primary(), 1),
     };
     Ok((listener, advertised))
 }

@@ -21,10 +21,11 @@ use std::time::Duration;
 
 use corten_api::kinds::flowcontrol::{self, mandatory};
 use corten_api::meta;
+use corten_api::rules::ip::PerFamily;
 use corten_api::status::{Reason, Status};
 use corten_base::shutdown::Shutdown;
 use futures::TryStreamExt as _;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::access::authz::live::ClusterAuthorizer;
@@ -38,7 +39,7 @@ const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs until everything is in place or the server stops. The server is ready only after it.
-pub async fn run(objects: &Arc<dyn Objects>, services: Ipv4Net, shutdown: &Shutdown) {
+pub async fn run(objects: &Arc<dyn Objects>, services: PerFamily<IpNet>, shutdown: &Shutdown) {
     loop {
         let outcome = tokio::select! {
             biased;
@@ -54,7 +55,7 @@ pub async fn run(objects: &Arc<dyn Objects>, services: Ipv4Net, shutdown: &Shutd
 }
 
 /// Reconciles the default objects once. `services` is the cluster IP range.
-pub async fn reconcile(objects: &dyn Objects, services: Ipv4Net) -> Result<(), Status> {
+pub async fn reconcile(objects: &dyn Objects, services: PerFamily<IpNet>) -> Result<(), Status> {
     // Roles first: a binding without its role grants nothing and looks like a mistake.
     ensure_all(objects, roles::roles(), merge_role).await?;
     ensure_all(objects, roles::bindings(), merge_binding).await?;

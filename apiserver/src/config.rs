@@ -8,9 +8,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
+use corten_api::rules::ip::{self, PerFamily};
 use corten_base::config::ConfigError;
 use corten_base::tls::TlsFiles;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 pub use security::Security;
@@ -86,9 +87,9 @@ pub struct Config {
     /// Token audiences that this server accepts. Defaults to the issuer.
     #[arg(long, value_delimiter = ',')]
     pub api_audiences: Vec<String>,
-    /// CIDR from which cluster IPs are allocated.
+    /// CIDR from which cluster IPs are allocated; for dual stack one per IP family, separated by a comma.
     #[arg(long)]
-    pub service_cluster_ip_range: Option<Ipv4Net>,
+    pub service_cluster_ip_range: Option<PerFamily<IpNet>>,
     /// Range of node ports, as in 30000-32767.
     #[arg(long)]
     pub service_node_port_range: Option<String>,
@@ -138,7 +139,7 @@ pub struct Checked {
     pub serving: TlsFiles,
     pub store_tls: Option<TlsFiles>,
     pub agents: Option<TlsFiles>,
-    pub service_cidr: Ipv4Net,
+    pub service_cidr: PerFamily<IpNet>,
     pub node_ports: PortRange,
     pub issuer: String,
     pub inflight: InFlight,
@@ -242,7 +243,7 @@ impl Config {
             faults.push("store_cafile, store_certfile and store_keyfile must be set for https store_endpoints".to_owned());
         }
         let service_cidr = self.service_cluster_ip_range.unwrap_or_else(default_cidr);
-        if service_cidr.prefix_len() > 30 {
+        if service_cidr.iter().any(|cidr| ip::size(*cidr) < 4) {
             faults.push("service_cluster_ip_range must hold at least four addresses".to_owned());
         }
         let ports = self
@@ -325,7 +326,7 @@ impl Config {
     }
 }
 
-fn default_cidr() -> Ipv4Net {
+fn default_cidr() -> PerFamily<IpNet> {
     SERVICE_CIDR.parse().expect("the default is a network")
 }
 

@@ -52,6 +52,11 @@ impl TestApi {
 
     /// Over a store that holds the system objects.
     pub(crate) fn on_used(endpoints: Endpoints) -> Self {
+        Self::with_service_cidr(endpoints, "10.96.0.0/24")
+    }
+
+    /// As `on_used`, with other cluster IP ranges.
+    pub(crate) fn with_service_cidr(endpoints: Endpoints, cidrs: &str) -> Self {
         let crypt = Crypt::from_base64("MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=").unwrap();
         let store = Store::new(endpoints, Some(crypt));
         let caches = Caches::new(store.clone());
@@ -62,7 +67,7 @@ impl TestApi {
             Arc::clone(&caches).run(shutdown.clone()),
         );
         let allocators = Allocators {
-            service_cidr: "10.96.0.0/24".parse().unwrap(),
+            service_cidr: cidrs.parse().unwrap(),
             node_ports: PortRange::default(),
         };
         let registry = Arc::new(Registry::new(

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use corten_api::rules::ip::{Family, PerFamily};
 use corten_base::config::ConfigError;
 use corten_client::ClientConfig;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::signing::VALID_FOR;
@@ -19,12 +20,16 @@ pub struct Config {
     /// How to reach the API server.
     #[command(flatten)]
     pub client: ClientConfig,
-    /// The cluster's pod CIDR, from which each node gets a subnet. Default 10.244.0.0/16.
+    /// The cluster's pod CIDR, from which each node gets a subnet; for dual stack one per IP family, separated by a comma.
+    /// Default 10.244.0.0/16.
     #[arg(long)]
-    pub cluster_cidr: Option<Ipv4Net>,
-    /// Prefix length of a node's pod CIDR. Default 24.
+    pub cluster_cidr: Option<PerFamily<IpNet>>,
+    /// Prefix length of a node's IPv4 pod CIDR. Default 24.
     #[arg(long)]
     pub node_cidr_mask_size: Option<u8>,
+    /// Prefix length of a node's IPv6 pod CIDR. Default 64.
+    #[arg(long)]
+    pub node_cidr_mask_size_ipv6: Option<u8>,
     /// PEM file of the CA that pods trust; without it the ConfigMap kube-root-ca.crt is not published.
     #[arg(long)]
     pub root_ca_file: Option<PathBuf>,
@@ -60,10 +65,8 @@ pub struct Config {
 /// The configuration with its defaults, checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatedConfig {
-    /// The cluster's pod CIDR.
-    pub cluster_cidr: Ipv4Net,
-    /// Prefix length of a node's pod CIDR.
-    pub node_prefix: u8,
+    /// The cluster's pod CIDRs, primary first, each with the prefix length of a node's subnet.
+    pub pod_cidrs: Vec<(IpNet, u8)>,
     /// Time without a heartbeat before a node is unreachable.
     pub grace: Duration,
     /// Default and maximum lifetime of signed certificates.
@@ -83,6 +86,7 @@ impl Config {
         take!(
             cluster_cidr,
             node_cidr_mask_size,
+            node_cidr_mask_size_ipv6,
             root_ca_file,
             cluster_signing_cert_file,
             cluster_signing_key_file,
@@ -97,21 +101,37 @@ impl Config {
         self
     }
 
+    fn pod_cidrs(&self, faults: &mut Vec<String>) -> Vec<(IpNet, u8)> {
+        let default = PerFamily::single(IpNet::new_assert([10, 244, 0, 0].into(), 16));
+        let with_prefix = |cidr: &IpNet| {
+            let (name, prefix) = Family::of(*cidr).choose(
+                (
+                    "node_cidr_mask_size",
+                    self.node_cidr_mask_size.unwrap_or(24),
+                ),
+                (
+                    "node_cidr_mask_size_ipv6",
+                    self.node_cidr_mask_size_ipv6.unwrap_or(64),
+                ),
+            );
+            // A subnet needs two host bits to hold a pod; 16 bits of nodes are more than a cluster can have.
+            let longest = (cidr.max_prefix_len() - 2).min(cidr.prefix_len() + 16);
+            if !(cidr.prefix_len()..=longest).contains(&prefix) {
+                faults.push(format!("{name} {prefix} does not fit into {cidr}"));
+            }
+            (cidr.trunc(), prefix)
+        };
+        self.cluster_cidr
+            .unwrap_or(default)
+            .iter()
+            .map(with_prefix)
+            .collect()
+    }
+
     /// Applies defaults and reports all validation errors at once.
     pub fn check(&self) -> Result<ValidatedConfig, ConfigError> {
         let mut faults = Vec::new();
-        let default = Ipv4Net::new([10, 244, 0, 0].into(), 16).expect("16 is a prefix length");
-        let cluster_cidr = self.cluster_cidr.unwrap_or(default);
-        let node_prefix = self.node_cidr_mask_size.unwrap_or(24);
-        // Beyond /30 no address is left for a pod; 16 bits of nodes are more than a cluster can have.
-        if node_prefix < cluster_cidr.prefix_len()
-            || node_prefix > 30
-            || node_prefix - cluster_cidr.prefix_len() > 16
-        {
-            faults.push(format!(
-                "node_cidr_mask_size {node_prefix} does not fit into {cluster_cidr}"
-            ));
-        }
+        let pod_cidrs = self.pod_cidrs(&mut faults);
         let grace = self.node_monitor_grace_period.as_deref().unwrap_or("50s");
         let seconds: u64 = grace.trim_end_matches('s').parse().unwrap_or(0);
         if seconds == 0 {
@@ -139,8 +159,7 @@ impl Config {
             return Err(ConfigError::Invalid(faults));
         }
         Ok(ValidatedConfig {
-            cluster_cidr,
-            node_prefix,
+            pod_cidrs,
             grace: Duration::from_secs(seconds),
             signing_duration,
             leader_elect: self.leader_elect.unwrap_or(true),
@@ -180,7 +199,7 @@ mod tests {
         assert_eq!(
             (
                 checked.leader_elect,
-                checked.node_prefix,
+                checked.pod_cidrs[0].1,
                 checked.grace.as_secs()
             ),
             (false, 24, 50)

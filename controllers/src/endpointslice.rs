@@ -1,4 +1,4 @@
-//! EndpointSlice: owns the EndpointSlices of Services with a selector. Watches Services, pods and slices; writes slices,
+//! EndpointSlice: owns the EndpointSlices of Services with a selector. Watches Services, pods, nodes and slices; writes slices,
 //! as few as possible: an endpoint stays in the slice where it is, and new ones fill slices that change anyway.
 //!
 //! ```text
@@ -8,12 +8,14 @@
 mod endpoint;
 pub mod mirror;
 mod place;
+mod topology;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
+use corten_client::events::EventKind;
 use corten_client::object::controller_reference;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
@@ -57,6 +59,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .runner(controller)
         .watch(&caches.of::<Service>(), EndpointSlices::of_service)
         .watch(&caches.of::<Pod>(), EndpointSlices::of_pod)
+        .watch(&caches.of::<Node>(), EndpointSlices::of_node)
         .watch(&caches.of::<EndpointSlice>(), EndpointSlices::of_slice);
     starter.spawn(runner);
 }
@@ -93,6 +96,8 @@ pub struct View {
     pub pods: Vec<Arc<Pod>>,
     /// Zones of nodes.
     pub zones: BTreeMap<String, String>,
+    /// Allocatable millicores by zone, if the Service has `topology-mode: Auto`.
+    pub capacity: Option<topology::Capacity>,
     /// Its slices.
     pub slices: Vec<Arc<EndpointSlice>>,
 }
@@ -106,6 +111,21 @@ impl EndpointSlices {
     /// Keys to enqueue for a changed pod.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         services::of_pod(&self.services, change)
+    }
+
+    /// Keys to enqueue for a changed node: a new zone concerns every Service, new capacity those with `topology-mode: Auto`.
+    pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
+        let (node, old) = (
+            change.object(),
+            change.old().filter(|_| !change.is_removed()),
+        );
+        let moved = old.is_some_and(|old| topology::zone(old) != topology::zone(node));
+        if !moved && old.and_then(|old| topology::cpu(old)) == topology::cpu(node) {
+            return Vec::new();
+        }
+        let services = self.services.list().into_iter();
+        let concerned = services.filter(|service| moved || topology::is_auto(service));
+        concerned.map(|service| ObjectName::of(&*service)).collect()
     }
 
     /// Keys to enqueue for a changed slice: someone may have tampered with it.
@@ -140,16 +160,11 @@ impl Controller for EndpointSlices {
             .filter_map(|pod| pod.spec.as_ref()?.node_name.clone())
         {
             let node = self.nodes.get("", &name);
-            let zone = node.and_then(|node| {
-                node.metadata
-                    .labels
-                    .as_ref()?
-                    .get("topology.kubernetes.io/zone")
-                    .cloned()
-            });
+            let zone = node.and_then(|node| topology::zone(&node).cloned());
             zones.extend(zone.map(|zone| (name, zone)));
         }
         View {
+            capacity: topology::is_auto(&service).then(|| topology::capacity(&self.nodes.list())),
             service: Some(service),
             pods,
             zones,
@@ -178,9 +193,13 @@ impl Controller for EndpointSlices {
         if !services::selects_pods(service) {
             return Plan::nothing(); // someone else's, or the user's own slices
         }
-        let groups = endpoint::groups(service, &view.pods, &view.zones);
-        let placed = place::place(groups, live.map(|slice| (**slice).clone()).collect());
         let mut plan = Plan::nothing();
+        let mut groups = endpoint::groups(service, &view.pods, &view.zones);
+        if let Some(capacity) = &view.capacity {
+            plan.actions
+                .extend(assign_zones(service, &mut groups, capacity));
+        }
+        let placed = place::place(groups, live.map(|slice| (**slice).clone()).collect());
         for mut slice in placed.updates {
             let before = view
                 .slices
@@ -205,6 +224,27 @@ impl Controller for EndpointSlices {
         }
         plan
     }
+}
+
+/// Sets the hints of `topology-mode: Auto`. Returns an event for each family that gets none.
+fn assign_zones(
+    service: &Service,
+    groups: &mut [endpoint::Group],
+    capacity: &topology::Capacity,
+) -> Vec<Action> {
+    let families = groups.chunk_by_mut(|a, b| a.family == b.family);
+    let events = families.filter_map(|groups| {
+        let endpoints = groups.iter_mut().flat_map(|group| &mut group.endpoints);
+        let reason = topology::assign(endpoints.collect(), capacity).err()?;
+        let message = format!("No zone hints for {}: {reason}", groups[0].family);
+        Some(Action::event(
+            service,
+            EventKind::Warning,
+            "TopologyAwareHintsDisabled",
+            message,
+        ))
+    });
+    events.collect()
 }
 
 /// An unused slice name, derived from the owner's. It is deterministic, so a repeated create fails instead of adding a

@@ -8,16 +8,18 @@ mod release;
 mod store;
 mod upgrade;
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use corten::cluster::NetworkFlags;
 use corten::host::{self, Paths};
 use corten::roles::{self, Role};
 use corten::{apply, bench, detach, status, up};
+use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 use corten_client::ClientConfig;
@@ -41,9 +43,11 @@ enum Verb {
         /// Run in the background, and return when the cluster is ready.
         #[arg(long)]
         detach: bool,
-        /// IP address of this machine; detected by default.
+        /// IP address of this machine, or one per IP family; detected by default.
         #[arg(long)]
-        node_ip: Option<Ipv4Addr>,
+        node_ip: Option<PerFamily<IpAddr>>,
+        #[command(flatten)]
+        networks: NetworkFlags,
     },
     /// Stop the one-machine cluster and its containers; state is kept.
     Down {
@@ -142,8 +146,8 @@ pub(crate) fn main() -> ExitCode {
             Verb::Up {
                 paths,
                 detach: true,
-                node_ip,
-            } => up_detached(&paths, node_ip, &cli.telemetry),
+                ..
+            } => up_detached(&paths, &cli.telemetry),
             Verb::Down {
                 paths,
                 keep_containers,
@@ -193,17 +197,12 @@ async fn run_async(
         Verb::RecoverQuorum(recover) => Box::pin(recover.run(given)).await,
         Verb::Hosted(hosted) => Box::pin(hosted.run(telemetry, given)).await,
         Verb::Keeper(options) => Box::pin(corten::keeper::run(*options, telemetry)).await,
-        Verb::Up { paths, node_ip, .. } => {
-            host::require_root()?;
-            let _guard = telemetry::init(telemetry, "corten")?;
-            if let Some(pid) = detach::running(&paths) {
-                bail!("a cluster is running already (pid {pid})");
-            }
-            let shutdown = Shutdown::new();
-            shutdown.on_signals()?;
-            let settings = host::settings(&paths, node_ip)?;
-            Box::pin(up::run(settings, &paths, shutdown)).await
-        }
+        Verb::Up {
+            paths,
+            node_ip,
+            networks,
+            ..
+        } => up_foreground(&paths, node_ip, &networks, telemetry).await,
         Verb::Role { role, config } => {
             let _guard = telemetry::init(telemetry, role.name())?;
             let shutdown = Shutdown::new();
@@ -268,11 +267,24 @@ fn telemetry_env(telemetry: &TelemetryConfig) -> Vec<(&'static str, String)> {
     [format, level, endpoint].into_iter().flatten().collect()
 }
 
-fn up_detached(
+async fn up_foreground(
     paths: &Paths,
-    node_ip: Option<Ipv4Addr>,
+    node_ip: Option<PerFamily<IpAddr>>,
+    networks: &NetworkFlags,
     telemetry: &TelemetryConfig,
 ) -> Result<()> {
+    host::require_root()?;
+    let _guard = telemetry::init(telemetry, "corten")?;
+    if let Some(pid) = detach::running(paths) {
+        bail!("a cluster is running already (pid {pid})");
+    }
+    let shutdown = Shutdown::new();
+    shutdown.on_signals()?;
+    let settings = host::settings(paths, node_ip, networks)?;
+    Box::pin(up::run(settings, paths, shutdown)).await
+}
+
+fn up_detached(paths: &Paths, telemetry: &TelemetryConfig) -> Result<()> {
     host::require_root()?;
     if let Some(pid) = detach::running(paths) {
         println!("the cluster is running already (pid {pid})");
@@ -280,16 +292,7 @@ fn up_detached(
     }
     let _ = std::fs::remove_file(paths.ready_file()); // left by a process that was killed
     let mut command = Command::new(std::env::current_exe()?);
-    command
-        .arg("up")
-        .arg("--data-dir")
-        .arg(&paths.data_dir)
-        .arg("--run-dir")
-        .arg(&paths.run_dir);
-    command.arg("--config-dir").arg(&paths.config_dir);
-    if let Some(ip) = node_ip {
-        command.arg("--node-ip").arg(ip.to_string());
-    }
+    command.args(std::env::args_os().skip(1).filter(|arg| arg != "--detach"));
     command.envs(telemetry_env(telemetry));
     let pid = detach::spawn(command, &paths.log_file())?;
     let took = detach::wait_ready(paths, pid, READY_TIMEOUT)?;

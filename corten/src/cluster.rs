@@ -1,13 +1,17 @@
 //! Derives each role's configuration from the host's address, its directories and the store's members. Shared, so that
 //! `up` and `lab` configure roles alike.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+mod networks;
+
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use corten_api::rules::ip::{Family, PerFamily};
 use corten_client::ClientConfig;
-use ipnet::Ipv4Net;
 
 use crate::pki::{Pki, STORE_MEMBER};
+
+pub use networks::{NetworkFlags, Networks, Stack};
 
 /// Port numbers; those of Kubernetes and etcd where they have one, so that existing tools work.
 pub mod ports {
@@ -35,9 +39,13 @@ pub mod ports {
     pub const METRICS: u16 = 10262;
 }
 
-/// `https://host:port`.
+/// `https://host:port`, with an IPv6 address in brackets.
 pub fn url(host: impl std::fmt::Display, port: u16) -> String {
-    format!("https://{host}:{port}")
+    if host.to_string().contains(':') {
+        format!("https://[{host}]:{port}")
+    } else {
+        format!("https://{host}:{port}")
+    }
 }
 
 /// Thresholds of image garbage collection and disk pressure. A developer's disk is shared with other files, so
@@ -45,51 +53,13 @@ pub fn url(host: impl std::fmt::Display, port: u16) -> String {
 pub(crate) const DISK_USED_PERCENT: u8 = 97;
 pub(crate) const DISK_LEFT_PERCENT: i64 = 1;
 
-/// Addresses that the whole cluster shares.
-#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Networks {
-    /// Pods.
-    pub pods: Ipv4Net,
-    /// Services.
-    pub services: Ipv4Net,
-    /// Cluster DNS, within `services`.
-    pub dns: Ipv4Addr,
-    /// The cluster's domain.
-    pub domain: String,
-}
-
-impl Default for Networks {
-    fn default() -> Self {
-        let net = |octets: [u8; 4]| Ipv4Net::new(octets.into(), 16).expect("16 is a prefix length");
-        Self {
-            pods: net([10, 244, 0, 0]),
-            services: net([10, 96, 0, 0]),
-            dns: Ipv4Addr::new(10, 96, 0, 10),
-            domain: "cluster.local".to_owned(),
-        }
-    }
-}
-
-impl Networks {
-    /// Whether the address is in the pod or the Service network.
-    pub fn contains(&self, ip: Ipv4Addr) -> bool {
-        self.pods.contains(&ip) || self.services.contains(&ip)
-    }
-
-    /// The address of the `kubernetes` Service.
-    pub fn kubernetes(&self) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::from(u32::from(self.services.network()) + 1))
-    }
-}
-
 /// A store member's name and address.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Member {
     /// The member's name.
     pub name: String,
     /// Its host.
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
 }
 
 /// The inputs to the configuration of one host's roles.
@@ -98,7 +68,9 @@ pub struct HostSettings {
     /// The node's name.
     pub name: String,
     /// The node's address.
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
+    /// Its address in the second family of a dual-stack cluster; detected if `None`.
+    pub secondary_ip: Option<IpAddr>,
     /// State that survives a reboot.
     pub data_dir: PathBuf,
     /// State that does not survive a reboot.
@@ -124,6 +96,30 @@ pub struct HostSettings {
 }
 
 impl HostSettings {
+    /// A host may lack the second family: its pods then reach other nodes through the tunnel.
+    fn node_ips(&self) -> PerFamily<IpAddr> {
+        let detect = |family| {
+            crate::host::address(family)
+                .ok()
+                .filter(|ip| !self.networks.contains(*ip))
+        };
+        let secondary = self
+            .networks
+            .pods
+            .secondary()
+            .and_then(|cidr| self.secondary_ip.or_else(|| detect(Family::of(cidr))));
+        PerFamily::single(self.ip).with(secondary)
+    }
+
+    /// The address that listens in all of the cluster's families.
+    fn wildcard(&self) -> IpAddr {
+        self.networks
+            .pods
+            .of(Family::V6)
+            .map_or(Family::V4, Family::of)
+            .unspecified()
+    }
+
     pub(crate) fn client(&self, identity: &str) -> ClientConfig {
         let files = self.pki.tls(identity);
         ClientConfig {
@@ -187,12 +183,12 @@ impl HostSettings {
         let endpoints = self
             .members
             .iter()
-            .map(|m| format!("https://{}:{}", m.ip, ports::STORE_CLIENT))
+            .map(|m| url(m.ip, ports::STORE_CLIENT))
             .collect();
         corten_apiserver::Config {
-            bind_address: Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
+            bind_address: Some(self.wildcard()),
             secure_port: Some(ports::API),
-            advertise_address: Some(IpAddr::V4(self.ip)),
+            advertise_address: Some(self.ip),
             store_endpoints: endpoints,
             store_cafile: Some(store.ca),
             store_certfile: Some(store.cert),
@@ -241,18 +237,20 @@ impl HostSettings {
         let files = self.pki.tls(&identity);
         corten_node_agent::Config {
             node_name: self.name.clone(),
-            node_ips: vec![IpAddr::V4(self.ip)],
+            node_ips: self.node_ips().to_vec(),
+            // 1500 bytes less the headers of VXLAN.
+            pod_mtu: Family::of(self.ip).choose(1450, 1430),
             data_dir: self.data_dir.join("node"),
             run_dir: self.run_dir.join("node"),
             pod_log_dir: self.pod_log_dir.clone(),
             client: self.client(&identity),
             cgroup_prefix: self.cgroup_prefix.clone(),
-            listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, ports::NODE_AGENT)),
+            listen: SocketAddr::from((self.wildcard(), ports::NODE_AGENT)),
             admin_listen: SocketAddr::from(([127, 0, 0, 1], ports::NODE_AGENT_HEALTH)),
             tls_ca: Some(files.ca),
             tls_cert: Some(files.cert),
             tls_key: Some(files.key),
-            cluster_dns: vec![IpAddr::V4(self.networks.dns)],
+            cluster_dns: vec![self.networks.dns],
             cluster_domain: self.networks.domain.clone(),
             additional_image_store: self.additional_image_store.clone(),
             registries: self.registries.clone(),
@@ -268,7 +266,7 @@ impl HostSettings {
         corten_proxy::Config {
             client: self.client(&format!("node-{}", self.name)),
             node_name: Some(self.name.clone()),
-            node_ip: Some(IpAddr::V4(self.ip)),
+            node_ip: Some(self.ip),
             cluster_cidr: Some(self.networks.pods),
             service_cidr: Some(self.networks.services),
             cluster_dns: Some(self.networks.dns),

@@ -2,7 +2,7 @@
 //! and nftables rules.
 
 use std::fs::{File, OpenOptions};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,7 +14,6 @@ use nix::mount::MntFlags;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::cluster::Networks;
 use crate::host::Paths;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -130,13 +129,13 @@ pub fn down(paths: &Paths, containers: bool) -> Result<bool> {
         wait_gone(pid, STOP_TIMEOUT)?;
     }
     if containers {
-        remove_pods(paths, &crate::host::name()?, Networks::default().dns)?;
+        remove_pods(paths, &crate::host::name()?, paths.networks()?.dns)?;
     }
     Ok(pid.is_some())
 }
 
 /// Kills a stopped node's containers and removes its rules, mounts, links, cgroups and cluster DNS address.
-pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: Ipv4Addr) -> Result<()> {
+pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> {
     stop_containers(&paths.cgroup_prefix())?;
     let quiet = |program: &str, args: &[&str]| {
         // Deleting fails when the object is already gone.
@@ -148,10 +147,17 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: Ipv4Addr) -> Result<()
     };
     for table in ["corten", "corten-hostports"] {
         quiet("nft", &["delete", "table", "ip", table]);
+        quiet("nft", &["delete", "table", "ip6", table]);
     }
     quiet(
         "ip",
-        &["address", "delete", &format!("{dns}/32"), "dev", "lo"],
+        &[
+            "address",
+            "delete",
+            &ipnet::IpNet::from(dns).to_string(),
+            "dev",
+            "lo",
+        ],
     );
     quiet("nft", &[&corten_proxy::policy::Tables::removal()]);
     // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.

@@ -14,19 +14,21 @@ pub mod render;
 pub mod units;
 mod vip;
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use corten_api::rules::ip::{Family, PerFamily};
 use corten_base::shutdown::Shutdown;
 use nix::unistd::{Uid, gethostname};
 
-use crate::cluster::{HostSettings, Networks, ports};
+use crate::cluster::{HostSettings, NetworkFlags, Networks, ports};
 use crate::pki::{Pki, ServerNames};
 
 const DATA_DIR: &str = "/var/lib/corten";
+const NETWORKS_FILE: &str = "networks.toml";
 
 /// The directories of a one-machine cluster.
 #[derive(Clone, Debug, Args)]
@@ -54,6 +56,17 @@ impl Paths {
     /// The administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.config_dir.join("admin.kubeconfig")
+    }
+
+    /// The networks that `corten up` last ran with.
+    pub fn networks(&self) -> Result<Networks> {
+        let path = self.config_dir.join(NETWORKS_FILE);
+        match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Networks::default()),
+            text => {
+                toml::from_str(&text?).with_context(|| format!("cannot use {}", path.display()))
+            }
+        }
     }
 
     /// The process id of `corten up`.
@@ -108,26 +121,45 @@ pub fn require_root() -> Result<()> {
 }
 
 /// Settings of a one-machine cluster. Creates missing keys and certificates.
-pub fn settings(paths: &Paths, node_ip: Option<Ipv4Addr>) -> Result<HostSettings> {
+pub fn settings(
+    paths: &Paths,
+    node_ip: Option<PerFamily<IpAddr>>,
+    flags: &NetworkFlags,
+) -> Result<HostSettings> {
     paths.refuse_installed()?;
     let name = name()?;
-    let ip = match node_ip {
-        Some(ip) => ip,
-        None => address()?,
-    };
-    let networks = Networks::default();
+    let saved = paths.networks()?;
+    let networks = flags.over(&saved);
+    config::ClusterConfig {
+        networks: networks.clone(),
+        ..Default::default()
+    }
+    .validate()?;
+    ensure!(
+        networks.extends(&saved) || !paths.data_dir.join("store").exists(),
+        "this cluster has the networks {} and {}; they can only gain a second IP family",
+        saved.pods,
+        saved.services
+    );
+    let ips = addresses(node_ip, &networks)?;
+    let ip = ips.primary();
+    corten_base::pki::write_public(
+        &paths.config_dir.join(NETWORKS_FILE),
+        &toml::to_string(&networks)?,
+    )?;
     let pki = Pki::ensure(&paths.config_dir.join("pki"))?;
     let names = ServerNames {
         dns: vec![name.clone()],
-        ips: vec![IpAddr::V4(ip)],
+        ips: vec![ip],
     };
     pki.apiserver(&names, networks.kubernetes())?;
     pki.control_plane()?;
-    pki.node(&name, &[IpAddr::V4(ip)])?;
+    pki.node(&name, &[ip])?;
     Ok(HostSettings {
         servers_file: None,
         name,
         ip,
+        secondary_ip: ips.secondary(),
         data_dir: paths.data_dir.clone(),
         run_dir: paths.run_dir.clone(),
         pod_log_dir: PathBuf::from("/var/log/pods"),
@@ -141,15 +173,35 @@ pub fn settings(paths: &Paths, node_ip: Option<Ipv4Addr>) -> Result<HostSettings
     })
 }
 
+/// The addresses of `--node-ip`, the cluster's primary family first. Without the flag that one is detected.
+pub(crate) fn addresses(
+    given: Option<PerFamily<IpAddr>>,
+    networks: &Networks,
+) -> Result<PerFamily<IpAddr>> {
+    let family = networks.family();
+    let Some(given) = given else {
+        return address(family).map(PerFamily::single);
+    };
+    let primary = given.of(family).with_context(|| {
+        format!("--node-ip needs an {family} address: that is the cluster's primary family")
+    })?;
+    Ok(PerFamily::single(primary).with(given.of(family.other())))
+}
+
 /// The source address of the default route. Nothing is sent: connecting a UDP socket only picks a route.
-pub(crate) fn address() -> Result<Ipv4Addr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    // An address for documentation, RFC 5737.
+pub(crate) fn address(family: Family) -> Result<IpAddr> {
+    let socket = UdpSocket::bind((family.unspecified(), 0))?;
+    // Addresses for documentation, RFC 5737 and RFC 3849.
     socket
-        .connect((Ipv4Addr::new(192, 0, 2, 1), 9))
-        .context("this machine has no default route; give its address with --node-ip")?;
+        .connect((family.choose("192.0.2.1", "2001:db8::1"), 9))
+        .with_context(|| {
+            format!(
+                "this machine has no default route for {family}; give its address with --node-ip"
+            )
+        })?;
+    let is_link_local = |ip| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     match socket.local_addr()?.ip() {
-        IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_unspecified() => Ok(ip),
+        ip if !ip.is_loopback() && !ip.is_unspecified() && !is_link_local(ip) => Ok(ip),
         _ => bail!("cannot find this machine's address; give it with --node-ip"),
     }
 }

@@ -5,17 +5,18 @@
 
 mod check;
 pub(crate) mod members;
-mod settings;
+pub(crate) mod settings;
 mod store;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 use corten_base::tls::TlsFiles;
 use corten_client::ClientConfig;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use crate::cluster::{Networks, ports};
 
@@ -65,10 +66,10 @@ pub(crate) struct ControlPlane {
     cluster_domain: String,
     /// Pod network of the hosted cluster.
     #[arg(long, env = "CORTEN_HOSTED_POD_CIDR")]
-    pod_cidr: Ipv4Net,
+    pod_cidr: PerFamily<IpNet>,
     /// Service network of the hosted cluster.
     #[arg(long, env = "CORTEN_HOSTED_SERVICE_CIDR")]
-    service_cidr: Ipv4Net,
+    service_cidr: PerFamily<IpNet>,
 }
 
 impl Hosted {
@@ -159,14 +160,7 @@ impl ControlPlane {
 
     /// The hosted cluster's networks; DNS is at the tenth Service address, as with kubeadm.
     pub(crate) fn networks(&self) -> Networks {
-        Networks {
-            pods: self.pod_cidr,
-            services: self.service_cidr,
-            dns: u32::from(self.service_cidr.network())
-                .saturating_add(10)
-                .into(),
-            ..Networks::default()
-        }
+        Networks::new(self.pod_cidr, self.service_cidr)
     }
 
     /// The hosted API from inside the management cluster, with the certificate `identity`.

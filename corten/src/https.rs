@@ -30,13 +30,14 @@ pub(crate) async fn send(
         .path_and_query()
         .map_or("/", |path| path.as_str())
         .parse()?;
+    let host = server.host().trim_matches(['[', ']']);
     let port = server.port_u16().unwrap_or(crate::cluster::ports::API);
-    let stream = TcpStream::connect((server.host(), port)).await?;
+    let stream = TcpStream::connect((host, port)).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else {
         return exchange(stream, request).await;
     };
-    let name = server.host().to_owned().try_into()?;
+    let name = host.to_owned().try_into()?;
     let stream = TlsConnector::from(tls).connect(name, stream).await?;
     exchange(Box::new(stream), request).await
 }

@@ -10,14 +10,16 @@ mod preflight;
 pub mod reset;
 
 use std::fs::File;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use corten_api::rules::ip::PerFamily;
 use corten_client::Client;
 use corten_client::client::DeleteOptions;
 use k8s_openapi::api::core::v1::Node;
 
+use crate::cluster::Networks;
 use crate::host::config::{HostConfig, Installation, Kind, Manager, Stage, is_dns_name};
 use crate::host::layout::Layout;
 use crate::host::units::{Systemd, Unit};
@@ -38,9 +40,10 @@ pub struct HostOptions {
     /// Name of the node [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Address under which other hosts reach this one [default: the source address of the default route]
+    /// Address under which other hosts reach this one; for dual stack one per IP family, separated by a comma
+    /// [default: the source address of the default route]
     #[arg(long, value_name = "IP")]
-    node_ip: Option<Ipv4Addr>,
+    node_ip: Option<PerFamily<IpAddr>>,
     /// Let ordinary pods run on this server.
     #[arg(long)]
     no_taint: bool,
@@ -51,16 +54,18 @@ pub struct HostOptions {
 
 impl HostOptions {
     /// The `host.toml` of a new host.
-    fn host(&self, kind: Kind, stage: Stage) -> Result<HostConfig> {
+    fn host(&self, kind: Kind, stage: Stage, networks: &Networks) -> Result<HostConfig> {
         let name = self.name.clone().map_or_else(host::name, Ok)?;
         ensure!(
-            is_dns_name(&name) && name.len() <= 63 && name.parse::<Ipv4Addr>().is_err(),
+            is_dns_name(&name) && name.len() <= 63 && name.parse::<IpAddr>().is_err(),
             "{name:?} is not a lower-case DNS name of at most 63 characters; give one with --name"
         );
         let systemd = !self.run_roles && self.layout.is_system() && Systemd::is_running();
+        let ips = host::addresses(self.node_ip, networks)?;
         Ok(HostConfig {
             name,
-            ip: self.node_ip.map_or_else(host::address, Ok)?,
+            ip: ips.primary(),
+            secondary_ip: ips.secondary(),
             kind,
             manager: if systemd {
                 Manager::Systemd
@@ -79,7 +84,7 @@ impl HostOptions {
     fn check_unchanged(&self, host: &HostConfig) -> Result<()> {
         ensure!(
             self.name.as_ref().is_none_or(|name| *name == host.name)
-                && self.node_ip.is_none_or(|ip| ip == host.ip),
+                && self.node_ip.is_none_or(|ips| ips.contains(&host.ip)),
             "this host was set up as {} ({}); run `corten reset` to change that",
             host.name,
             host.ip

@@ -11,7 +11,6 @@ mod management;
 mod membership;
 mod pki;
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -85,7 +84,7 @@ pub async fn run(options: Options, telemetry: &TelemetryConfig) -> Result<()> {
         .set("reconcile", Err("starting".to_owned()));
     admin
         .serve(
-            (Ipv4Addr::UNSPECIFIED, ADMIN_PORT).into(),
+            crate::hosted::settings::listen(ADMIN_PORT),
             None,
             shutdown.clone(),
         )
@@ -268,9 +267,16 @@ impl Keeper {
         let service = self.management.api_service().await;
         // A failed lookup must not take names out of the certificate.
         let last = Address::recorded(&secret.data);
-        let current =
-            async { Address::of(&service?, self.options.address.as_deref(), last.as_ref()).await }
-                .await;
+        let current = async {
+            Address::of(
+                &service?,
+                self.options.address.as_deref(),
+                last.as_ref(),
+                plane.networks().family(),
+            )
+            .await
+        }
+        .await;
         let address = current.as_ref().ok().or(last.as_ref());
         Consumer::apiserver(plane, address).renew(roots, &mut secret.data, now)?;
         if let Some(address) = address {

@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 
+use crate::cluster::Stack;
 use crate::host::units::Children;
 use crate::roles::Role;
 
@@ -43,7 +44,13 @@ pub struct Lab {
 impl Lab {
     /// Creates the directories and network of a new lab; installs nothing. `binary` is the `corten`
     /// executable.
-    pub fn create(dir: &Path, name: &str, shape: Shape, binary: &Path) -> Result<Self> {
+    pub fn create(
+        dir: &Path,
+        name: &str,
+        shape: Shape,
+        stack: Stack,
+        binary: &Path,
+    ) -> Result<Self> {
         crate::host::require_root()?;
         if dir.join("plan.json").exists() {
             bail!(
@@ -51,7 +58,7 @@ impl Lab {
                 dir.display()
             );
         }
-        let plan = Plan::new(dir, name, shape)?;
+        let plan = Plan::new(dir, name, shape)?.with_stack(stack);
         std::fs::create_dir_all(dir)?;
         std::fs::write(dir.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
         let lab = Self {

@@ -3,7 +3,7 @@
 //! Invariant: `add` and `remove` read the member list first, so a change that was committed but not acknowledged is found
 //! and not repeated.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -174,9 +174,9 @@ async fn call<T>(
 }
 
 /// The address in a member's peer URL.
-pub fn peer_ip(member: &Member) -> Option<Ipv4Addr> {
+pub fn peer_ip(member: &Member) -> Option<IpAddr> {
     let url: http::Uri = member.peer_ur_ls.first()?.parse().ok()?;
-    url.host()?.parse().ok()
+    url.host()?.trim_matches(['[', ']']).parse().ok()
 }
 
 /// The members' hosts, named by member ID: a name is empty before the first start, and a replacement may reuse one.

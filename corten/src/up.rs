@@ -35,7 +35,7 @@ pub async fn run(settings: HostSettings, paths: &Paths, shutdown: Shutdown) -> R
     let _ = std::fs::remove_file(paths.ready_file()); // left by a process that was killed
     std::fs::write(paths.pid_file(), std::process::id().to_string())
         .context("cannot write the pid file")?;
-    let server = format!("https://{}:{}", settings.ip, crate::cluster::ports::API);
+    let server = crate::cluster::url(settings.ip, crate::cluster::ports::API);
     let config = kubeconfig(&settings.pki, &server, "corten", "admin")?;
     corten_base::pki::write_private(&paths.kubeconfig(), &config)?;
     let mut running = Vec::new();

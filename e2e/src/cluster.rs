@@ -8,6 +8,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use corten::cluster::Stack;
 use corten::lab::{Lab, Shape};
 use corten::roles::Role;
 use serde_json::Value;
@@ -45,12 +46,17 @@ impl Cluster {
 
     /// Makes a lab and its registry but starts no role yet: a test may change the roles' settings first.
     pub fn prepare(name: &str, shape: Shape) -> Result<Self> {
+        Self::prepare_stack(name, shape, Stack::Ipv4)
+    }
+
+    /// As [`Self::prepare`], with other IP families.
+    pub fn prepare_stack(name: &str, shape: Shape, stack: Stack) -> Result<Self> {
         let dir = Path::new(ROOT).join(name);
         let binary = binary()?;
         if let Ok(old) = Lab::open(&dir, &binary) {
             old.delete()?;
         }
-        let lab = Lab::create(&dir, name, shape, &binary)?;
+        let lab = Lab::create(&dir, name, shape, stack, &binary)?;
         let beside_lab = lab.clone();
         let ip = lab.plan().beside().to_string();
         let at = (ip.as_str(), crate::registry::PORT);

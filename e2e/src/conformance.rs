@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use corten::cluster::Stack;
 use corten::lab::Shape;
 
 use crate::cluster::{Cluster, step};
@@ -68,6 +69,12 @@ pub struct Options {
     /// Nodes.
     #[arg(long, default_value_t = 2)]
     nodes: u8,
+    /// The lab's IP families.
+    #[arg(long, value_enum, default_value_t)]
+    ip_family: Stack,
+    /// Label the nodes with this many zones, in turn.
+    #[arg(long, default_value_t = 0)]
+    zones: u8,
     /// The lab's name: 1 to 8 lower-case letters and digits. Runs with different names can coexist.
     #[arg(long, default_value = "suite")]
     lab: String,
@@ -140,9 +147,19 @@ pub fn run(options: &Options) -> Result<()> {
         nodes: options.nodes,
         segments: 1,
     };
-    let cluster = Cluster::prepare(&options.lab, shape)?;
+    let cluster = Cluster::prepare_stack(&options.lab, shape, options.ip_family)?;
     images::push(&cluster, &options.programs)?;
     let cluster = cluster.run()?;
+    for (host, zone) in cluster
+        .lab()
+        .plan()
+        .hosts
+        .iter()
+        .zip((1..=options.zones).cycle())
+    {
+        let label = format!("topology.kubernetes.io/zone=zone-{zone}");
+        cluster.kubectl(&["label", "node", &host.name, &label])?;
+    }
     let mut outcomes = Vec::new();
     for part in [Part::Parallel, Part::Serial] {
         if tests.selected.iter().any(|test| part.contains(test)) {

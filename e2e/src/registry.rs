@@ -1,5 +1,6 @@
 //! A real OCI registry (Debian's docker-registry) beside the hosts of a lab, and images pushed to it by skopeo.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -21,7 +22,7 @@ const HTPASSWD: &str = "corten:$2b$04$j.GWzvjMDMxgHmCPzF51gOmWHrnd89wgNr2jX90/wr
 /// A running registry; stopped on drop.
 pub struct Registry {
     child: Child,
-    address: String,
+    address: SocketAddr,
     private: bool,
     root: PathBuf,
 }
@@ -37,9 +38,9 @@ impl Registry {
     ) -> Result<Self> {
         let root = dir.join(format!("registry-{port}"));
         std::fs::create_dir_all(&root)?;
-        let address = format!("{ip}:{port}");
+        let address = SocketAddr::new(ip.parse()?, port);
         let mut config = format!(
-            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: \"{address}\"}}\n",
+            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: \":{port}\"}}\n",
             root.join("data").display()
         );
         if private {
@@ -119,7 +120,8 @@ impl Registry {
         }
         let out = command
             .arg(format!("docker-archive:{}", archive.display()))
-            .arg(format!("docker://{}/{tag}", self.address))
+            // An image reference cannot hold an IPv6 address.
+            .arg(format!("docker://127.0.0.1:{}/{tag}", self.address.port()))
             .output()
             .context("skopeo is missing")?;
         if !out.status.success() {

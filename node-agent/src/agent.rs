@@ -303,16 +303,11 @@ async fn configure_network(
 ) {
     let mut configured: Vec<ipnet::IpNet> = Vec::new();
     loop {
-        let spec = node
-            .borrow_and_update()
-            .as_ref()
-            .and_then(|node| node.spec.clone())
+        let current = node.borrow_and_update().clone();
+        let mut cidrs = current
+            .as_deref()
+            .map(corten_api::rules::ip::pod_cidrs)
             .unwrap_or_default();
-        let listed = spec
-            .pod_cidrs
-            .unwrap_or_else(|| spec.pod_cidr.into_iter().collect());
-        let mut cidrs: Vec<ipnet::IpNet> =
-            listed.iter().filter_map(|text| text.parse().ok()).collect();
         if cidrs.is_empty() {
             cidrs.clone_from(&fallback);
         }

@@ -1,5 +1,6 @@
 //! The pod network of one host: a bridge with a veth pair for each sandbox, addresses out of the node's pod CIDR, routes to
-//! the other hosts' pods (direct where hosts share a segment, VXLAN elsewhere), and host ports. IPv4 only, for now.
+//! the other hosts' pods (direct where hosts share a segment, VXLAN elsewhere), and host ports.
+//! A dual-stack node has a pod CIDR per IP family, and each new sandbox gets an address of both.
 //!
 //! ```text
 //!  pod netns: eth0 ── veth ── bridge (first address of the pod CIDR) ──┬── uplink   (direct route via the peer host)
@@ -13,22 +14,24 @@ mod hostports;
 mod ipam;
 mod links;
 mod routes;
+mod sysctl;
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
+use corten_api::rules::ip::{Family, nth};
 use corten_base::command::run;
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use parking_lot::Mutex;
 
 use crate::traits::{NetworkError, NetworkRequest, PodIps, PodNetwork};
 
 use hostports::{HostPort, host_ports};
-use ipam::{Lease, Pool};
+use ipam::{IpamError, Pool};
 
 pub use routes::{Overlay, Peer, RouteReconciler};
 
@@ -48,8 +51,8 @@ pub struct NetworkConfig {
 /// Bridge, veth and routes on this host.
 pub struct BridgeNetwork {
     config: NetworkConfig,
-    /// None until the Node has a pod CIDR, or had one when an earlier process ran.
-    pool: Mutex<Option<Arc<Pool>>>,
+    /// One per pod CIDR, primary first. Empty until the Node has one, or had one when an earlier process ran.
+    pools: Mutex<Vec<Arc<Pool>>>,
     /// Whether this process has configured the bridge. Until then existing sandboxes are recognised, but none is
     /// created.
     configured: AtomicBool,
@@ -60,27 +63,23 @@ impl BridgeNetwork {
     /// A network that is not ready until [`PodNetwork::configure`] was called. Sandboxes of an earlier process are
     /// recognised at once: a restarted agent must not take them for broken while the API is away.
     pub fn new(config: NetworkConfig) -> Self {
-        let known = std::fs::read_to_string(config.state_dir.join(CIDR_FILE)).ok();
-        let pool = known
-            .and_then(|text| text.trim().parse().ok())
-            .and_then(|cidr| {
-                let opened = Pool::open(&config.state_dir.join(LEASES), cidr);
-                opened
-                    .inspect_err(|error| tracing::warn!(%error, "cannot read the address leases"))
-                    .ok()
-            });
+        let known = std::fs::read_to_string(config.state_dir.join(CIDR_FILE)).unwrap_or_default();
+        let pools = known.lines().filter_map(|line| {
+            open_pool(&config.state_dir, line.parse().ok()?)
+                .inspect_err(|error| tracing::warn!(%error, "cannot read the address leases"))
+                .ok()
+        });
+        let pools = Mutex::new(pools.collect());
         Self {
             config,
-            pool: Mutex::new(pool.map(Arc::new)),
+            pools,
             configured: AtomicBool::new(false),
             host_ports: tokio::sync::Mutex::new(HashMap::new()),
         }
     }
 
-    fn pool(&self) -> Result<Arc<Pool>, NetworkError> {
-        self.pool.lock().clone().ok_or_else(|| NetworkError {
-            cause: NOT_READY.to_owned(),
-        })
+    fn pools(&self) -> Vec<Arc<Pool>> {
+        self.pools.lock().clone()
     }
 
     fn is_configured(&self) -> bool {
@@ -120,7 +119,16 @@ impl BridgeNetwork {
         } else {
             wanted.insert(sandbox.to_owned(), ports);
         }
-        let script = hostports::table(&self.config.table, wanted.values().flatten());
+        // A family without host ports is left alone: the kernel may not have it.
+        let in_use = |family: &Family| {
+            all.values()
+                .chain(wanted.values())
+                .flatten()
+                .any(|port| Family::of(port.pod_ip) == *family)
+        };
+        let table =
+            |family| hostports::table(family, &self.config.table, wanted.values().flatten());
+        let script: String = Family::ALL.into_iter().filter(in_use).map(table).collect();
         run("nft", &["-f", "-"], &script).await.map_err(failed)?;
         // Update only on success, so that the next call retries a failure.
         *all = wanted;
@@ -128,24 +136,35 @@ impl BridgeNetwork {
     }
 
     /// Reattaches an earlier process's sandboxes to the bridge, which may be new, and restores their host ports.
-    async fn restore(&self, pool: &Pool) -> Result<(), NetworkError> {
-        for lease in pool.leases() {
-            links::attach(&links::veth_name(&lease.sandbox), &self.config.bridge)
+    async fn restore(&self, pools: &[Arc<Pool>]) -> Result<(), NetworkError> {
+        let mut sandboxes: HashMap<String, Vec<HostPort>> = HashMap::new();
+        for lease in pools.iter().flat_map(|pool| pool.leases()) {
+            sandboxes
+                .entry(lease.sandbox)
+                .or_default()
+                .extend(lease.host_ports);
+        }
+        for (sandbox, ports) in sandboxes {
+            links::attach(&links::veth_name(&sandbox), &self.config.bridge)
                 .await
                 .map_err(failed)?;
             // One pod's failure must not block networking for the others.
-            if let Err(error) = self.set_host_ports(&lease.sandbox, lease.host_ports).await {
-                tracing::warn!(sandbox = lease.sandbox, %error, "a sandbox has lost its host ports");
+            if let Err(error) = self.set_host_ports(&sandbox, ports).await {
+                tracing::warn!(sandbox, %error, "a sandbox has lost its host ports");
             }
         }
         Ok(())
     }
 }
 
-/// Where the leases are, and the CIDR that they are of.
-const LEASES: &str = "leases";
+/// The pod CIDRs of the leases, one a line.
 const CIDR_FILE: &str = "cidr";
 const NOT_READY: &str = "the Node has no pod CIDR yet";
+
+fn open_pool(state_dir: &Path, cidr: IpNet) -> Result<Arc<Pool>, IpamError> {
+    let leases = Family::of(cidr).choose("leases", "leases6");
+    Pool::open(&state_dir.join(leases), cidr).map(Arc::new)
+}
 
 fn failed(error: impl std::fmt::Display) -> NetworkError {
     NetworkError {
@@ -156,33 +175,40 @@ fn failed(error: impl std::fmt::Display) -> NetworkError {
 #[async_trait]
 impl PodNetwork for BridgeNetwork {
     async fn configure(&self, pod_cidrs: &[IpNet]) -> Result<(), NetworkError> {
-        let first = pod_cidrs.iter().find_map(|net| match net {
-            IpNet::V4(net) => Some(*net),
-            IpNet::V6(_) => None,
-        });
-        let Some(cidr) = first else {
-            return Err(failed("the Node has no IPv4 pod CIDR"));
+        let NetworkConfig {
+            state_dir,
+            bridge,
+            mtu,
+            ..
+        } = &self.config;
+        let known = self.pools();
+        let pool = |cidr: &IpNet| {
+            let open = known.iter().find(|pool| pool.cidr() == *cidr);
+            open.cloned()
+                .map_or_else(|| open_pool(state_dir, *cidr), Ok)
         };
-        let known = self.pool.lock().clone().filter(|pool| pool.cidr() == cidr);
-        if known.is_some() && self.is_configured() {
-            return Ok(());
-        }
-        let pool = match known {
-            Some(pool) => pool,
-            None => {
-                Arc::new(Pool::open(&self.config.state_dir.join(LEASES), cidr).map_err(failed)?)
-            }
-        };
-        std::fs::write(self.config.state_dir.join(CIDR_FILE), cidr.to_string()).map_err(failed)?;
-        links::ensure_bridge(&self.config.bridge, pool.gateway(), cidr, self.config.mtu)
+        let pools: Vec<_> = pod_cidrs
+            .iter()
+            .map(pool)
+            .collect::<Result<_, _>>()
+            .map_err(failed)?;
+        let renumber =
+            known.is_empty() || known.iter().any(|pool| !pod_cidrs.contains(&pool.cidr()));
+        links::ensure_bridge(bridge, pod_cidrs, *mtu, renumber)
             .await
             .map_err(failed)?;
-        links::forwarding();
+        let lines: Vec<String> = pod_cidrs.iter().map(ToString::to_string).collect();
+        std::fs::write(state_dir.join(CIDR_FILE), lines.join("\n")).map_err(failed)?;
+        for cidr in pod_cidrs {
+            sysctl::forwarding(Family::of(*cidr));
+        }
         links::load_bridge_filter().await;
-        self.restore(&pool).await?;
-        *self.pool.lock() = Some(pool);
+        if !self.is_configured() {
+            self.restore(&pools).await?;
+        }
+        *self.pools.lock() = pools;
         self.configured.store(true, Ordering::Release);
-        tracing::info!(%cidr, bridge = %self.config.bridge, "pod network is ready");
+        tracing::info!(?pod_cidrs, bridge, "pod network is ready");
         Ok(())
     }
 
@@ -191,49 +217,58 @@ impl PodNetwork for BridgeNetwork {
             return Err(NOT_READY.to_owned());
         }
         // Checked on every call, so the node becomes ready once an operator fixes it.
-        links::filter_bridge(Path::new(links::BRIDGE_FILTER))
+        let filter = |pool: &Arc<Pool>| {
+            links::filter_bridge(&sysctl::bridge_filter(Family::of(pool.cidr())))
+        };
+        self.pools().iter().try_for_each(filter)
     }
 
     async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
         if !self.is_configured() {
             return Err(failed(NOT_READY));
         }
-        let pool = self.pool()?;
-        let lease = Lease {
-            sandbox: request.sandbox_id.clone(),
-            ip: Ipv4Addr::UNSPECIFIED,
-            host_ports: Vec::new(),
-        };
-        let ip = pool.acquire(lease).map_err(failed)?;
+        let pools = self.pools();
+        let ips = pools.iter().map(|pool| pool.acquire(&request.sandbox_id));
+        let ips: PodIps = ips.collect::<Result<_, _>>().map_err(failed)?;
+        let addresses = ips
+            .iter()
+            .zip(&pools)
+            .map(|(ip, pool)| IpNet::new_assert(*ip, pool.cidr().prefix_len()))
+            .collect();
         let wiring = links::Wiring {
             bridge: &self.config.bridge,
             netns: &request.netns,
             veth: links::veth_name(&request.sandbox_id),
-            ip,
-            prefix: pool.cidr().prefix_len(),
-            gateway: pool.gateway(),
+            addresses,
             mtu: self.config.mtu,
         };
         if !links::is_wired(&wiring).await {
-            links::wire(&wiring).await.map_err(failed)?;
+            links::wire(&wiring).await?;
         }
-        let ports = host_ports(&request.pod, ip);
-        self.set_host_ports(&request.sandbox_id, ports.clone())
+        let ports: Vec<_> = ips.iter().map(|ip| host_ports(&request.pod, *ip)).collect();
+        self.set_host_ports(&request.sandbox_id, ports.concat())
             .await?;
         // Record only the ports that were installed: a restarted agent restores them.
-        pool.update(&request.sandbox_id, ports).map_err(failed)?;
-        Ok(vec![IpAddr::V4(ip)])
+        for (pool, ports) in pools.iter().zip(ports) {
+            pool.update(&request.sandbox_id, ports).map_err(failed)?;
+        }
+        Ok(ips)
     }
 
     async fn check(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
-        let pool = self.pool()?;
-        let lease = pool
-            .find(&request.sandbox_id)
-            .ok_or_else(|| failed("no address was handed out to this sandbox"))?;
+        // A sandbox that is older than the node's second family keeps its one address.
+        let ips: PodIps = self
+            .pools()
+            .iter()
+            .filter_map(|pool| Some(pool.find(&request.sandbox_id)?.ip))
+            .collect();
+        if ips.is_empty() {
+            return Err(failed("no address was handed out to this sandbox"));
+        }
         if !links::exists(&links::veth_name(&request.sandbox_id)).await {
             return Err(failed("the sandbox has lost its interface"));
         }
-        Ok(vec![IpAddr::V4(lease.ip)])
+        Ok(ips)
     }
 
     async fn teardown(&self, sandbox_id: &str, _netns: Option<&Path>) -> Result<(), NetworkError> {
@@ -241,17 +276,16 @@ impl PodNetwork for BridgeNetwork {
         links::remove(&links::veth_name(sandbox_id))
             .await
             .map_err(failed)?;
-        let pool = self.pool.lock().clone();
-        match pool {
-            Some(pool) => pool.release(sandbox_id).map_err(failed),
-            None => Ok(()), // found again in the state directory once configured
-        }
+        self.pools()
+            .iter()
+            .try_for_each(|pool| pool.release(sandbox_id))
+            .map_err(failed)
     }
 }
 
 /// The bridge's own address: the first of the pod CIDR.
-fn gateway_of(cidr: Ipv4Net) -> Ipv4Addr {
-    Ipv4Addr::from(u32::from(cidr.network()) + 1)
+fn gateway_of(cidr: IpNet) -> IpAddr {
+    nth(cidr, 1)
 }
 
 #[cfg(test)]
@@ -263,7 +297,7 @@ mod tests {
             protocol: "tcp".to_owned(),
             host_ip: String::new(),
             host_port,
-            pod_ip: Ipv4Addr::new(10, 244, 0, pod),
+            pod_ip: IpAddr::from([10, 244, 0, pod]),
             pod_port: 80,
         }
     }
@@ -288,12 +322,9 @@ mod tests {
             let cidr = "10.244.0.0/24".parse().expect("a network");
             let pool = Pool::open(dir.path(), cidr).expect("a pool");
             for (sandbox, host_port) in [("a", 8080), ("b", 8080), ("c", 8081)] {
-                let lease = Lease {
-                    sandbox: sandbox.to_owned(),
-                    ip: Ipv4Addr::UNSPECIFIED,
-                    host_ports: vec![port(host_port, 5)],
-                };
-                pool.acquire(lease).expect("an address");
+                pool.acquire(sandbox).expect("an address");
+                pool.update(sandbox, vec![port(host_port, 5)])
+                    .expect("saved");
             }
             let network = BridgeNetwork::new(NetworkConfig {
                 state_dir: dir.path().to_owned(),
@@ -302,7 +333,7 @@ mod tests {
                 mtu: 1450,
             });
             network
-                .restore(&pool)
+                .restore(&[Arc::new(pool)])
                 .await
                 .expect("the others have theirs");
             let held = network.host_ports.lock().await;

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use corten_base::command::run;
 use serde_json::Value;
 
-use crate::ruleset::Ruleset;
+use crate::ruleset::{Ruleset, Table};
 
 /// Client addresses by set name, each with the seconds since its last connection.
-pub type AffinityEntries = BTreeMap<String, Vec<(Ipv4Addr, u64)>>;
+pub type AffinityEntries = BTreeMap<String, Vec<(IpAddr, u64)>>;
 
 /// The sets, with their time-out in seconds, that a change from `applied` (`None` when the table is built anew) empties.
 pub fn emptied(applied: Option<&Ruleset>, wanted: &Ruleset) -> BTreeMap<String, u32> {
@@ -27,8 +27,21 @@ pub fn emptied(applied: Option<&Ruleset>, wanted: &Ruleset) -> BTreeMap<String, 
 }
 
 /// Reads the affinity entries from the kernel; empty if the table does not exist.
-pub async fn read(table: &str) -> AffinityEntries {
-    match run("nft", &["-j", "list", "sets", "table", "ip", table], "").await {
+pub async fn read(table: Table<'_>) -> AffinityEntries {
+    match run(
+        "nft",
+        &[
+            "-j",
+            "list",
+            "sets",
+            "table",
+            table.family.nft(),
+            table.name,
+        ],
+        "",
+    )
+    .await
+    {
         Ok(text) => parse(&text),
         Err(error) => {
             tracing::debug!(%error, "no earlier table");
@@ -58,7 +71,11 @@ fn parse(text: &str) -> AffinityEntries {
 }
 
 /// The nft script that restores the unexpired entries of these sets.
-pub fn restore(table: &str, entries: &AffinityEntries, sets: &BTreeMap<String, u32>) -> String {
+pub fn restore(
+    table: Table<'_>,
+    entries: &AffinityEntries,
+    sets: &BTreeMap<String, u32>,
+) -> String {
     let mut script = String::new();
     for (set, clients) in entries {
         let Some(seconds) = sets.get(set) else {
@@ -77,7 +94,7 @@ pub fn restore(table: &str, entries: &AffinityEntries, sets: &BTreeMap<String, u
             // Writing to a String cannot fail.
             let _ = writeln!(
                 script,
-                "add element ip {table} {set} {{ {} }}",
+                "add element {table} {set} {{ {} }}",
                 elements.join(", ")
             );
         }
@@ -87,7 +104,14 @@ pub fn restore(table: &str, entries: &AffinityEntries, sets: &BTreeMap<String, u
 
 #[cfg(test)]
 mod tests {
+    use corten_api::rules::ip::Family;
+
     use super::*;
+
+    const TABLE: Table = Table {
+        family: Family::V4,
+        name: "t",
+    };
 
     #[test]
     fn affinity_entries_are_restored_to_remaining_sets_with_the_current_timeout() {
@@ -101,10 +125,10 @@ mod tests {
                 "elem": [{"elem": {"val": "10.0.0.4", "timeout": 60, "expires": 9}}]}}]}"#;
         let sets = [("aff-1".to_owned(), 10_800), ("aff-2".to_owned(), 60)].into();
         assert_eq!(
-            restore("t", &parse(text), &sets),
+            restore(TABLE, &parse(text), &sets),
             "add element ip t aff-1 { 10.0.0.1 timeout 10800s expires 499s }\n\
              add element ip t aff-2 { 10.0.0.3 timeout 60s expires 50s }\n"
         );
-        assert_eq!(restore("t", &parse("nonsense"), &sets), "");
+        assert_eq!(restore(TABLE, &parse("nonsense"), &sets), "");
     }
 }

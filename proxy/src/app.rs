@@ -1,6 +1,6 @@
 //! The proxy as a whole: config, then build (checks, prepares the host, binds), then run until shutdown.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use corten_base::admin::AdminServer;
 use corten_base::config::ConfigError;
@@ -20,7 +20,6 @@ use crate::dns::{
     self, BY_ADDRESS, BY_CLUSTER_IP, Upstreams, Zone, addresses_of, cluster_ip_of, system_resolvers,
 };
 use crate::host;
-use crate::ruleset::Scope;
 use crate::sync::{BY_SERVICE, Sync, service_of};
 
 /// Why the proxy could not start.
@@ -69,6 +68,12 @@ impl Proxy {
                 config.domain()
             ));
         }
+        if config.pods().families() != config.services().families() {
+            faults.push(
+                "cluster_cidr and service_cidr must have the same IP families, in the same order"
+                    .to_owned(),
+            );
+        }
         if !faults.is_empty() {
             return Err(ConfigError::Invalid(faults).into());
         }
@@ -108,7 +113,7 @@ impl Proxy {
         let config = &self.config;
         host::sysctls().await;
         host::dns_address(config.dns_ip()).await?;
-        host::service_route(config.services(), config.node_ip).await?;
+        host::service_routes(&config.services(), config.node_ip).await;
         if let Some(addr) = config.healthz_bind_address {
             let bind = |source| StartError::Bind {
                 what: "health",
@@ -127,7 +132,8 @@ impl Proxy {
         );
         let options = CacheOptions::all()
             .index(BY_SERVICE, service_of)
-            .index(BY_ADDRESS, addresses_of);
+            .index(BY_ADDRESS, addresses_of)
+            .strip(crate::model::strip_slice);
         let slices = Cache::<EndpointSlice>::start(&self.client, options, &shutdown);
         self.start_dns(&services, &slices, &shutdown).await?;
         let (synced, seen) = watch::channel(false);
@@ -145,11 +151,7 @@ impl Proxy {
             table: config.table().to_owned(),
             node: self.node.clone(),
             nodes: Cache::start(&self.client, own, &shutdown),
-            scope: Scope {
-                pod_cidr: config.pods(),
-                service_cidr: config.services(),
-                node_local: [config.dns_ip()].into(),
-            },
+            scopes: config.scopes(),
             services,
             slices,
             synced,
@@ -194,7 +196,7 @@ impl Proxy {
         shutdown: &Shutdown,
     ) -> Result<(), StartError> {
         let config = &self.config;
-        let ip = IpAddr::V4(config.dns_ip());
+        let ip = config.dns_ip();
         let upstreams = if config.upstream_dns.is_empty() {
             let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
             system_resolvers(&text, ip)
@@ -213,7 +215,7 @@ impl Proxy {
             ),
             services: services.clone(),
             slices: slices.clone(),
-            reverse: vec![config.services(), config.pods()],
+            reverse: [&config.services()[..], &config.pods()].concat(),
         };
         let addr = SocketAddr::new(ip, 53);
         dns::serve(addr, zone, Upstreams(upstreams), shutdown.clone())

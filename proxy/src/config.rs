@@ -1,11 +1,14 @@
 //! What the proxy needs to know, from a TOML file and flags over it.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
+use corten_api::rules::ip::{PerFamily, nth};
 use corten_client::ClientConfig;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+
+use crate::ruleset::Scope;
 
 /// The proxy's configuration. Every field is a flag and a key of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, Args)]
@@ -20,15 +23,15 @@ pub struct Config {
     /// Address of this node, where Service traffic from the host itself comes from.
     #[arg(long)]
     pub node_ip: Option<IpAddr>,
-    /// Addresses of all pods.
+    /// Addresses of all pods; for dual stack one CIDR per IP family, separated by a comma.
     #[arg(long)]
-    pub cluster_cidr: Option<Ipv4Net>,
-    /// Addresses of all Services.
+    pub cluster_cidr: Option<PerFamily<IpNet>>,
+    /// Addresses of all Services, in the same families.
     #[arg(long)]
-    pub service_cidr: Option<Ipv4Net>,
+    pub service_cidr: Option<PerFamily<IpNet>>,
     /// Where cluster DNS is answered, on every node.
     #[arg(long)]
-    pub cluster_dns: Option<Ipv4Addr>,
+    pub cluster_dns: Option<IpAddr>,
     /// Domain of the cluster.
     #[arg(long)]
     pub cluster_domain: Option<String>,
@@ -76,18 +79,33 @@ impl Config {
     }
 
     /// Pod addresses, upstream's customary range by default.
-    pub fn pods(&self) -> Ipv4Net {
+    pub fn pods(&self) -> PerFamily<IpNet> {
         self.cluster_cidr.unwrap_or_else(|| net([10, 244, 0, 0]))
     }
 
     /// Service addresses.
-    pub fn services(&self) -> Ipv4Net {
+    pub fn services(&self) -> PerFamily<IpNet> {
         self.service_cidr.unwrap_or_else(|| net([10, 96, 0, 0]))
     }
 
     /// Where cluster DNS is answered.
-    pub fn dns_ip(&self) -> Ipv4Addr {
-        self.cluster_dns.unwrap_or(Ipv4Addr::new(10, 96, 0, 10))
+    pub fn dns_ip(&self) -> IpAddr {
+        self.cluster_dns
+            .unwrap_or(nth(self.services().primary(), 10))
+    }
+
+    /// What the rules of each IP family know of the cluster.
+    pub fn scopes(&self) -> Vec<Scope> {
+        let scope = |(pods, services): (&IpNet, &IpNet)| Scope {
+            pod_cidr: pods.trunc(),
+            service_cidr: services.trunc(),
+            node_local: [self.dns_ip()].into(),
+        };
+        self.pods()
+            .iter()
+            .zip(self.services().iter())
+            .map(scope)
+            .collect()
     }
 
     /// The cluster's domain.
@@ -101,6 +119,6 @@ impl Config {
     }
 }
 
-fn net(octets: [u8; 4]) -> Ipv4Net {
-    Ipv4Net::new(octets.into(), 16).expect("16 is a prefix length")
+fn net(octets: [u8; 4]) -> PerFamily<IpNet> {
+    PerFamily::single(IpNet::new_assert(octets.into(), 16))
 }

@@ -4,8 +4,9 @@
 //! packet is balanced by the current rules. Selection is pure; the `conntrack` tool lists and deletes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
+use corten_api::rules::ip::Family;
 use corten_base::command::{CommandError, run};
 
 use crate::model::{Model, PortName, Protocol, ServicePort};
@@ -15,9 +16,9 @@ use crate::ruleset::Scope;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flow {
     /// Original destination: a Service port, or any other address.
-    pub service: SocketAddrV4,
+    pub service: SocketAddr,
     /// Reply source; equals the original destination without DNAT.
-    pub endpoint: SocketAddrV4,
+    pub endpoint: SocketAddr,
 }
 
 impl Flow {
@@ -33,8 +34,8 @@ impl Flow {
         let (_client, port) = (values.next()?, values.next()?.parse().ok()?);
         let (endpoint, _) = (values.next()?.parse().ok()?, values.next()?);
         Some(Self {
-            service: SocketAddrV4::new(service, port),
-            endpoint: SocketAddrV4::new(endpoint, values.next()?.parse().ok()?),
+            service: SocketAddr::new(service, port),
+            endpoint: SocketAddr::new(endpoint, values.next()?.parse().ok()?),
         })
     }
 
@@ -48,9 +49,9 @@ pub struct Context<'a> {
     /// The ranges of the cluster.
     pub scope: &'a Scope,
     /// This node's own addresses, where node ports are.
-    pub node_addresses: BTreeSet<Ipv4Addr>,
+    pub node_addresses: BTreeSet<IpAddr>,
     /// Cluster addresses of Services that another proxy serves.
-    pub others: BTreeSet<Ipv4Addr>,
+    pub others: BTreeSet<IpAddr>,
 }
 
 /// Whether a change can leave stale flows behind. Most cannot, and listing all flows takes a while on a busy node.
@@ -58,6 +59,7 @@ pub fn may_make_flows_stale(before: &Model, now: &Model) -> bool {
     let harmless = |old: &ServicePort, new: &ServicePort| {
         let addresses = |port: &ServicePort| (port.cluster_ip, port.port, port.node_port);
         addresses(old) == addresses(new)
+            && old.balancer_ips == new.balancer_ips
             && old.external_ips == new.external_ips
             && old.flow_targets.is_subset(&new.flow_targets)
             && (new.endpoints.is_empty() || !old.endpoints.is_empty())
@@ -71,7 +73,7 @@ pub fn may_make_flows_stale(before: &Model, now: &Model) -> bool {
 pub fn stale(listing: &str, before: &Model, now: &Model, context: &Context<'_>) -> BTreeSet<Flow> {
     let frontends = Frontends::new(before, now, context.scope);
     let is_stale = |flow: &Flow| {
-        let address = flow.service.ip();
+        let address = &flow.service.ip();
         if context.scope.node_local.contains(address) || context.others.contains(address) {
             return false;
         }
@@ -96,7 +98,7 @@ pub fn stale(listing: &str, before: &Model, now: &Model, context: &Context<'_>) 
 /// Service ports by frontend address; `None` for those only in the previous model.
 #[derive(Default)]
 struct Frontends<'a> {
-    addresses: BTreeMap<SocketAddrV4, Option<&'a ServicePort>>,
+    addresses: BTreeMap<SocketAddr, Option<&'a ServicePort>>,
     node_ports: BTreeMap<u16, Option<&'a ServicePort>>,
 }
 
@@ -106,14 +108,19 @@ impl<'a> Frontends<'a> {
         let mut frontends = Self::default();
         for (model, is_current) in [(now, true), (before, false)] {
             for (_, port) in udp(model) {
-                let address = SocketAddrV4::new(port.cluster_ip, port.port);
+                let address = SocketAddr::new(port.cluster_ip, port.port);
                 let owner = is_current.then_some(port);
                 frontends.addresses.entry(address).or_insert(owner);
             }
             for (_, port) in udp(model) {
                 let owner = is_current.then_some(port);
-                for ip in port.external_ips.iter().filter(|ip| scope.admits(**ip)) {
-                    let address = SocketAddrV4::new(*ip, port.port);
+                for ip in port
+                    .balancer_ips
+                    .iter()
+                    .chain(&port.external_ips)
+                    .filter(|ip| scope.admits(**ip))
+                {
+                    let address = SocketAddr::new(*ip, port.port);
                     frontends.addresses.entry(address).or_insert(owner);
                 }
                 if let Some(number) = port.node_port {
@@ -125,15 +132,20 @@ impl<'a> Frontends<'a> {
     }
 }
 
-fn udp(model: &Model) -> impl Iterator<Item = (&PortName, &ServicePort)> {
+pub(crate) fn udp(model: &Model) -> impl Iterator<Item = (&PortName, &ServicePort)> {
     model
         .iter()
         .filter(|(_, port)| port.protocol == Protocol::Udp)
 }
 
-/// All UDP entries of the kernel, as `conntrack` prints them.
-pub async fn list() -> Result<String, CommandError> {
-    run("conntrack", &["-L", "-p", "udp"], "").await
+/// The kernel's UDP entries of one family, as `conntrack` prints them.
+pub async fn list(family: Family) -> Result<String, CommandError> {
+    run(
+        "conntrack",
+        &["-L", "-f", family.choose("ipv4", "ipv6"), "-p", "udp"],
+        "",
+    )
+    .await
 }
 
 /// Deletes the flows. `conntrack` exits with 1 when there was none, which is no fault: clients come and go.

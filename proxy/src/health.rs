@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_api::rules::ip::Family;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use http::{Response, StatusCode, header};
@@ -62,7 +63,7 @@ impl Health {
 
 /// The response of each health check node port.
 pub fn pages(model: &Model) -> BTreeMap<u16, Health> {
-    let mut ready: BTreeMap<u16, (&str, &str, BTreeSet<Ipv4Addr>)> = BTreeMap::new();
+    let mut ready: BTreeMap<u16, (&str, &str, BTreeSet<IpAddr>)> = BTreeMap::new();
     for (name, port) in model {
         if let Some(number) = port.health_port {
             let found = ready.entry(number);
@@ -102,7 +103,8 @@ impl Drop for Open {
 
 impl HealthPorts {
     /// Opens, closes and changes ports until they are as wanted. One that cannot be opened is tried again the next time.
-    pub async fn follow(&mut self, wanted: BTreeMap<u16, Health>) {
+    /// Ports of the family IPv6 serve IPv4 too.
+    pub async fn follow(&mut self, family: Family, wanted: BTreeMap<u16, Health>) {
         self.0.retain(|port, _| wanted.contains_key(port));
         for (port, health) in wanted {
             if let Some(open) = self.0.get(&port) {
@@ -113,8 +115,7 @@ impl HealthPorts {
                 });
                 continue;
             }
-            let addr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-            match TcpListener::bind(addr).await {
+            match TcpListener::bind((family.unspecified(), port)).await {
                 Ok(listener) => {
                     let (health, receiver) = watch::channel(health);
                     let close = Shutdown::new();
@@ -173,6 +174,8 @@ fn answer(stream: TcpStream, health: watch::Receiver<Health>, slot: Option<Owned
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
@@ -187,8 +190,9 @@ mod tests {
             };
             let port = ServicePort {
                 protocol: Protocol::Tcp,
-                cluster_ip: Ipv4Addr::new(10, 96, 0, 9),
+                cluster_ip: IpAddr::from([10, 96, 0, 9]),
                 port: number,
+                balancer_ips: Vec::new(),
                 external_ips: Vec::new(),
                 node_port: None,
                 health_port: Some(health_port),
@@ -207,7 +211,7 @@ mod tests {
 
     fn pod(last: u8, local: bool, ready: bool) -> Endpoint {
         Endpoint {
-            ip: Ipv4Addr::new(10, 244, 0, last),
+            ip: IpAddr::from([10, 244, 0, last]),
             port: 8080,
             local,
             ready,
@@ -234,7 +238,7 @@ mod tests {
             .port();
         let pods = vec![pod(1, true, true), pod(2, true, false), pod(3, false, true)];
         let mut ports = HealthPorts::default();
-        ports.follow(pages(&model(port, pods))).await;
+        ports.follow(Family::V4, pages(&model(port, pods))).await;
         let answer = ask(port).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
         assert!(
@@ -243,10 +247,10 @@ mod tests {
         );
         assert!(answer.contains(r#""localEndpoints":1"#), "{answer}");
         ports
-            .follow(pages(&model(port, vec![pod(3, false, true)])))
+            .follow(Family::V4, pages(&model(port, vec![pod(3, false, true)])))
             .await;
         assert!(ask(port).await.starts_with("HTTP/1.1 503"));
-        ports.follow(BTreeMap::new()).await;
+        ports.follow(Family::V4, BTreeMap::new()).await;
         let closed = async {
             while TcpStream::connect((Ipv4Addr::LOCALHOST, port))
                 .await

@@ -4,8 +4,9 @@
 //! all are used.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
+use corten_api::rules::ip::Family;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 
 /// Node and zone of this proxy.
@@ -34,12 +35,10 @@ fn zones(hints: &EndpointHints) -> Vec<&str> {
 pub fn preferred(
     slices: &[&EndpointSlice],
     port: &str,
+    family: Family,
     place: Topology<'_>,
-) -> Option<BTreeSet<SocketAddrV4>> {
-    let endpoints: Vec<_> = slices
-        .iter()
-        .flat_map(|slice| addresses(slice, port))
-        .collect();
+) -> Option<BTreeSet<SocketAddr>> {
+    let endpoints = crate::model::listed(slices, port, family);
     let is_ready = |endpoint: &Endpoint| {
         let conditions = endpoint.conditions.as_ref();
         conditions.is_none_or(|conditions| conditions.ready.unwrap_or(true))
@@ -64,21 +63,6 @@ pub fn preferred(
     })
 }
 
-/// The endpoints of a slice with their addresses at the port of this name.
-fn addresses<'a>(slice: &'a EndpointSlice, port: &str) -> Vec<(SocketAddrV4, &'a Endpoint)> {
-    let mut ports = slice.ports.iter().flatten();
-    let port = ports.find(|found| found.name.as_deref().unwrap_or_default() == port);
-    let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) else {
-        return Vec::new();
-    };
-    let address = |endpoint: &Endpoint| endpoint.addresses.first()?.parse().ok();
-    let endpoints = slice.endpoints.iter().filter_map(|endpoint| {
-        let address = SocketAddrV4::new(address(endpoint)?, port);
-        Some((address, endpoint))
-    });
-    endpoints.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -99,11 +83,15 @@ mod tests {
             node: "n1",
             zone: "z1",
         };
-        let found = preferred(&[&slice], "", place)?;
+        let found = preferred(&[&slice], "", Family::V4, place)?;
         Some(
             found
                 .iter()
-                .map(|address| address.ip().octets()[3])
+                .map(|address| {
+                    address.ip().to_string()["10.0.0.".len()..]
+                        .parse()
+                        .expect("a byte")
+                })
                 .collect(),
         )
     }

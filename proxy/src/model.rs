@@ -1,12 +1,13 @@
 //! What the rules are made from: each port of each Service with the endpoints that this node may use, in plain types.
-//! Reading Kubernetes objects happens here and nowhere else in the data path. IPv4 only, for now.
+//! Reading Kubernetes objects happens here and nowhere else in the data path. Each IP family has a model of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
-use corten_api::kinds::addresses::{meant_ipv4, meant_ipv4_range};
-use ipnet::Ipv4Net;
+use corten_api::kinds::addresses::meant_ip;
+use corten_api::rules::ip::{Family, cluster_ips, source_ranges};
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort};
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -26,6 +27,14 @@ pub fn is_skipped(metadata: &ObjectMeta) -> bool {
     labels
         .into_iter()
         .any(|(name, _)| SKIP_LABELS.contains(&name.as_str()))
+}
+
+/// Drops what no part of the proxy reads from a slice, before it is cached.
+pub fn strip_slice(slice: &mut EndpointSlice) {
+    (slice.metadata.annotations, slice.metadata.owner_references) = (None, None);
+    // A decoded list has room for at least four items.
+    slice.endpoints.shrink_to_fit();
+    slice.ports.iter_mut().for_each(Vec::shrink_to_fit);
 }
 
 /// A transport protocol, as nft and Kubernetes name it.
@@ -85,7 +94,7 @@ impl fmt::Display for PortName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
     /// Pod address.
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
     /// Pod port.
     pub port: u16,
     /// Whether the pod runs on this node.
@@ -100,11 +109,13 @@ pub struct ServicePort {
     /// Transport.
     pub protocol: Protocol,
     /// The cluster address.
-    pub cluster_ip: Ipv4Addr,
+    pub cluster_ip: IpAddr,
     /// The port at the cluster address.
     pub port: u16,
-    /// External and load-balancer addresses that carry the same port.
-    pub external_ips: Vec<Ipv4Addr>,
+    /// Load balancer addresses at which packets arrive untranslated: all but those with `ipMode: Proxy`.
+    pub balancer_ips: Vec<IpAddr>,
+    /// `spec.externalIPs`.
+    pub external_ips: Vec<IpAddr>,
     /// The port on every node, if any.
     pub node_port: Option<u16>,
     /// `spec.healthCheckNodePort`, if any.
@@ -113,19 +124,19 @@ pub struct ServicePort {
     pub affinity_seconds: Option<u32>,
     /// Endpoints that topology hints select for this node; `None` without usable hints. Ignored by Local traffic
     /// policies.
-    pub preferred: Option<BTreeSet<std::net::SocketAddrV4>>,
+    pub preferred: Option<BTreeSet<SocketAddr>>,
     /// `externalTrafficPolicy: Local`: traffic from outside stays on this node and keeps its source address.
     pub external_local: bool,
     /// `internalTrafficPolicy: Local`.
     pub internal_local: bool,
-    /// The IPv4 ranges of `spec.loadBalancerSourceRanges`. `None` allows every source, an empty list none.
-    pub source_ranges: Option<Vec<Ipv4Net>>,
+    /// The clients that may reach `balancer_ips`. `None` allows every source, an empty list none.
+    pub source_ranges: Option<Vec<IpNet>>,
     /// Endpoints that are ready, or still serve while they terminate. Sorted. `select` picks those to use.
     pub endpoints: Vec<Endpoint>,
     /// Where established UDP flows may stay; empty for other protocols. These are all endpoints of the cluster that serve,
     /// whether terminating or not and whatever the traffic policies say: as with TCP, only new flows follow those. While none
     /// serves they are all that exist, since a failing probe is no reason to break the flows of a lone pod.
-    pub flow_targets: BTreeSet<SocketAddrV4>,
+    pub flow_targets: BTreeSet<SocketAddr>,
 }
 
 impl ServicePort {
@@ -149,9 +160,7 @@ impl ServicePort {
     fn select(&self, local_only: bool) -> Vec<Endpoint> {
         let usable = |e: &&Endpoint| match (&self.preferred, local_only) {
             (_, true) => e.local,
-            (Some(preferred), false) => {
-                preferred.contains(&std::net::SocketAddrV4::new(e.ip, e.port))
-            }
+            (Some(preferred), false) => preferred.contains(&SocketAddr::new(e.ip, e.port)),
             (None, false) => true,
         };
         let any_ready = self.endpoints.iter().filter(usable).any(|e| e.ready);
@@ -172,6 +181,7 @@ pub fn service_ports(
     service: &Service,
     slices: &[&EndpointSlice],
     node: &str,
+    family: Family,
 ) -> Vec<(PortName, ServicePort)> {
     let Some(spec) = &service.spec else {
         return Vec::new();
@@ -179,10 +189,13 @@ pub fn service_ports(
     if spec.type_.as_deref() == Some("ExternalName") || is_skipped(&service.metadata) {
         return Vec::new();
     }
-    let Some(cluster_ip) = spec.cluster_ip.as_deref().and_then(meant_ipv4) else {
+    let Some(cluster_ip) = cluster_ips(service)
+        .into_iter()
+        .find(|ip| Family::of(*ip) == family)
+    else {
         return Vec::new();
     };
-    let external_ips = external_ips(service);
+    let external_ips = of_family(spec.external_ips.iter().flatten(), family);
     let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
         let configured = spec
             .session_affinity_config
@@ -201,11 +214,12 @@ pub fn service_ports(
             port: port.name.clone().unwrap_or_default(),
         };
         let protocol = Protocol::parse(port.protocol.as_deref());
-        let listed = listed(slices, &name.port);
+        let listed = listed(slices, &name.port, family);
         let made = ServicePort {
             protocol,
             cluster_ip,
             port: u16::try_from(port.port).ok()?,
+            balancer_ips: balancer_ips(service, family),
             external_ips: external_ips.clone(),
             node_port: given(port.node_port),
             health_port: given(spec.health_check_node_port),
@@ -213,7 +227,7 @@ pub fn service_ports(
             preferred: None, // set later from `hints`, which needs the node's zone
             external_local: local(&spec.external_traffic_policy),
             internal_local: local(&spec.internal_traffic_policy),
-            source_ranges: source_ranges(spec.load_balancer_source_ranges.as_deref()),
+            source_ranges: source_ranges(service, family),
             flow_targets: match protocol {
                 Protocol::Udp => flow_targets(&listed),
                 Protocol::Tcp | Protocol::Sctp => BTreeSet::new(),
@@ -228,30 +242,21 @@ pub fn service_ports(
 /// Upstream's default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_DEFAULT_SECONDS: u32 = 10_800;
 
-/// Validation accepts padded ranges and ranges of either family, so neither may turn the restriction off.
-fn source_ranges(listed: Option<&[String]>) -> Option<Vec<Ipv4Net>> {
-    let listed = listed.filter(|listed| !listed.is_empty())?;
-    let ranges: Vec<Ipv4Net> = listed
-        .iter()
-        .filter_map(|range| meant_ipv4_range(range.trim()))
-        .collect();
-    Some(Ipv4Net::aggregate(&ranges))
-}
-
-fn external_ips(service: &Service) -> Vec<Ipv4Addr> {
-    let listed = service
-        .spec
-        .iter()
-        .flat_map(|s| s.external_ips.iter().flatten());
-    let balanced = service
+fn balancer_ips(service: &Service, family: Family) -> Vec<IpAddr> {
+    let ingress = service
         .status
         .iter()
-        .filter_map(|s| s.load_balancer.as_ref()?.ingress.as_ref())
+        .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let direct = ingress
         .flatten()
-        .filter_map(|ingress| ingress.ip.as_ref());
-    let mut ips: Vec<Ipv4Addr> = listed
-        .chain(balanced)
-        .filter_map(|ip| meant_ipv4(ip))
+        .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
+    of_family(direct.filter_map(|ingress| ingress.ip.as_ref()), family)
+}
+
+fn of_family<'a>(texts: impl Iterator<Item = &'a String>, family: Family) -> Vec<IpAddr> {
+    let mut ips: Vec<IpAddr> = texts
+        .filter_map(|text| meant_ip(text))
+        .filter(|ip| Family::of(*ip) == family)
         .collect();
     ips.sort_unstable();
     ips.dedup();
@@ -259,13 +264,15 @@ fn external_ips(service: &Service) -> Vec<Ipv4Addr> {
 }
 
 /// The endpoints of one port in all slices, with their addresses.
-fn listed<'a>(
+pub(crate) fn listed<'a>(
     slices: &[&'a EndpointSlice],
     port_name: &str,
-) -> Vec<(SocketAddrV4, &'a ApiEndpoint)> {
+    family: Family,
+) -> Vec<(SocketAddr, &'a ApiEndpoint)> {
     let mut found = Vec::new();
-    let usable =
-        |slice: &&&EndpointSlice| slice.address_type == "IPv4" && !is_skipped(&slice.metadata);
+    let usable = |slice: &&&EndpointSlice| {
+        slice.address_type == family.as_str() && !is_skipped(&slice.metadata)
+    };
     for slice in slices.iter().filter(usable) {
         let named = slice
             .ports
@@ -275,19 +282,21 @@ fn listed<'a>(
         let Some(port) = named.and_then(|p| u16::try_from(p.port?).ok()) else {
             continue;
         };
-        let address = |endpoint: &ApiEndpoint| meant_ipv4(endpoint.addresses.first()?);
+        let address = |endpoint: &ApiEndpoint| {
+            meant_ip(endpoint.addresses.first()?).filter(|ip| Family::of(*ip) == family)
+        };
         found.extend(slice.endpoints.iter().filter_map(|endpoint| {
-            let address = SocketAddrV4::new(address(endpoint)?, port);
+            let address = SocketAddr::new(address(endpoint)?, port);
             Some((address, endpoint))
         }));
     }
     found
 }
 
-fn endpoints(listed: &[(SocketAddrV4, &ApiEndpoint)], node: &str) -> Vec<Endpoint> {
-    let usable = |(address, endpoint): &(SocketAddrV4, &ApiEndpoint)| {
+fn endpoints(listed: &[(SocketAddr, &ApiEndpoint)], node: &str) -> Vec<Endpoint> {
+    let usable = |(address, endpoint): &(SocketAddr, &ApiEndpoint)| {
         Some(Endpoint {
-            ip: *address.ip(),
+            ip: address.ip(),
             port: address.port(),
             local: endpoint.node_name.as_deref() == Some(node),
             ready: readiness(endpoint)?,
@@ -300,14 +309,14 @@ fn endpoints(listed: &[(SocketAddrV4, &ApiEndpoint)], node: &str) -> Vec<Endpoin
     found
 }
 
-fn flow_targets(listed: &[(SocketAddrV4, &ApiEndpoint)]) -> BTreeSet<SocketAddrV4> {
+fn flow_targets(listed: &[(SocketAddr, &ApiEndpoint)]) -> BTreeSet<SocketAddr> {
     // With publishNotReadyAddresses an endpoint is ready although it does not serve.
     let serves = |endpoint: &ApiEndpoint| {
         let conditions = endpoint.conditions.as_ref();
         conditions.is_none_or(|c| c.serving.unwrap_or(true) || c.ready.unwrap_or(true))
     };
     let serving = listed.iter().filter(|(_, endpoint)| serves(endpoint));
-    let serving: BTreeSet<SocketAddrV4> = serving.map(|(address, _)| *address).collect();
+    let serving: BTreeSet<SocketAddr> = serving.map(|(address, _)| *address).collect();
     if serving.is_empty() {
         return listed.iter().map(|(address, _)| *address).collect();
     }
@@ -355,7 +364,7 @@ mod tests {
             json!({"addresses": ["10.244.1.2"], "nodeName": "n1", "conditions": {"ready": true}});
         let broken = json!({"addresses": ["10.244.1.9"], "conditions": {"ready": false}});
         let both = slice(json!([terminating, ready, broken]));
-        let ports = service_ports(&service(), &[&both], "n1");
+        let ports = service_ports(&service(), &[&both], "n1", Family::V4);
         assert_eq!(ports.len(), 1);
         let ips: Vec<_> = ports[0]
             .1
@@ -365,7 +374,7 @@ mod tests {
             .collect();
         assert_eq!(ips, [("10.244.1.2".to_owned(), true)]);
         let only = slice(json!([terminating, broken]));
-        let ports = service_ports(&service(), &[&only], "n1");
+        let ports = service_ports(&service(), &[&only], "n1", Family::V4);
         assert_eq!(ports[0].1.cluster()[0].ip.to_string(), "10.244.0.3");
     }
 
@@ -378,7 +387,11 @@ mod tests {
         let slice = slice(json!([here, there]));
         let mut service = service();
         service.spec.as_mut().expect("spec").external_traffic_policy = Some("Local".to_owned());
-        let on = |node| service_ports(&service, &[&slice], node)[0].1.clone();
+        let on = |node| {
+            service_ports(&service, &[&slice], node, Family::V4)[0]
+                .1
+                .clone()
+        };
         let text = |found: Vec<Endpoint>| -> Vec<String> {
             found.iter().map(|e| e.ip.to_string()).collect()
         };
@@ -395,12 +408,16 @@ mod tests {
         for name in SKIP_LABELS {
             let (mut service, mut slice) = (service(), pods.clone());
             slice.metadata.labels = label(name);
-            let ports = service_ports(&service, &[&slice], "n1");
+            let ports = service_ports(&service, &[&slice], "n1", Family::V4);
             assert_eq!(ports[0].1.endpoints, [], "{name}");
             service.metadata.labels = label(name);
-            assert_eq!(service_ports(&service, &[&pods], "n1"), [], "{name}");
+            assert_eq!(
+                service_ports(&service, &[&pods], "n1", Family::V4),
+                [],
+                "{name}"
+            );
             service.metadata.labels = label("app");
-            let ports = service_ports(&service, &[&pods], "n1");
+            let ports = service_ports(&service, &[&pods], "n1", Family::V4);
             assert_eq!(ports[0].1.endpoints.len(), 1, "{name}");
         }
     }
@@ -409,6 +426,6 @@ mod tests {
     fn headless_services_have_no_rules() {
         let mut headless = service();
         headless.spec.as_mut().expect("spec").cluster_ip = Some("None".to_owned());
-        assert!(service_ports(&headless, &[], "n1").is_empty());
+        assert!(service_ports(&headless, &[], "n1", Family::V4).is_empty());
     }
 }

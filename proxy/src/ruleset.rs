@@ -5,19 +5,20 @@
 //!  prerouting / output ─ vmap @services (address . protocol . port) ─▶ svc-* ─ numgen vmap ─▶ ep-* ─ dnat
 //!                      └ vmap @nodeports (protocol . port), local addresses ─▶ ext-* ──────▶ ep-*
 //!  forward / input / output ─ vmap @closed ─▶ reject          postrouting ─ mark 0x4000 ─▶ masquerade
-//!                           └ @addresses, for any other port ─▶ reject
+//!                           └ @addresses and @announced, for any other port ─▶ reject
 //! ```
 
 mod render;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use corten_api::rules::ip::Family;
+use ipnet::IpNet;
 
 use crate::model::{Endpoint, Model, PortName, Protocol, ServicePort};
 
-pub use render::{diff, full};
+pub use render::{Table, diff, full};
 
 /// Packet mark that requests masquerading; the same bit as kube-proxy's.
 pub const MASQUERADE_MARK: u32 = 0x4000;
@@ -29,23 +30,28 @@ const IGNORE: &str = "ignore";
 #[derive(Clone, Debug)]
 pub struct Scope {
     /// All pods of the cluster: their traffic to a Service keeps its source address.
-    pub pod_cidr: Ipv4Net,
+    pub pod_cidr: IpNet,
     /// All cluster addresses of Services: no Service may claim one as its external address.
-    pub service_cidr: Ipv4Net,
+    pub service_cidr: IpNet,
     /// Addresses that are answered on this node itself (cluster DNS) and get no rules.
-    pub node_local: BTreeSet<Ipv4Addr>,
+    pub node_local: BTreeSet<IpAddr>,
 }
 
 impl Scope {
+    /// The IP family that these rules are for.
+    pub fn family(&self) -> Family {
+        Family::of(self.service_cidr)
+    }
+
     /// Whether a Service may use this external IP. Any Service author can set one, so it must not capture cluster
     /// addresses.
-    pub(crate) fn admits(&self, external: Ipv4Addr) -> bool {
+    pub(crate) fn admits(&self, external: IpAddr) -> bool {
         !self.service_cidr.contains(&external) && !self.node_local.contains(&external)
     }
 }
 
 /// Key of an element of the `services` and `closed` maps.
-pub type ServiceKey = (Ipv4Addr, Protocol, u16);
+pub type ServiceKey = (IpAddr, Protocol, u16);
 /// Key of an element of the `nodeports` and `closed-nodeports` maps.
 pub type NodePortKey = (Protocol, u16);
 
@@ -63,9 +69,21 @@ pub struct Ruleset {
     /// Node ports that must be refused.
     pub closed_nodeports: BTreeSet<NodePortKey>,
     /// Cluster addresses of Services: their other ports are refused.
-    pub addresses: BTreeSet<Ipv4Addr>,
+    pub addresses: BTreeSet<IpAddr>,
+    /// Load balancer addresses that the node may hold besides its own: their other ports, node ports too, are refused.
+    pub announced: BTreeSet<IpAddr>,
     /// Affinity sets: name to seconds.
     pub affinity: BTreeMap<String, u32>,
+}
+
+impl Ruleset {
+    /// Closes the other ports of load balancer addresses, where the host's own servers would answer. Those of the node's `own`
+    /// addresses stay open.
+    pub fn close_announced(&mut self, model: &Model, scope: &Scope, own: &BTreeSet<IpAddr>) {
+        let ips = model.values().flat_map(|port| &port.balancer_ips);
+        self.announced
+            .extend(ips.filter(|ip| scope.admits(**ip) && !own.contains(ip)));
+    }
 }
 
 /// Computes the whole rule set.
@@ -83,6 +101,16 @@ pub fn compute(model: &Model, scope: &Scope) -> Ruleset {
     }
     for (id, port) in &ports {
         add_external(&mut rules, id, port, scope);
+    }
+    // After load balancer addresses, so that an external IP cannot take one over or lift its source ranges.
+    for (id, port) in &ports {
+        add_addresses(
+            &mut rules,
+            &port.external_ips,
+            port,
+            scope,
+            &format!("ext-{id}"),
+        );
     }
     rules
 }
@@ -107,27 +135,48 @@ fn add_cluster(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope)
 
 /// Masquerades clients outside the pod CIDR, so that replies return through this node.
 fn from_outside(scope: &Scope) -> String {
-    format!("ip saddr != {} jump mark-masquerade", scope.pod_cidr)
+    format!(
+        "{} saddr != {} jump mark-masquerade",
+        scope.family().nft(),
+        scope.pod_cidr
+    )
 }
 
-fn add_external(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope) {
-    let keys: Vec<ServiceKey> = port
-        .external_ips
-        .iter()
-        .filter(|ip| scope.admits(**ip))
-        .map(|ip| (*ip, port.protocol, port.port))
-        .filter(|key| !rules.services.contains_key(key) && !rules.closed.contains(key))
-        .collect();
-    let node_key = port.node_port.map(|node_port| (port.protocol, node_port));
-    if keys.is_empty() && node_key.is_none() {
-        return;
+/// Sends the port of those addresses that are still free to `chain`, or refuses it if there is no endpoint.
+fn add_addresses(
+    rules: &mut Ruleset,
+    ips: &[IpAddr],
+    port: &ServicePort,
+    scope: &Scope,
+    chain: &str,
+) {
+    for ip in ips.iter().filter(|ip| scope.admits(**ip)) {
+        let key = (*ip, port.protocol, port.port);
+        if rules.addresses.contains(ip)
+            || rules.services.contains_key(&key)
+            || rules.closed.contains(&key)
+        {
+            continue;
+        }
+        if port.cluster().is_empty() {
+            rules.closed.insert(key);
+        } else {
+            rules.services.insert(key, chain.to_owned());
+        }
     }
-    if port.cluster().is_empty() {
-        rules.closed.extend(keys);
-        rules.closed_nodeports.extend(node_key);
+}
+
+/// The chain for traffic from outside, the node port and the load balancer addresses.
+fn add_external(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope) {
+    let node_key = port.node_port.map(|node_port| (port.protocol, node_port));
+    if port.balancer_ips.is_empty() && port.external_ips.is_empty() && node_key.is_none() {
         return;
     }
     let chain = format!("ext-{id}");
+    if port.cluster().is_empty() {
+        rules.closed_nodeports.extend(node_key);
+        return add_addresses(rules, &port.balancer_ips, port, scope, &chain);
+    }
     let body = if port.external_local {
         local_only(rules, id, port, scope)
     } else {
@@ -139,9 +188,7 @@ fn add_external(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope
         rules.nodeports.insert(key, chain.clone());
     }
     let guarded = guard(rules, id, port, chain);
-    rules
-        .services
-        .extend(keys.into_iter().map(|key| (key, guarded.clone())));
+    add_addresses(rules, &port.balancer_ips, port, scope, &guarded);
 }
 
 /// externalTrafficPolicy Local: external traffic keeps its source address and goes to a local endpoint. Without one it
@@ -156,7 +203,11 @@ fn local_only(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope) 
         format!("svc-{id}") // `add_cluster` created it, since the port has endpoints
     };
     let within = vec![
-        format!("ip saddr {} goto {everywhere}", scope.pod_cidr),
+        format!(
+            "{} saddr {} goto {everywhere}",
+            scope.family().nft(),
+            scope.pod_cidr
+        ),
         format!("fib saddr type local goto {everywhere}"),
     ];
     let here = port.external();
@@ -175,7 +226,7 @@ fn guard(rules: &mut Ruleset, id: &str, port: &ServicePort, chain: String) -> St
     let guarded = format!("lb-{id}");
     let allowed = ranges
         .iter()
-        .map(|range| format!("ip saddr {range} goto {chain}"));
+        .map(|range| format!("{} saddr {range} goto {chain}", Family::of(*range).nft()));
     let body = allowed.chain(["drop".to_owned()]).collect();
     rules.chains.insert(guarded.clone(), body);
     guarded
@@ -189,21 +240,23 @@ fn balance(
     endpoints: &[Endpoint],
     opening: Vec<String>,
 ) -> Vec<String> {
+    let ip = Family::of(port.cluster_ip).nft();
     let mut body = opening;
     let mut targets = Vec::with_capacity(endpoints.len());
     for endpoint in endpoints {
         let chain = format!("ep-{id}-{}-{}", hex_ip(endpoint.ip), endpoint.port);
-        let mut rule = vec![format!("ip saddr {} jump mark-masquerade", endpoint.ip)]; // hairpin: a pod to itself
+        let mut rule = vec![format!("{ip} saddr {} jump mark-masquerade", endpoint.ip)]; // hairpin: a pod to itself
         if let Some(seconds) = port.affinity_seconds {
             let set = format!("aff-{id}-{}-{}", hex_ip(endpoint.ip), endpoint.port);
             // The timeout is per element: a set's timeout cannot change while rules refer to it.
-            rule.push(format!("update @{set} {{ ip saddr timeout {seconds}s }}"));
-            body.push(format!("ip saddr @{set} goto {chain}"));
+            rule.push(format!("update @{set} {{ {ip} saddr timeout {seconds}s }}"));
+            body.push(format!("{ip} saddr @{set} goto {chain}"));
             rules.affinity.insert(set, seconds);
         }
         rule.push(format!(
-            "meta l4proto {} dnat to {}:{}",
-            port.protocol, endpoint.ip, endpoint.port
+            "meta l4proto {} dnat to {}",
+            port.protocol,
+            SocketAddr::new(endpoint.ip, endpoint.port)
         ));
         rules.chains.insert(chain.clone(), rule);
         targets.push(chain);
@@ -226,8 +279,11 @@ fn balance(
     body
 }
 
-fn hex_ip(ip: Ipv4Addr) -> String {
-    format!("{:08x}", u32::from(ip))
+fn hex_ip(ip: IpAddr) -> String {
+    match ip {
+        IpAddr::V4(ip) => format!("{:08x}", ip.to_bits()),
+        IpAddr::V6(ip) => format!("{:032x}", ip.to_bits()),
+    }
 }
 
 /// nft names are limited to 128 bytes and a small alphabet, Service names are not: a 64-bit FNV-1a of the full name.

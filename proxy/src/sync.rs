@@ -1,11 +1,11 @@
-//! The sync loop: keeps the nftables table equal to the caches. Changes are batched; a failed transaction causes a full
+//! The sync loop: keeps the nftables table of each IP family equal to the caches. Changes are batched; a failed transaction causes a full
 //! rebuild.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::net::IpAddr;
 use std::time::Duration;
 
+use corten_api::rules::ip::{Family, cluster_ips};
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use corten_client::ObjectName;
@@ -22,7 +22,7 @@ use crate::health::{self, HealthPorts};
 use crate::host;
 use crate::model::{Model, PortName, SERVICE_NAME_LABEL, is_skipped, service_ports};
 use crate::nft;
-use crate::ruleset::{Ruleset, Scope, compute, diff, full};
+use crate::ruleset::{Ruleset, Scope, Table, compute, diff, full};
 
 /// Index of slices by their Service, as `namespace/name`.
 pub const BY_SERVICE: &str = "service";
@@ -50,10 +50,10 @@ pub struct Sync {
     pub table: String,
     /// This node.
     pub node: String,
-    /// This node's object, for its zone.
+    /// This node's object, for its zone and addresses.
     pub nodes: Cache<Node>,
-    /// What the rules know of the cluster.
-    pub scope: Scope,
+    /// What the rules know of the cluster, for each of its IP families.
+    pub scopes: Vec<Scope>,
     /// All Services.
     pub services: Cache<Service>,
     /// All slices, indexed by [`BY_SERVICE`].
@@ -66,13 +66,18 @@ pub struct Sync {
 
 #[derive(Default)]
 struct State {
+    tables: BTreeMap<Family, TableState>,
+    dirty: BTreeSet<ObjectName>,
+    health: HealthPorts,
+}
+
+#[derive(Default)]
+struct TableState {
     model: Model,
     /// What the kernel holds; None when the table must be built anew.
     applied: Option<Ruleset>,
-    /// The model at the last conntrack cleanup; `None` forces a cleanup.
+    /// The UDP ports at the last conntrack cleanup; `None` forces a cleanup.
     followed: Option<Model>,
-    dirty: BTreeSet<ObjectName>,
-    health: HealthPorts,
 }
 
 impl Sync {
@@ -81,7 +86,7 @@ impl Sync {
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            () = async { self.services.wait_synced().await; self.slices.wait_synced().await } => {}
+            () = async { self.services.wait_synced().await; self.slices.wait_synced().await; self.nodes.wait_synced().await } => {}
         }
         let (mut services, mut slices) = (self.services.subscribe(), self.slices.subscribe());
         let mut nodes = self.nodes.subscribe();
@@ -125,7 +130,9 @@ impl Sync {
                     Some(change) => note(&mut state.dirty, &change, owner),
                     None => return,
                 },
-                _ = rebuild.tick() => (state.applied, state.followed) = (None, None),
+                _ = rebuild.tick() => for table in state.tables.values_mut() {
+                    (table.applied, table.followed) = (None, None);
+                },
             }
             tokio::time::sleep(SETTLE).await;
             drain(&mut state.dirty, &mut services, named);
@@ -135,43 +142,81 @@ impl Sync {
 
     /// Brings the kernel to the caches' state; false when that failed.
     async fn apply(&self, state: &mut State) -> bool {
-        for name in std::mem::take(&mut state.dirty) {
-            self.update(&mut state.model, &name);
+        let dirty = std::mem::take(&mut state.dirty);
+        let mut applied = true;
+        let mut pages = Vec::new();
+        for scope in &self.scopes {
+            let table = state.tables.entry(scope.family()).or_default();
+            for name in &dirty {
+                self.update(&mut table.model, name, scope.family());
+            }
+            pages.extend(health::pages(&table.model));
+            applied &= self.apply_table(table, scope).await;
         }
-        state.health.follow(health::pages(&state.model)).await;
-        let wanted = compute(&state.model, &self.scope);
+        // A dual-stack pod counts once: the family with more ready pods comes last and wins.
+        pages.sort_by_key(|(_, health)| health.pods);
+        let family = self
+            .scopes
+            .iter()
+            .map(Scope::family)
+            .max()
+            .unwrap_or(Family::V4);
+        state
+            .health
+            .follow(family, pages.into_iter().collect())
+            .await;
+        self.synced.send_replace(applied);
+        applied
+    }
+
+    async fn apply_table(&self, state: &mut TableState, scope: &Scope) -> bool {
+        let table = Table {
+            family: scope.family(),
+            name: &self.table,
+        };
+        let mut wanted = compute(&state.model, scope);
+        if state
+            .model
+            .values()
+            .any(|port| !port.balancer_ips.is_empty())
+            && let Some(own) = self.own_addresses()
+        {
+            wanted.close_announced(&state.model, scope, &own);
+        }
         let mut script = match &state.applied {
-            Some(applied) => diff(&self.table, applied, &wanted),
-            None => full(&self.table, &wanted, &self.scope),
+            Some(applied) => diff(table, applied, &wanted),
+            None => full(table, &wanted, scope),
         };
         let emptied = affinity::emptied(state.applied.as_ref(), &wanted);
         if !emptied.is_empty() {
-            let entries = affinity::read(&self.table).await;
-            script.push_str(&affinity::restore(&self.table, &entries, &emptied));
+            let entries = affinity::read(table).await;
+            script.push_str(&affinity::restore(table, &entries, &emptied));
         }
         if !script.is_empty()
             && let Err(error) = nft::apply(&script).await
         {
-            tracing::error!(%error, "cannot apply Service rules; building the table anew");
+            tracing::error!(%error, %table, "cannot apply Service rules; building the table anew");
             state.applied = None;
-            self.synced.send_replace(false);
             return false;
         }
         state.applied = Some(wanted);
         // Flows can become stale without a change of rules.
-        self.delete_stale_flows(state.followed.as_ref(), &state.model)
+        self.delete_stale_flows(scope, state.followed.as_ref(), &state.model)
             .await;
-        state.followed = Some(state.model.clone());
-        self.synced.send_replace(true);
+        state.followed = Some(
+            conntrack::udp(&state.model)
+                .map(|(name, port)| (name.clone(), port.clone()))
+                .collect(),
+        );
         true
     }
 
     /// Deletes UDP conntrack entries of removed endpoints.
-    async fn delete_stale_flows(&self, before: Option<&Model>, now: &Model) {
+    async fn delete_stale_flows(&self, scope: &Scope, before: Option<&Model>, now: &Model) {
         if before.is_some_and(|before| !conntrack::may_make_flows_stale(before, now)) {
             return;
         }
-        let listing = match conntrack::list().await {
+        let listing = match conntrack::list(scope.family()).await {
             Ok(listing) => listing,
             Err(error) => {
                 tracing::warn!(%error, "stale UDP flows may linger");
@@ -179,7 +224,7 @@ impl Sync {
             }
         };
         let context = conntrack::Context {
-            scope: &self.scope,
+            scope,
             node_addresses: host::addresses(),
             others: self.addresses_of_others(),
         };
@@ -188,15 +233,25 @@ impl Sync {
         conntrack::delete(&conntrack::stale(&listing, before, now, &context)).await;
     }
 
-    fn addresses_of_others(&self) -> BTreeSet<Ipv4Addr> {
+    fn addresses_of_others(&self) -> BTreeSet<IpAddr> {
         let services = self.services.list();
         let theirs = services.iter().filter(|s| is_skipped(&s.metadata));
-        let address =
-            |service: &Arc<Service>| service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok();
-        theirs.filter_map(address).collect()
+        theirs.flat_map(|service| cluster_ips(service)).collect()
     }
 
-    fn update(&self, model: &mut Model, name: &ObjectName) {
+    /// The addresses that belong to the host itself; `None` while its Node lists none.
+    fn own_addresses(&self) -> Option<BTreeSet<IpAddr>> {
+        let node = self.nodes.get("", &self.node)?;
+        let listed = node.status.as_ref()?.addresses.as_ref()?.iter();
+        Some(
+            listed
+                .filter_map(|it| it.address.parse().ok())
+                .chain(host::subnet_addresses())
+                .collect(),
+        )
+    }
+
+    fn update(&self, model: &mut Model, name: &ObjectName, family: Family) {
         let first = PortName {
             namespace: name.namespace.clone(),
             service: name.name.clone(),
@@ -223,10 +278,10 @@ impl Sync {
             node: &self.node,
             zone: own.as_deref().and_then(zone).unwrap_or_default(),
         };
-        let ports: BTreeMap<_, _> = service_ports(&service, &slices, &self.node)
+        let ports: BTreeMap<_, _> = service_ports(&service, &slices, &self.node, family)
             .into_iter()
             .map(|(name, mut port)| {
-                port.preferred = crate::hints::preferred(&slices, &name.port, place);
+                port.preferred = crate::hints::preferred(&slices, &name.port, family, place);
                 (name, port)
             })
             .collect();

@@ -3,20 +3,24 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use corten_api::rules::ip::Family;
 use corten_base::command::run;
 use corten_proxy::conntrack::{self, Context, Flow};
 use corten_proxy::model::{Model, service_ports};
-use corten_proxy::ruleset::{Ruleset, Scope, compute, diff, full};
+use corten_proxy::ruleset::{Ruleset, Scope, Table, compute, diff, full};
 use corten_proxy::{affinity, host, nft};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-const TABLE: &str = "test";
-const NODE: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 1);
+const TABLE: Table = Table {
+    family: Family::V4,
+    name: "t",
+};
+const NODE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 168, 77, 1));
 
 /// Runs a test in a namespace with the addresses of a node and two pods. Processes that it starts are in there too, as all
 /// of it runs on one thread.
@@ -58,7 +62,7 @@ fn model(service_spec: &Value, endpoints: &Value, ports: &Value) -> Model {
     });
     let service = serde_json::from_value(service).expect("service");
     let slice = serde_json::from_value(slice).expect("slice");
-    service_ports(&service, &[&slice], "n1")
+    service_ports(&service, &[&slice], "n1", Family::V4)
         .into_iter()
         .collect()
 }
@@ -79,7 +83,7 @@ async fn apply(applied: Option<&Ruleset>, model: &Model) -> Ruleset {
 
 /// A server that answers with its port.
 async fn serve_udp(port: u16) {
-    let socket = UdpSocket::bind((Ipv4Addr::new(10, 244, 0, 1), port)).await;
+    let socket = UdpSocket::bind((IpAddr::from([10, 244, 0, 1]), port)).await;
     let socket = socket.expect("bind");
     let answer = async move {
         let mut buffer = [0; 16];
@@ -94,7 +98,7 @@ async fn serve_udp(port: u16) {
 struct Client(UdpSocket);
 
 impl Client {
-    async fn new(server: SocketAddrV4) -> Self {
+    async fn new(server: SocketAddr) -> Self {
         let socket = UdpSocket::bind((NODE, 0)).await.expect("bind");
         socket.connect(server).await.expect("connect");
         Self(socket)
@@ -128,8 +132,8 @@ fn a_udp_client_follows_the_target_port_and_flows_of_other_ports_stay() {
         };
         let (before, now) = (leading_to(5001), leading_to(5002));
         let rules = apply(None, &before).await;
-        let at = |ip, port| SocketAddrV4::new(ip, port);
-        let cluster_ip = Ipv4Addr::new(10, 96, 0, 3);
+        let at = |ip, port| SocketAddr::new(ip, port);
+        let cluster_ip = IpAddr::from([10, 96, 0, 3]);
         let by_address = Client::new(at(cluster_ip, 53)).await;
         let by_node_port = Client::new(at(NODE, 30053)).await;
         let other = Client::new(at(cluster_ip, 54)).await;
@@ -139,14 +143,14 @@ fn a_udp_client_follows_the_target_port_and_flows_of_other_ports_stay() {
         apply(Some(&rules), &now).await;
         assert_eq!(by_address.ask().await, 5001, "the kernel keeps to the flow");
         assert!(conntrack::may_make_flows_stale(&before, &now));
-        let listing = conntrack::list().await.expect("flows");
+        let listing = conntrack::list(Family::V4).await.expect("flows");
         let context = Context {
             scope: &scope(),
             node_addresses: host::addresses(),
             others: BTreeSet::new(),
         };
         let stale = conntrack::stale(&listing, &before, &now, &context);
-        let endpoint = at(Ipv4Addr::new(10, 244, 0, 1), 5001);
+        let endpoint = at(IpAddr::from([10, 244, 0, 1]), 5001);
         let flow = |service| Flow { service, endpoint };
         assert_eq!(
             stale,
@@ -275,10 +279,75 @@ fn only_clients_in_the_source_ranges_reach_a_load_balancer_address() {
                 &json!([{"port": 8080}]),
             );
             for port in now.values_mut() {
-                port.external_ips = vec![NODE];
+                port.balancer_ips = vec![NODE];
             }
             rules = Some(apply(rules.as_ref(), &now).await);
             assert_eq!(meets(&format!("{NODE}:80")).await, expected, "{ranges}");
         }
     });
+}
+
+/// Applies a LoadBalancer Service whose source ranges admit `client`. `ip` turns a subnet and a host number into an address.
+async fn apply_balancer(family: Family, ip: impl Fn(u8, u8) -> IpAddr, client: IpAddr) {
+    let subnet = |number| ipnet::IpNet::new_assert(ip(number, 0), family.choose(24, 64));
+    let service = json!({
+        "metadata": {"annotations": {corten_api::rules::ip::SOURCE_RANGES: ipnet::IpNet::from(client)}},
+        "spec": {
+            "clusterIP": ip(2, 3), "externalIPs": [ip(3, 5), ip(3, 9)], "sessionAffinity": "ClientIP",
+            "ports": [{"port": 80, "nodePort": 30080}],
+        },
+        "status": {"loadBalancer": {"ingress": [{"ip": ip(3, 1)}, {"ip": ip(3, 9)}, {"ip": ip(3, 7), "ipMode": "Proxy"}]}},
+    });
+    let slice = json!({"addressType": family.as_str(), "endpoints": [{"addresses": [ip(1, 1)]}], "ports": [{"port": 8080}]});
+    let service = serde_json::from_value(service).expect("service");
+    let slice = serde_json::from_value(slice).expect("slice");
+    let model = service_ports(&service, &[&slice], "n1", family)
+        .into_iter()
+        .collect();
+    let scope = Scope {
+        pod_cidr: subnet(1),
+        service_cidr: subnet(2),
+        ..scope()
+    };
+    let mut rules = compute(&model, &scope);
+    rules.close_announced(&model, &scope, &[ip(3, 1)].into());
+    nft::apply(&full(Table { family, ..TABLE }, &rules, &scope))
+        .await
+        .expect("nft takes the script");
+}
+
+#[test]
+fn a_pool_address_serves_only_its_ports_and_a_node_address_keeps_the_others() {
+    for family in Family::ALL {
+        on_a_node(move || async move {
+            let ip = |subnet: u8, host: u8| -> IpAddr {
+                let v6 = [0xfd00, subnet.into(), 0, 0, 0, 0, 0, u16::from(host)];
+                family.choose([10, 0, subnet, host].into(), v6.into())
+            };
+            let (node, external, proxied, pool) = (ip(3, 1), ip(3, 5), ip(3, 7), ip(3, 9));
+            let lines = [ip(1, 1), node, external, proxied, pool]
+                .map(|ip| format!("address add {ip} dev lo {}\n", family.choose("", "nodad")));
+            run("ip", &["-batch", "-"], &lines.concat())
+                .await
+                .expect("addresses");
+            let _pod_and_host = TcpListener::bind((family.unspecified(), 8080))
+                .await
+                .expect("bind");
+            // A connection to a local address has that address as its source.
+            for (client, address, port, expected) in [
+                (pool, pool, 80, "served"),
+                (pool, pool, 8080, "refused"),
+                (pool, pool, 30080, "refused"),
+                (node, pool, 80, "waits"),
+                (pool, node, 8080, "served"),
+                (pool, node, 30080, "served"),
+                (pool, external, 80, "served"),
+                (proxied, proxied, 80, "refused"),
+            ] {
+                apply_balancer(family, ip, client).await;
+                let target = SocketAddr::new(address, port).to_string();
+                assert_eq!(meets(&target).await, expected, "{target} open to {client}");
+            }
+        });
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 
 use serde_json::Value;
 
@@ -29,26 +29,10 @@ pub fn sloppy_ip(text: &str) -> Option<IpAddr> {
         .then(|| Ipv4Addr::from(octets).into())
 }
 
-/// Parses the address in a legacy field, converting IPv4-mapped IPv6 to IPv4.
+/// Parses the address in a legacy field, converting IPv4-mapped IPv6 to IPv4. Components must use this, because Rust's
+/// parser rejects forms that the API accepts.
 pub fn meant_ip(text: &str) -> Option<IpAddr> {
     sloppy_ip(text).map(|ip| ip.to_canonical())
-}
-
-/// Parses the IPv4 address in a legacy field. Components must use this, because Rust's parser rejects forms that the
-/// API accepts.
-pub fn meant_ipv4(text: &str) -> Option<Ipv4Addr> {
-    match meant_ip(text)? {
-        IpAddr::V4(ip) => Some(ip),
-        IpAddr::V6(_) => None,
-    }
-}
-
-/// Parses the IPv4 CIDR in a legacy field.
-pub fn meant_ipv4_range(text: &str) -> Option<Ipv4Net> {
-    match sloppy_range(text)? {
-        IpNet::V4(range) => Some(range),
-        IpNet::V6(_) => None,
-    }
 }
 
 /// Parses the CIDR in a legacy field, where host bits may be set.

@@ -1,12 +1,13 @@
 //! The ServiceCIDR `kubernetes`, which publishes the configured cluster IP range.
 //!
-//! Invariant: it is created if missing and never changed. A different range only logs a warning, as Services may use
-//! its addresses.
+//! Invariant: it is created if missing, and changes only by gaining a second IP family. A different range only logs a warning,
+//! as Services may use its addresses.
 
 use corten_api::kinds::networking::GROUP;
 use corten_api::meta;
+use corten_api::rules::ip::PerFamily;
 use corten_api::status::Status;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -20,25 +21,28 @@ const RESOURCE: Resource = Resource {
     name: "servicecidrs",
 };
 
-pub(super) async fn ensure(objects: &dyn Objects, range: Ipv4Net) -> Result<(), Status> {
-    let Some(present) = objects.get(RESOURCE, "", NAME).await? else {
+pub(super) async fn ensure(objects: &dyn Objects, range: PerFamily<IpNet>) -> Result<(), Status> {
+    let Some(mut present) = objects.get(RESOURCE, "", NAME).await? else {
         let wanted = object(range, Timestamp::now());
         return create_if_missing(objects, RESOURCE, "", NAME, wanted).await;
     };
     let ranges = &present["spec"]["cidrs"];
-    if *ranges != json!([range]) {
+    if range.secondary().is_some() && *ranges == json!([range.primary()]) {
+        present["spec"]["cidrs"] = json!(range.to_vec());
+        objects.update(RESOURCE, "", present).await?;
+    } else if *ranges != json!(range.to_vec()) {
         tracing::warn!(%ranges, %range, "the ServiceCIDR kubernetes has another range than this server; both are used");
     }
     Ok(())
 }
 
 /// Created as Ready, because the server already allocates from this range.
-fn object(range: Ipv4Net, now: Timestamp) -> Value {
+fn object(range: PerFamily<IpNet>, now: Timestamp) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "ServiceCIDR",
         "metadata": {"name": NAME},
-        "spec": {"cidrs": [range]},
+        "spec": {"cidrs": range.to_vec()},
         "status": {"conditions": [{
             "type": "Ready",
             "status": "True",

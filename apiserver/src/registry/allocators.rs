@@ -10,14 +10,16 @@ mod pick;
 mod repair;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use corten_api::field::{FieldError, FieldPath};
-use corten_api::kinds::addresses::{meant_ip, meant_ipv4};
+use corten_api::kinds::addresses::meant_ip;
 use corten_api::kinds::core::service::{
     needs_cluster_ip, needs_health_check_port, needs_node_ports,
 };
-use ipnet::Ipv4Net;
+use corten_api::rules::ip::{Family, PerFamily};
+use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -35,7 +37,7 @@ pub(crate) const PORT_PREFIX: &str = "/registry/corten/nodeports/";
 /// The ranges to allocate from.
 #[derive(Debug, Clone)]
 pub struct Allocators {
-    pub service_cidr: Ipv4Net,
+    pub service_cidr: PerFamily<IpNet>,
     pub node_ports: PortRange,
 }
 
@@ -104,19 +106,13 @@ impl Allocators {
         held: &[String],
         service: &Value,
     ) -> Result<(), FieldError> {
-        let spec = &service["spec"];
-        if let Some(text) = spec["clusterIP"]
-            .as_str()
-            .filter(|ip| !matches!(*ip, "" | "None"))
-            && needs_cluster_ip(service)
-            && !meant_ip(text).is_some_and(|ip| held.contains(&format!("{IP_PREFIX}{ip}")))
-        {
-            let inside = meant_ipv4(text).is_some_and(|ip| pool.contains(ip));
-            if !inside {
-                let why = format!(
-                    "failed to allocate IP {text}: the provided network does not match the current range"
-                );
-                return Err(FieldError::invalid(&ip_path(), json!([text]), why));
+        for ip in cluster_ips(service) {
+            if !held.contains(&format!("{IP_PREFIX}{ip}")) && !pool.contains(ip) {
+                return Err(not_allocated(
+                    service,
+                    ip,
+                    "the provided network does not match the current range",
+                ));
             }
         }
         for (path, port) in ports_of(service) {
@@ -138,7 +134,7 @@ impl Allocators {
         pool: &AddressPool,
         service: &mut Value,
     ) -> Result<(), FieldError> {
-        fill_cluster_ip(pool, service)?;
+        fill_cluster_ips(pool, service)?;
         let mut mine: Vec<u16> = ports_of(service).map(|(_, port)| port).collect();
         let mut used = None;
         let mut pick = || {
@@ -194,28 +190,48 @@ fn fill_node_ports(
     Ok(())
 }
 
-fn fill_cluster_ip(pool: &AddressPool, service: &mut Value) -> Result<(), FieldError> {
-    if !needs_cluster_ip(service) {
+/// Picks an address for each of the Service's families that has none.
+fn fill_cluster_ips(pool: &AddressPool, service: &mut Value) -> Result<(), FieldError> {
+    if !needs_cluster_ip(service) || service["spec"]["clusterIP"] == "None" {
         return Ok(());
     }
-    let given = service["spec"]["clusterIP"]
-        .as_str()
-        .unwrap_or("")
-        .to_owned();
-    let chosen = if given.is_empty() {
+    let spec = &mut service["spec"];
+    let mut ips = listed_ips(spec).to_vec();
+    let families = spec["ipFamilies"].as_array().into_iter().flatten();
+    for family in families
+        .skip(ips.len())
+        .filter_map(|name| Family::parse(name.as_str()?))
+    {
         let full =
             || FieldError::internal(&ip_path(), "failed to allocate a serviceIP: range is full");
-        pool.free().ok_or_else(full)?.to_string()
-    } else {
-        given
-    };
-    let spec = &mut service["spec"];
-    let single = spec["clusterIPs"].as_array().is_none_or(Vec::is_empty);
-    if single {
-        spec["clusterIPs"] = json!([chosen]);
+        ips.push(json!(pool.free(family).ok_or_else(full)?));
     }
-    spec["clusterIP"] = chosen.into();
+    if let Some(primary) = ips.first() {
+        spec["clusterIP"] = primary.clone();
+        spec["clusterIPs"] = ips.into();
+    }
     Ok(())
+}
+
+/// `clusterIPs`; for a Service stored before that field existed, `clusterIP`.
+fn listed_ips(spec: &Value) -> &[Value] {
+    match (spec["clusterIPs"].as_array(), &spec["clusterIP"]) {
+        (Some(ips), _) if !ips.is_empty() => ips,
+        (_, ip) if ip.is_string() => std::slice::from_ref(ip),
+        _ => &[],
+    }
+}
+
+fn cluster_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
+    let ips = listed_ips(&service["spec"])
+        .iter()
+        .filter(|_| needs_cluster_ip(service));
+    ips.filter_map(|ip| meant_ip(ip.as_str()?))
+}
+
+fn not_allocated(service: &Value, ip: IpAddr, why: &str) -> FieldError {
+    let detail = format!("failed to allocate IP {ip}: {why}");
+    FieldError::invalid(&ip_path(), json!(listed_ips(&service["spec"])), detail)
 }
 
 /// The value stored at an allocation key.
@@ -228,12 +244,9 @@ fn value_of(key: &str, service: &str, now: Timestamp) -> Bytes {
 
 /// The allocation keys of a Service.
 pub(crate) fn keys_of(service: &Value) -> Vec<String> {
-    let mut keys = Vec::new();
-    if needs_cluster_ip(service)
-        && let Some(ip) = service["spec"]["clusterIP"].as_str().and_then(meant_ip)
-    {
-        keys.push(format!("{IP_PREFIX}{ip}"));
-    }
+    let mut keys: Vec<String> = cluster_ips(service)
+        .map(|ip| format!("{IP_PREFIX}{ip}"))
+        .collect();
     for (_, port) in ports_of(service) {
         let key = format!("{PORT_PREFIX}{port}");
         if !keys.contains(&key) {
@@ -245,16 +258,9 @@ pub(crate) fn keys_of(service: &Value) -> Vec<String> {
 
 fn errors_if_taken(service: &Value) -> BTreeMap<String, FieldError> {
     let mut errors = BTreeMap::new();
-    if let Some(ip) = service["spec"]["clusterIP"].as_str().and_then(meant_ip) {
-        let why = format!("failed to allocate IP {ip}: provided IP is already allocated");
-        errors.insert(
-            format!("{IP_PREFIX}{ip}"),
-            FieldError::invalid(
-                &FieldPath::new("spec").child("clusterIPs"),
-                json!([ip.to_string()]),
-                why,
-            ),
-        );
+    for ip in cluster_ips(service) {
+        let error = not_allocated(service, ip, "provided IP is already allocated");
+        errors.insert(format!("{IP_PREFIX}{ip}"), error);
     }
     for (path, port) in ports_of(service) {
         let why = "provided port is already allocated";

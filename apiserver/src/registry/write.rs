@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::field::{FieldError, FieldPath};
+use corten_api::kinds::core::service;
 use corten_api::meta;
 use corten_api::status::Status;
 use serde_json::Value;
@@ -103,6 +104,7 @@ impl Write<'_> {
             .await?;
         self.apply_strategy(&mut object);
         self.generate_name(&mut object)?;
+        self.assign_ip_families(&mut object)?;
 
         // The kind's validation precedes validating admission, so that plugins can rely on a valid object.
         let mut warnings = self.validate(&object)?;
@@ -237,6 +239,21 @@ impl Write<'_> {
             .strategy()
             .set_generated_name(object, &target.name);
         Ok(())
+    }
+
+    /// Completes a Service's `ipFamilies`. Its strategy cannot, as they depend on this server's settings.
+    fn assign_ip_families(&self, object: &mut Value) -> Result<(), Status> {
+        let kind = &self.target.descriptor;
+        if self.part != Part::Main || (kind.group(), kind.resource()) != ("", "services") {
+            return Ok(());
+        }
+        let cluster = self.registry.allocators.service_cidr.families();
+        let errors = service::assign_families(object, self.old.map(|(old, _)| old), &cluster);
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(self.invalid(&errors))
+        }
     }
 
     /// Runs the kind's validation, which is in `api/src/kinds/<group>/<kind>.rs`, and returns its warnings.

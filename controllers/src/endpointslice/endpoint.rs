@@ -64,7 +64,12 @@ fn families(service: &Service) -> Vec<String> {
         .as_ref()
         .and_then(|spec| spec.ip_families.clone())
         .filter(|list| !list.is_empty());
-    listed.unwrap_or_else(|| vec!["IPv4".to_owned()])
+    // A Service from before dual stack lists none.
+    let address = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.cluster_ip.as_deref());
+    listed.unwrap_or_else(|| vec![family_of(address.unwrap_or_default()).to_owned()])
 }
 
 pub(super) fn family_of(address: &str) -> &'static str {
@@ -111,7 +116,7 @@ fn endpoint(
             serving: Some(serving),
             terminating: Some(terminating),
         }),
-        hints: ready
+        hints: (ready && !super::topology::is_auto(service))
             .then(|| hints(service, node.as_deref(), zone.as_deref()))
             .flatten(),
         hostname: services::hostname(service, pod),

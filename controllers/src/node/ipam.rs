@@ -1,17 +1,15 @@
-//! Node IPAM: allocates a pod CIDR to every node. Watches Nodes; writes `spec.podCIDR` and `spec.podCIDRs`, once per
-//! node.
+//! Node IPAM: allocates a pod CIDR of each IP family to every node. Watches Nodes; writes `spec.podCIDR` and `spec.podCIDRs`.
 //!
 //! All nodes share one key, so allocation is serialized and no CIDR is assigned twice. Deleting a node frees its CIDR.
 
 use std::collections::HashSet;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use corten_api::kinds::addresses::meant_ipv4_range;
+use corten_api::rules::ip::{Family, pod_cidrs};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Controller, Plan};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
@@ -22,17 +20,14 @@ use crate::app::Starter;
 pub struct NodeIpam {
     /// All nodes.
     pub nodes: Cache<Node>,
-    /// The cluster's pod CIDR.
-    pub cluster: Ipv4Net,
-    /// Length of a node's prefix.
-    pub node_prefix: u8,
+    /// The cluster's pod CIDRs, primary first, each with the prefix length of a node's subnet.
+    pub cluster: Vec<(IpNet, u8)>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = NodeIpam {
         nodes: caches.of(),
-        cluster: starter.config.cluster_cidr,
-        node_prefix: starter.config.node_prefix,
+        cluster: starter.config.pod_cidrs.clone(),
     };
     let runner = starter
         .runner(controller)
@@ -44,22 +39,10 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 impl NodeIpam {
     /// Enqueues the single key if the change affects CIDR allocation.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<()> {
-        let matters = matches!(change, Change::Deleted(_)) || cidr(change.object()).is_none();
+        let matters = matches!(change, Change::Deleted(_))
+            || pod_cidrs(change.object()).len() < self.cluster.len();
         if matters { vec![()] } else { Vec::new() }
     }
-}
-
-fn cidr(node: &Node) -> Option<&str> {
-    let spec = node.spec.as_ref()?;
-    let listed = spec
-        .pod_cidrs
-        .as_ref()
-        .and_then(|list| list.first())
-        .map(String::as_str);
-    spec.pod_cidr
-        .as_deref()
-        .or(listed)
-        .filter(|text| !text.is_empty())
 }
 
 impl Controller for NodeIpam {
@@ -76,90 +59,64 @@ impl Controller for NodeIpam {
 
     fn plan(&self, nodes: &Vec<Arc<Node>>, _now: Timestamp) -> Plan {
         let mut plan = Plan::nothing();
-        let taken: Vec<Ipv4Net> = nodes
+        let taken: Vec<IpNet> = nodes.iter().flat_map(|node| pod_cidrs(node)).collect();
+        let free = self
+            .cluster
             .iter()
-            .filter_map(|node| meant_ipv4_range(cidr(node)?))
-            .collect();
-        let mut free = FreeCidrs::new(self.cluster, self.node_prefix, &taken);
-        let without = nodes
+            .map(|&(cidr, prefix)| (cidr, free_subnets(cidr, prefix, &taken)));
+        let mut free: Vec<_> = free.collect();
+        for node in nodes
             .iter()
-            .filter(|node| cidr(node).is_none() && node.metadata.deletion_timestamp.is_none());
-        for node in without {
-            plan.begin_group();
-            let Some(range) = free.next() else {
-                let message = format!(
-                    "Node {} has no range left of {}",
-                    node.metadata.name.as_deref().unwrap_or_default(),
-                    self.cluster
-                );
-                plan.push(Action::event(
-                    &**node,
-                    EventKind::Warning,
-                    "CIDRNotAvailable",
-                    message,
-                ));
+            .filter(|node| node.metadata.deletion_timestamp.is_none())
+        {
+            let mut cidrs = pod_cidrs(node);
+            if cidrs.len() >= self.cluster.len() {
                 continue;
-            };
-            let range = range.to_string();
-            // The resourceVersion precondition guards against a concurrent assignment.
-            let version = &node.metadata.resource_version;
-            let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"podCIDR": range, "podCIDRs": [range]}});
-            plan.push(Action::merge(&**node, patch));
+            }
+            plan.begin_group();
+            let held = cidrs.first().copied().map(Family::of);
+            let missing = free
+                .iter_mut()
+                .filter(|(cidr, _)| Some(Family::of(*cidr)) != held);
+            let added: Result<Vec<IpNet>, IpNet> = missing
+                .map(|(cidr, free)| free.next().ok_or(*cidr))
+                .collect();
+            plan.push(match added {
+                Ok(added) => {
+                    cidrs.extend(added);
+                    // The resourceVersion precondition guards against a concurrent assignment.
+                    let metadata = json!({"resourceVersion": node.metadata.resource_version});
+                    let spec = json!({"podCIDR": cidrs[0], "podCIDRs": cidrs});
+                    Action::merge(&**node, json!({"metadata": metadata, "spec": spec}))
+                }
+                Err(full) => {
+                    let name = node.metadata.name.as_deref().unwrap_or_default();
+                    let message = format!("Node {name} has no range left of {full}");
+                    Action::event(&**node, EventKind::Warning, "CIDRNotAvailable", message)
+                }
+            });
         }
         plan
     }
 }
 
-/// The free ranges, lowest first.
-struct FreeCidrs {
-    cluster: Ipv4Net,
-    prefix: u8,
-    next: u64,
-    taken: HashSet<u64>,
-}
-
-impl FreeCidrs {
-    fn new(cluster: Ipv4Net, prefix: u8, taken: &[Ipv4Net]) -> Self {
-        let (base, size) = (
-            u64::from(cluster.network().to_bits()),
-            1_u64 << (32 - u32::from(prefix.min(32))),
-        );
-        let mut indexes = HashSet::new();
-        for range in taken
-            .iter()
-            .filter(|range| cluster.contains(&range.network()))
-        {
-            // A CIDR with a different prefix length occupies every subnet that it overlaps.
-            let first = (u64::from(range.network().to_bits()) - base) / size;
-            let last = (u64::from(range.broadcast().to_bits()) - base) / size;
-            indexes.extend(first..=last);
-        }
-        Self {
-            cluster,
-            prefix,
-            next: 0,
-            taken: indexes,
-        }
-    }
-}
-
-impl Iterator for FreeCidrs {
-    type Item = Ipv4Net;
-
-    fn next(&mut self) -> Option<Ipv4Net> {
-        let count = 1_u64 << u32::from(self.prefix.saturating_sub(self.cluster.prefix_len()));
-        while self.next < count {
-            let index = self.next;
-            self.next += 1;
-            if !self.taken.contains(&index) {
-                let size = 1_u64 << (32 - u32::from(self.prefix.min(32)));
-                let bits = u64::from(self.cluster.network().to_bits()) + index * size;
-                return Ipv4Net::new(Ipv4Addr::from_bits(u32::try_from(bits).ok()?), self.prefix)
-                    .ok();
-            }
-        }
-        None
-    }
+/// The subnets of `cluster` that overlap none of `taken`, lowest first.
+fn free_subnets(cluster: IpNet, prefix: u8, taken: &[IpNet]) -> impl Iterator<Item = IpNet> {
+    // A smaller CIDR occupies the subnet around it, a larger one all subnets within it.
+    let widened =
+        |cidr: &IpNet| IpNet::new_assert(cidr.addr(), cidr.prefix_len().min(prefix)).trunc();
+    let taken: HashSet<IpNet> = taken
+        .iter()
+        .filter(|cidr| cluster.contains(&cidr.network()))
+        .map(widened)
+        .collect();
+    cluster
+        .subnets(prefix)
+        .into_iter()
+        .flatten()
+        .filter(move |subnet| {
+            !std::iter::successors(Some(*subnet), IpNet::supernet).any(|cidr| taken.contains(&cidr))
+        })
 }
 
 #[cfg(test)]
@@ -178,21 +135,23 @@ mod tests {
 
     /// The ranges that a plan gives out, and `-` for an event.
     fn given(cluster: &str, nodes: Vec<Node>) -> Vec<String> {
-        let cluster = cluster.parse().expect("range");
+        let cluster = cluster
+            .split(',')
+            .map(|cidr| cidr.parse().expect("range"))
+            .zip([24, 64])
+            .collect();
         let controller = NodeIpam {
             nodes: Cache::fixed(nodes, CacheOptions::all()),
             cluster,
-            node_prefix: 24,
         };
         let plan = controller.plan(&controller.view(&()), Timestamp::UNIX_EPOCH);
         let text = |action: &Action| match action {
             Action::Patch {
                 patch: Patch::Merge(patch),
                 ..
-            } => patch["spec"]["podCIDRs"][0]
-                .as_str()
-                .unwrap_or("?")
-                .to_owned(),
+            } => patch["spec"]["podCIDRs"]
+                .to_string()
+                .replace(['[', '"', ']'], ""),
             _ => "-".to_owned(),
         };
         plan.actions.iter().map(text).collect()
@@ -225,6 +184,15 @@ mod tests {
         assert_eq!(
             given("10.244.0.0/23", nodes),
             ["10.244.0.0/24", "10.244.1.0/24", "-"]
+        );
+    }
+
+    #[test]
+    fn old_and_new_nodes_get_a_range_of_the_second_family() {
+        let nodes = vec![node("a", Some("10.244.0.0/24")), node("b", None)];
+        assert_eq!(
+            given("10.244.0.0/16,fd00::/56", nodes),
+            ["10.244.0.0/24,fd00::/64", "10.244.1.0/24,fd00:0:0:1::/64"]
         );
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
+use corten::cluster::Stack;
 use corten::detach;
 use corten::lab::{Lab as Cluster, Shape};
 use corten::roles::Role;
@@ -38,6 +39,9 @@ struct Size {
     /// 1]
     #[arg(long)]
     segments: Option<u8>,
+    /// IP families of hosts, pods and Services [default: ipv4]
+    #[arg(long)]
+    ip_family: Option<Stack>,
 }
 
 impl Size {
@@ -137,9 +141,10 @@ impl Lab {
             members: behind.members.or(before.members),
             nodes: behind.nodes.or(before.nodes),
             segments: behind.segments.or(before.segments),
+            ip_family: behind.ip_family.or(before.ip_family),
         };
         if !is_whole && size != Size::default() {
-            bail!("--members, --nodes and --segments are for making a lab");
+            bail!("--members, --nodes, --segments and --ip-family are for making a lab");
         }
         Ok(is_whole.then_some(size))
     }
@@ -154,9 +159,24 @@ pub(crate) fn run(args: Lab, telemetry: &TelemetryConfig) -> Result<()> {
         let lab = if dir.join("plan.json").exists() {
             let lab = open()?;
             check_size(lab.plan().shape(), size)?;
+            if size
+                .ip_family
+                .is_some_and(|stack| stack != lab.plan().stack)
+            {
+                bail!(
+                    "there is a lab with other IP families; delete it first, or give another --name"
+                );
+            }
             lab
         } else {
-            Cluster::create(&dir, &args.name, size.or(USUAL), &binary)?.with_role_env(env)
+            Cluster::create(
+                &dir,
+                &args.name,
+                size.or(USUAL),
+                size.ip_family.unwrap_or_default(),
+                &binary,
+            )?
+            .with_role_env(env)
         };
         return start(&lab);
     }
@@ -244,7 +264,7 @@ mod tests {
         let two = Size {
             members: Some(1),
             nodes: Some(2),
-            segments: None,
+            ..Size::default()
         };
         for line in [
             "--members 1 --nodes 2",

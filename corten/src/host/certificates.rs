@@ -107,7 +107,7 @@ pub(crate) fn issue(installation: &Installation) -> Result<()> {
             host.name.clone(),
             format!("kubernetes.default.svc.{}", cluster.networks.domain),
         ],
-        ips: vec![host.ip.into()],
+        ips: vec![host.ip],
     };
     for name in cluster.shared_names() {
         match name.parse::<IpAddr>() {
@@ -116,7 +116,7 @@ pub(crate) fn issue(installation: &Installation) -> Result<()> {
         }
     }
     pki.apiserver(&names, cluster.networks.kubernetes())?;
-    pki.store(&host.name, &[host.ip.into()])?;
+    pki.store(&host.name, &[host.ip])?;
     pki.client("scheduler", "system:kube-scheduler", &[])?;
     pki.client("controllers", "system:kube-controller-manager", &[])?;
     pki.client(HOST, &format!("corten:host:{}", host.name), &[SERVERS])?;
@@ -174,7 +174,7 @@ pub(crate) fn node_client(host: &HostConfig) -> CertRequest {
 fn node_serving(host: &HostConfig) -> CertRequest {
     CertRequest {
         dns_names: vec![host.name.clone()],
-        ips: vec![host.ip.into()],
+        ips: vec![host.ip],
         usage: Usage::Server,
         ..node_client(host)
     }

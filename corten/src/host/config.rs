@@ -2,15 +2,16 @@
 //!
 //! Invariant: a [`ClusterConfig`] that was parsed has been validated.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use corten_api::rules::ip::Family;
 use corten_base::pki::write_public;
 use corten_client::{Client, ClientConfig};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
@@ -30,10 +31,10 @@ const LIFETIME_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// DNS name or IPv4 address under which people reach the API on port 6443, such as a load balancer's.
+    /// DNS name or IP address under which people reach the API on port 6443, such as a load balancer's.
     pub address: Option<String>,
     /// A virtual IP that one ready server holds, with the prefix length of the servers' network.
-    pub vip: Option<Ipv4Net>,
+    pub vip: Option<IpNet>,
     /// Pod and Service addresses.
     pub networks: Networks,
     /// Leaf certificates.
@@ -122,17 +123,13 @@ impl ClusterConfig {
 
     /// Reports all invalid values in one error.
     pub fn validate(&self) -> Result<()> {
-        let Networks {
-            pods,
-            services,
-            dns,
-            domain,
-        } = &self.networks;
         let lifetime = parse_period(&self.certificates.lifetime);
         let rules = [
             (
-                self.address.as_deref().is_none_or(is_dns_name),
-                "address must be a lower-case DNS name or an IPv4 address, without scheme or port",
+                self.address
+                    .as_deref()
+                    .is_none_or(|name| is_dns_name(name) || name.parse::<IpAddr>().is_ok()),
+                "address must be a lower-case DNS name or an IP address, without scheme or port",
             ),
             (
                 self.vip
@@ -140,19 +137,12 @@ impl ClusterConfig {
                 "vip must be outside the pod and Service networks",
             ),
             (
-                !pods.contains(services) && !services.contains(pods),
-                "networks.pods and networks.services must not overlap",
+                self.vip
+                    .is_none_or(|vip| Family::of(vip) == self.networks.family()),
+                "vip must be in the IP family of the first Service network",
             ),
             (
-                (8..=24).contains(&pods.prefix_len()),
-                "networks.pods must be a /8 to /24, as each node gets a /24",
-            ),
-            (
-                services.prefix_len() <= 28 && services.contains(dns),
-                "networks.services must be a /28 or larger and contain networks.dns",
-            ),
-            (
-                is_dns_name(domain),
+                is_dns_name(&self.networks.domain),
                 "networks.domain must be a lower-case DNS name",
             ),
             (
@@ -167,6 +157,7 @@ impl ClusterConfig {
         ];
         let broken: Vec<&str> = rules
             .iter()
+            .chain(&self.networks.rules())
             .filter(|(holds, _)| !holds)
             .map(|(_, rule)| *rule)
             .collect();
@@ -204,7 +195,9 @@ pub struct HostConfig {
     /// The name of the Node and of the store member.
     pub name: String,
     /// The address under which other hosts reach this one.
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
+    /// Its address in the second IP family, if `--node-ip` named one.
+    pub secondary_ip: Option<IpAddr>,
     /// Which roles run here.
     pub kind: Kind,
     /// What starts them.
@@ -444,6 +437,10 @@ mod tests {
             ("vip = '10.96.0.7/24'", "vip must"),
             ("networks.pods = '10.0.0.0/8'", "overlap"),
             ("networks.pods = '10.1.0.0/25'", "/24"),
+            (
+                "networks.pods = '10.1.0.0/16,fd00::/56'",
+                "same IP families",
+            ),
             ("networks.services = '10.97.0.0/16'", "networks.dns"),
             ("certificates.lifetime = '59s'", "certificates.lifetime"),
             ("backup = { keep = 0, every = '6' }", "6h; backup.keep"),

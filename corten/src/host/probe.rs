@@ -1,6 +1,6 @@
 //! Reads `/readyz`, `/version` or `/metrics` of a unit on this host.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -25,7 +25,7 @@ pub async fn get_within(
     path: &str,
     timeout: Duration,
 ) -> Result<String> {
-    let local = Ipv4Addr::LOCALHOST;
+    let local = Ipv4Addr::LOCALHOST.into();
     let (scheme, ip, port) = match unit {
         Unit::Host => ("http", local, ports::HOST),
         Unit::Role(Role::Store) => ("http", installation.host.ip, ports::STORE_METRICS),
@@ -39,7 +39,8 @@ pub async fn get_within(
     let tls = (scheme == "https")
         .then(|| corten_base::tls::client_config(&files))
         .transpose()?;
-    let request = http::Request::get(format!("{scheme}://{ip}:{port}{path}")).body(Bytes::new())?;
+    let request = http::Request::get(format!("{scheme}://{}{path}", SocketAddr::new(ip, port)))
+        .body(Bytes::new())?;
     let response = tokio::time::timeout(timeout, Box::pin(crate::https::send(request, tls))).await;
     let response = response.context("no response")??;
     let body = String::from_utf8_lossy(response.body()).into_owned();

@@ -75,6 +75,7 @@ pub(super) fn settings(installation: &Installation) -> HostSettings {
     HostSettings {
         name: host.name.clone(),
         ip: host.ip,
+        secondary_ip: host.secondary_ip,
         data_dir: layout.data_dir(),
         run_dir: layout.run_dir(),
         pod_log_dir: layout.pod_log_dir(),

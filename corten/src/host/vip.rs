@@ -37,7 +37,7 @@ pub(super) async fn run(context: Context) {
             held.clone(),
         );
     });
-    while let Err(error) = Box::pin(campaign(&context, vip.addr().into(), &held)).await {
+    while let Err(error) = Box::pin(campaign(&context, vip.addr(), &held)).await {
         tracing::error!(%vip, "cannot hold the virtual IP: {error:#}");
         context
             .admin
@@ -54,8 +54,8 @@ pub(super) async fn run(context: Context) {
 /// Runs until shutdown; fails when the interface cannot be configured.
 async fn campaign(context: &Context, vip: IpAddr, held: &Gauge) -> Result<()> {
     let ip = context.installation.host.ip;
-    let interface = Interface::with_address(ip.into())?
-        .ok_or_else(|| anyhow!("no interface has the address {ip}"))?;
+    let interface =
+        Interface::with_address(ip)?.ok_or_else(|| anyhow!("no interface has the address {ip}"))?;
     let mut elector = elector(context)?;
     context.admin.readiness().set("vip", Ok(()));
     let mut renewed: Option<Instant> = None;

@@ -1,7 +1,9 @@
 //! The roles' settings in pods. File names are the keys of the Secrets that `keeper::pki` fills.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+
+use corten_api::rules::ip::Family;
 
 use super::{ADVERTISE, ControlPlane, secret_file};
 use crate::cluster::ports;
@@ -35,6 +37,7 @@ pub(super) fn store(plane: &ControlPlane, ordinal: u8) -> corten_store::Config {
 
 pub(super) fn apiserver(plane: &ControlPlane) -> corten_apiserver::Config {
     corten_apiserver::Config {
+        bind_address: Some(listen(ports::API).ip()),
         advertise_file: file(ADVERTISE),
         store_cafile: file("store-ca.crt"),
         store_certfile: file("apiserver-store-client.crt"),
@@ -78,8 +81,9 @@ pub(super) fn controllers(plane: &ControlPlane) -> corten_controllers::Config {
 }
 
 /// All addresses of the pod: probes and scrapes come from outside it.
-pub(super) fn listen(port: u16) -> SocketAddr {
-    (Ipv4Addr::UNSPECIFIED, port).into()
+pub(crate) fn listen(port: u16) -> SocketAddr {
+    let family = crate::host::address(Family::V6).map_or(Family::V4, Family::of);
+    (family.unspecified(), port).into()
 }
 
 fn file(key: &str) -> Option<PathBuf> {

@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use corten_client::Client;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use super::{HostOptions, Progress, STEP_TIMEOUT, preflight, retry};
+use crate::cluster::NetworkFlags;
 use crate::host::certificates::{self, SUPER_ADMIN};
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
 use crate::pki::Pki;
@@ -23,10 +24,12 @@ pub struct Options {
     address: Option<String>,
     /// An unused address in the servers' network, as in 10.0.0.100/24, that one ready server holds at a time.
     #[arg(long, value_name = "CIDR")]
-    vip: Option<Ipv4Net>,
+    vip: Option<IpNet>,
     /// Validity of certificates, which are renewed after two thirds of it [default: 90d]
     #[arg(long, value_name = "TIME")]
     certificate_lifetime: Option<String>,
+    #[command(flatten)]
+    networks: NetworkFlags,
     #[command(flatten)]
     host: HostOptions,
 }
@@ -79,9 +82,24 @@ fn prepare(options: &Options) -> Result<Installation> {
     if let Some(lifetime) = &options.certificate_lifetime {
         cluster.certificates.lifetime.clone_from(lifetime);
     }
+    cluster.networks = options.networks.over(&cluster.networks);
+    if earlier.is_some()
+        && saved
+            .as_ref()
+            .is_some_and(|saved| saved.networks != cluster.networks)
+    {
+        bail!("the interrupted run had other networks; run `corten reset` to change them");
+    }
     cluster.validate()?;
     let is_new = earlier.is_none();
-    let host = earlier.map_or_else(|| options.host.host(Kind::Server, Stage::Founding), Ok)?;
+    let host = earlier.map_or_else(
+        || {
+            options
+                .host
+                .host(Kind::Server, Stage::Founding, &cluster.networks)
+        },
+        Ok,
+    )?;
     let mut installation = Installation {
         layout: layout.clone(),
         cluster,

@@ -82,8 +82,6 @@ fn read_token(options: &Options) -> Result<JoinToken> {
 
 async fn enroll(options: &Options, token: &JoinToken) -> Result<Installation> {
     let layout = &options.host.layout;
-    let mut host = options.host.host(token.kind(), Stage::Enrolling)?;
-    host.servers.clone_from(&token.servers);
     let client = BootstrapClient::new(token)?;
     let published: ConfigMap = client
         .get(&format!(
@@ -97,6 +95,10 @@ async fn enroll(options: &Options, token: &JoinToken) -> Result<Installation> {
         .context("the cluster publishes no settings")?;
     let cluster = ClusterConfig::parse(&text)
         .context("cannot use the cluster's settings; join with the release that it runs")?;
+    let mut host = options
+        .host
+        .host(token.kind(), Stage::Enrolling, &cluster.networks)?;
+    host.servers.clone_from(&token.servers);
     let mut installation = Installation {
         layout: layout.clone(),
         cluster,

@@ -85,15 +85,17 @@ pub(super) fn check(installation: &Installation) -> Result<()> {
 fn network(installation: &Installation) -> Vec<String> {
     let (ip, cluster) = (installation.host.ip, &installation.cluster);
     let mut problems = Vec::new();
-    if ip.is_loopback() || ip.is_unspecified() || TcpListener::bind((ip, 0)).is_err() {
-        problems.push(format!(
-            "{ip} is not an external address of this host: correct --node-ip"
-        ));
-    }
-    if cluster.networks.contains(ip) {
-        problems.push(format!(
-            "{ip} is inside the pod or Service network: see [networks] in cluster.toml"
-        ));
+    for ip in std::iter::once(ip).chain(installation.host.secondary_ip) {
+        if ip.is_loopback() || ip.is_unspecified() || TcpListener::bind((ip, 0)).is_err() {
+            problems.push(format!(
+                "{ip} is not an external address of this host: correct --node-ip"
+            ));
+        }
+        if cluster.networks.contains(ip) {
+            problems.push(format!(
+                "{ip} is inside the pod or Service network: see [networks] in cluster.toml"
+            ));
+        }
     }
     let mut ports = NODE_PORTS.to_vec();
     if installation.is_server() {

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use corten_api::rules::ip::Family;
 use corten_base::command;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -190,11 +191,11 @@ async fn stop_pods(installation: &Installation) -> Result<()> {
         &installation.host.name,
         networks.dns,
     )?;
-    let routes = format!(
-        "route flush root {}\nroute flush exact {}\n",
-        networks.pods, networks.services
-    );
-    command::run("ip", &["-batch", "-"], &routes).await?;
+    for (pods, services) in networks.pods.iter().zip(networks.services.iter()) {
+        let routes = format!("route flush root {pods}\nroute flush exact {services}\n");
+        let family = Family::of(*pods).choose("-4", "-6");
+        command::run("ip", &[family, "-batch", "-"], &routes).await?;
+    }
     Ok(())
 }
 

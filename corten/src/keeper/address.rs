@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
+use corten_api::rules::ip::Family;
 use k8s_openapi::api::core::v1::Service;
 
 use super::management::Data;
@@ -13,7 +14,7 @@ const HOST: &str = "host";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
-    /// DNS name or IPv4 address, for kubeconfigs and tokens.
+    /// DNS name or IP address, for kubeconfigs and tokens.
     pub(super) host: String,
     /// What it resolves to: the hosted cluster's `kubernetes` Service needs an IP address.
     pub(super) socket: SocketAddr,
@@ -25,6 +26,7 @@ impl Address {
         service: &Service,
         configured: Option<&str>,
         last: Option<&Self>,
+        family: Family,
     ) -> Result<Self> {
         let (host, port) = host_and_port(service, configured)
             .context("the API's Service has no address yet; without a load balancer, set service.type and address")?;
@@ -32,9 +34,9 @@ impl Address {
             .await
             .with_context(|| format!("cannot resolve {host}"))?;
         let socket = resolved
-            .filter(SocketAddr::is_ipv4)
+            .filter(|socket| Family::of(socket.ip()) == family)
             .min_by_key(|socket| last.is_none_or(|last| last.socket != *socket))
-            .with_context(|| format!("{host} has no IPv4 address"))?;
+            .with_context(|| format!("{host} has no {family} address"))?;
         Ok(Self {
             host: host.to_owned(),
             socket,
@@ -54,7 +56,7 @@ impl Address {
     }
 
     pub(super) fn url(&self) -> String {
-        format!("https://{}:{}", self.host, self.socket.port())
+        crate::cluster::url(&self.host, self.socket.port())
     }
 }
 

@@ -8,7 +8,7 @@ use corten_base::pki::write_public;
 use nix::sys::signal::Signal;
 
 use super::{Host, Lab, STOP_TIMEOUT};
-use crate::cluster::{DISK_LEFT_PERCENT, DISK_USED_PERCENT};
+use crate::cluster::{DISK_LEFT_PERCENT, DISK_USED_PERCENT, Stack};
 use crate::detach;
 use crate::host::config::{HostConfig, Stage};
 use crate::host::layout::Layout;
@@ -93,6 +93,11 @@ impl Lab {
                 _ => missing.push(host),
             }
         }
+        // The flag would replace the networks of a `cluster.toml` that was written beforehand.
+        let init = match self.plan.stack {
+            Stack::Ipv4 => vec!["init"],
+            stack => vec!["init", "--ip-family", stack.name()],
+        };
         for host in missing {
             let taint = host
                 .roles
@@ -109,7 +114,7 @@ impl Lab {
                 .iter()
                 .filter(|other| other.name != host.name);
             let (verb, token) = match servers.find(|other| self.pid(other, Role::Store).is_some()) {
-                None => (&["init"][..], String::new()),
+                None => (&init[..], String::new()),
                 Some(server) => (
                     &["join", "--token-file", "-"][..],
                     self.corten(&server.name, &["token", "create", kind], "")?,

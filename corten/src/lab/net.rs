@@ -5,8 +5,11 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use corten_api::rules::ip::Family;
+use ipnet::IpNet;
 
 use super::plan::{Host, Plan};
+use crate::cluster::Stack;
 
 pub(super) fn underlay_namespace(plan: &Plan) -> String {
     format!("{}-net", plan.name)
@@ -52,16 +55,22 @@ pub(super) fn create(plan: &Plan) -> Result<()> {
     run("ip", &["netns", "add", &underlay], "")?;
     let mut bridges = "link set lo up\n".to_owned();
     for segment in 0..plan.segments {
-        let (address, prefix) = (plan.gateway(segment), plan.prefix());
-        bridges.push_str(&format!(
-            "link add br{segment} type bridge\naddress add {address}/{prefix} dev br{segment}\nlink set br{segment} up\n"
-        ));
+        let bridge = format!("br{segment}");
+        bridges.push_str(&format!("link add {bridge} type bridge\n"));
+        bridges.push_str(&link_up(&bridge, &plan.gateway(segment)));
     }
     inside(&underlay, &["ip", "-batch", "-"], &bridges)?;
     if plan.segments > 1 {
         // Like a real network, the router forwards host addresses and drops pod addresses.
         let strict = ["net.ipv4.ip_forward=1", "net.ipv4.conf.all.rp_filter=1"];
         inside(&underlay, &[&["sysctl", "-qw"][..], &strict].concat(), "")?;
+        if plan.stack != Stack::Ipv4 {
+            inside(
+                &underlay,
+                &["sysctl", "-qw", "net.ipv6.conf.all.forwarding=1"],
+                "",
+            )?;
+        }
     }
     inside(&underlay, &["nft", "-f", "-"], CUT_TABLE)?;
     for host in &plan.hosts {
@@ -72,18 +81,31 @@ pub(super) fn create(plan: &Plan) -> Result<()> {
             host.segment
         );
         inside(&underlay, &["ip", "-batch", "-"], &link)?;
-        // The default route, which leads to the other segments, if any.
-        let within = format!(
-            "link set lo up\naddress add {}/{} dev u0\nlink set u0 up\nroute add default via {}\n",
-            host.ip,
-            plan.prefix(),
-            plan.gateway(host.segment)
-        );
+        let mut within = format!("link set lo up\n{}", link_up("u0", &plan.addresses(host)));
+        // The default routes, which lead to the other segments, if any.
+        for gateway in plan.gateway(host.segment).iter() {
+            within.push_str(&format!("route add default via {}\n", gateway.addr()));
+        }
         inside(&namespace, &["ip", "-batch", "-"], &within)?;
         inside(&namespace, &["sysctl", "-qw", "net.ipv4.ip_forward=1"], "")?;
         name_host(plan, host)?;
     }
     Ok(())
+}
+
+/// Lines of `ip -batch` that bring a link up with addresses that are usable at once.
+fn link_up(link: &str, addresses: &[IpNet]) -> String {
+    let add = |address: &IpNet| {
+        format!(
+            "address add {address} dev {link} {}\n",
+            Family::of(*address).choose("", "nodad")
+        )
+    };
+    addresses
+        .iter()
+        .map(add)
+        .chain([format!("link set {link} up\n")])
+        .collect()
 }
 
 /// Creates the host's UTS namespace and sets its host name.

@@ -1,11 +1,14 @@
 //! A lab's topology: hosts, addresses and role placement. Written once, read by every later command.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use corten_api::rules::ip::PerFamily;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::Stack;
 use crate::host::layout::Layout;
 use crate::roles::Role;
 
@@ -35,8 +38,8 @@ pub struct Host {
     pub name: String,
     /// 1, 2, ...
     pub index: u8,
-    /// Its address.
-    pub ip: Ipv4Addr,
+    /// Its address in the primary family.
+    pub ip: IpAddr,
     /// The segment that it is on: 0, 1, ...
     #[serde(default)]
     pub segment: u8,
@@ -51,11 +54,14 @@ pub struct Plan {
     pub name: String,
     /// The lab's directory.
     pub dir: PathBuf,
-    /// First three bytes of the hosts' addresses.
+    /// First three bytes of the hosts' IPv4 addresses.
     pub subnet: [u8; 3],
     /// How many segments the hosts are on.
     #[serde(default = "one")]
     pub segments: u8,
+    /// The IP families of hosts, pods and Services.
+    #[serde(default)]
+    pub stack: Stack,
     /// The hosts.
     pub hosts: Vec<Host>,
 }
@@ -105,7 +111,7 @@ impl Plan {
             Host {
                 name: format!("h{index}"),
                 index,
-                ip: Ipv4Addr::new(subnet[0], subnet[1], subnet[2], last),
+                ip: IpAddr::from([subnet[0], subnet[1], subnet[2], last]),
                 segment,
                 roles,
             }
@@ -116,8 +122,20 @@ impl Plan {
             dir,
             subnet,
             segments: shape.segments,
+            stack: Stack::Ipv4,
             hosts: (1..=count).map(host).collect(),
         })
+    }
+
+    /// This plan with other IP families.
+    pub(super) fn with_stack(mut self, stack: Stack) -> Self {
+        self.stack = stack;
+        let readdress = |host: &Host| Host {
+            ip: self.addresses(host).primary().addr(),
+            ..host.clone()
+        };
+        self.hosts = self.hosts.iter().map(readdress).collect();
+        self
     }
 
     /// How large the lab is.
@@ -137,23 +155,42 @@ impl Plan {
     }
 
     /// The address of the bridge namespace, where the registry and kubectl run.
-    pub fn beside(&self) -> Ipv4Addr {
-        self.gateway(0)
+    pub fn beside(&self) -> IpAddr {
+        self.gateway(0).primary().addr()
     }
 
     /// The bridge's address in a segment: its hosts' default gateway.
-    pub(super) fn gateway(&self, segment: u8) -> Ipv4Addr {
+    pub(super) fn gateway(&self, segment: u8) -> PerFamily<IpNet> {
         let last = if self.segments == 1 {
             254
         } else {
             segment * SEGMENT_SIZE + SEGMENT_SIZE - 2
         };
-        Ipv4Addr::new(self.subnet[0], self.subnet[1], self.subnet[2], last)
+        self.in_segment(segment, last)
     }
 
-    /// Length of a segment's prefix.
-    pub(super) fn prefix(&self) -> u8 {
-        if self.segments == 1 { 24 } else { 26 }
+    /// A host's addresses, with the prefix lengths of its segment.
+    pub fn addresses(&self, host: &Host) -> PerFamily<IpNet> {
+        self.in_segment(host.segment, host.segment * SEGMENT_SIZE + host.index)
+    }
+
+    fn in_segment(&self, segment: u8, last: u8) -> PerFamily<IpNet> {
+        let [a, b, c] = self.subnet;
+        let v4 = IpNet::new_assert(
+            [a, b, c, last].into(),
+            if self.segments == 1 { 24 } else { 26 },
+        );
+        let v6: [u16; 8] = [
+            0xfd00,
+            0x1ab,
+            c.into(),
+            segment.into(),
+            0,
+            0,
+            0,
+            last.into(),
+        ];
+        self.stack.select(v4, IpNet::new_assert(v6.into(), 64))
     }
 
     /// Parent of the cgroups of a host's pods.
@@ -212,14 +249,13 @@ mod tests {
             segments: 2,
         };
         let plan = Plan::new(Path::new("/x"), "lab", shape).expect("fits");
-        let places: Vec<(u8, u8)> = plan
-            .hosts
-            .iter()
-            .map(|host| (host.segment, host.ip.octets()[3]))
-            .collect();
-        assert_eq!(places, [(0, 1), (1, 66), (0, 3), (1, 68), (0, 5)]);
-        let gateways = [0, 1].map(|segment| plan.gateway(segment).octets()[3]);
-        assert_eq!((gateways, plan.prefix()), ([62, 126], 26));
-        assert_eq!(plan.beside(), plan.gateway(0));
+        let plan = plan.with_stack(Stack::Dual);
+        let [first, second] = [0, 1].map(|segment| plan.gateway(segment));
+        for (host, gateways) in plan.hosts.iter().zip([first, second].iter().cycle()) {
+            for (address, gateway) in plan.addresses(host).iter().zip(gateways.iter()) {
+                assert!(address != gateway && address.trunc() == gateway.trunc());
+            }
+        }
+        assert!(first.iter().zip(second.iter()).all(|(a, b)| !a.contains(b)));
     }
 }

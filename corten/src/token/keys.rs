@@ -4,7 +4,7 @@
 //! that run `corten join` with one token, only the first to claim the Secret proceeds.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
@@ -93,7 +93,7 @@ pub(super) async fn publish(
 pub(crate) async fn claim(
     client: &BootstrapClient,
     token: &JoinToken,
-    ip: Ipv4Addr,
+    ip: IpAddr,
 ) -> Result<ClusterKeys> {
     let path = format!(
         "/api/v1/namespaces/{NAMESPACE}/secrets/{}",

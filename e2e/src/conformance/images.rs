@@ -68,6 +68,12 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
             ..Recipe::default()
         },
     ));
+    let mut conntrack = shell();
+    conntrack.programs.push("/usr/sbin/conntrack");
+    all.push((
+        "build-image/distroless-iptables:v0.8.6".to_owned(),
+        conntrack,
+    ));
     let mut names = shell();
     names
         .programs

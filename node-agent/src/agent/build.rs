@@ -1,11 +1,12 @@
 //! From configuration to a built agent: checks, directories, sockets; no work yet.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::rules::ip::PerFamily;
 use corten_base::admin::AdminServer;
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;
@@ -325,13 +326,10 @@ fn routes(
     addresses: &[IpAddr],
     caches: &Shutdown,
 ) -> Option<RouteReconciler> {
-    let host: Ipv4Addr = addresses.iter().find_map(|ip| match ip {
-        IpAddr::V4(ip) => Some(*ip),
-        IpAddr::V6(_) => None,
-    })?;
+    let hosts = PerFamily::single(*addresses.first()?).with(addresses.get(1).copied());
     Some(RouteReconciler {
         node: node.to_owned(),
-        host,
+        hosts,
         vxlan: "corten-vxlan".to_owned(),
         mtu: config.pod_mtu,
         overlay: Overlay::default(),

@@ -1,9 +1,10 @@
-//! `hostPort`: a table of its own with one map from (protocol, port) to pod address. The whole table is small and is
+//! `hostPort`: a table per IP family with one map from (protocol, port) to pod address. The whole table is small and is
 //! replaced in one transaction at each change.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use corten_api::rules::host_port;
+use corten_api::rules::ip::Family;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ pub(super) struct HostPort {
     /// The address it is limited to, "" for all of the host's.
     pub(super) host_ip: String,
     pub(super) host_port: u16,
-    pub(super) pod_ip: Ipv4Addr,
+    pub(super) pod_ip: IpAddr,
     pub(super) pod_port: u16,
 }
 
@@ -23,15 +24,19 @@ impl HostPort {
     pub(super) fn meets(&self, other: &Self) -> bool {
         (&self.protocol, self.host_port, &self.host_ip)
             == (&other.protocol, other.host_port, &other.host_ip)
+            && self.pod_ip.is_ipv4() == other.pod_ip.is_ipv4()
     }
 }
 
 /// The host ports that a pod asks for, sidecars' included.
-pub(super) fn host_ports(pod: &Pod, ip: Ipv4Addr) -> Vec<HostPort> {
+pub(super) fn host_ports(pod: &Pod, ip: IpAddr) -> Vec<HostPort> {
     let made = host_port::of_pod(pod).into_iter().filter_map(|port| {
         Some(HostPort {
             protocol: port.protocol.to_ascii_lowercase(),
-            host_ip: port.ip.unwrap_or_default(),
+            host_ip: port
+                .ip
+                .filter(|host| ip.is_ipv4() || host != "::")
+                .unwrap_or_default(),
             host_port: u16::try_from(port.port).ok()?,
             pod_ip: ip,
             pod_port: u16::try_from(port.container_port).ok()?,
@@ -40,17 +45,21 @@ pub(super) fn host_ports(pod: &Pod, ip: Ipv4Addr) -> Vec<HostPort> {
     made.collect()
 }
 
-/// The script that makes the table hold just these ports.
-pub(super) fn table<'a>(name: &str, ports: impl Iterator<Item = &'a HostPort>) -> String {
+/// The script that makes a family's table hold just these ports.
+pub(super) fn table<'a>(
+    family: Family,
+    name: &str,
+    ports: impl Iterator<Item = &'a HostPort>,
+) -> String {
     let (mut any, mut limited) = (Vec::new(), Vec::new());
-    for port in ports {
+    for port in ports.filter(|port| Family::of(port.pod_ip) == family) {
         let target = format!("{} . {}", port.pod_ip, port.pod_port);
         let key = format!("{} . {}", port.protocol, port.host_port);
-        match port.host_ip.parse::<Ipv4Addr>() {
+        match port.host_ip.parse::<IpAddr>() {
             _ if port.host_ip.is_empty() => any.push(format!("{key} : {target}")),
-            Ok(ip) => limited.push(format!("{ip} . {key} : {target}")),
-            // The table is IPv4's. One such element would make nft refuse it whole, every other pod's ports with it.
-            Err(_) => {}
+            Ok(ip) if Family::of(ip) == family => limited.push(format!("{ip} . {key} : {target}")),
+            // An element of the other family would make nft refuse the table, with every other pod's ports.
+            _ => {}
         }
     }
     let elements = |list: Vec<String>| {
@@ -61,12 +70,12 @@ pub(super) fn table<'a>(name: &str, ports: impl Iterator<Item = &'a HostPort>) -
         }
     };
     format!(
-        "add table ip {name}\ndelete table ip {name}\ntable ip {name} {{
-  map any {{ type inet_proto . inet_service : ipv4_addr . inet_service; {any} }}
-  map limited {{ type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service; {limited} }}
+        "add table {ip} {name}\ndelete table {ip} {name}\ntable {ip} {name} {{
+  map any {{ type inet_proto . inet_service : {address} . inet_service; {any} }}
+  map limited {{ type {address} . inet_proto . inet_service : {address} . inet_service; {limited} }}
   chain host-ports {{
-    dnat ip to ip daddr . meta l4proto . th dport map @limited
-    dnat ip to meta l4proto . th dport map @any
+    dnat {ip} to {ip} daddr . meta l4proto . th dport map @limited
+    dnat {ip} to meta l4proto . th dport map @any
   }}
   chain nat-prerouting {{
     type nat hook prerouting priority -101; policy accept;
@@ -74,11 +83,12 @@ pub(super) fn table<'a>(name: &str, ports: impl Iterator<Item = &'a HostPort>) -
   }}
   chain nat-output {{
     type nat hook output priority -101; policy accept;
-    fib daddr type local ip daddr != 127.0.0.0/8 jump host-ports
-    ip daddr 127.0.0.0/8 ip saddr != 127.0.0.0/8 dnat ip to ip daddr . meta l4proto . th dport map @limited
+    fib daddr type local {ip} daddr != {loopback} jump host-ports
+    {ip} daddr {loopback} {ip} saddr != {loopback} dnat {ip} to {ip} daddr . meta l4proto . th dport map @limited
   }}
 }}
 ",
+ip = family.nft(), address = family.nft_type(), loopback = family.loopback(),
         any = elements(any),
         limited = elements(limited),
     )
@@ -99,8 +109,8 @@ mod tests {
                 {"name": "i", "ports": [{"containerPort": 1, "hostPort": 1}]}],
         }}))
         .expect("pod");
-        let ports = host_ports(&pod, Ipv4Addr::new(10, 244, 0, 5));
-        let script = table("hp", ports.iter());
+        let ports = host_ports(&pod, IpAddr::from([10, 244, 0, 5]));
+        let script = table(Family::V4, "hp", ports.iter());
         assert!(
             script.contains("elements = { tcp . 8080 : 10.244.0.5 . 80 };"),
             "{script}"
@@ -117,7 +127,7 @@ mod tests {
             protocol: "tcp".to_owned(),
             host_ip: host_ip.to_owned(),
             host_port,
-            pod_ip: Ipv4Addr::new(10, 244, 0, 5),
+            pod_ip: IpAddr::from([10, 244, 0, 5]),
             pod_port: 80,
         };
         let good = [of("", 1), of("192.0.2.1", 2)];
@@ -128,6 +138,9 @@ mod tests {
             good[1].clone(),
             of("x; delete", 5),
         ];
-        assert_eq!(table("hp", all.iter()), table("hp", good.iter()));
+        assert_eq!(
+            table(Family::V4, "hp", all.iter()),
+            table(Family::V4, "hp", good.iter())
+        );
     }
 }

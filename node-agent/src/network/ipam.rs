@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use ipnet::Ipv4Net;
+use corten_api::rules::ip::nth;
+use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv6AddrRange};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ use super::hostports::HostPort;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lease {
     pub(super) sandbox: String,
-    pub(super) ip: Ipv4Addr,
+    pub(super) ip: IpAddr,
     #[serde(default)]
     pub(super) host_ports: Vec<HostPort>,
 }
@@ -25,7 +26,7 @@ pub(super) struct Lease {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum IpamError {
     #[error("no address is free in {0}")]
-    Exhausted(Ipv4Net),
+    Exhausted(IpNet),
     #[error("cannot keep leases in {path}: {source}")]
     State {
         path: PathBuf,
@@ -34,19 +35,19 @@ pub(super) enum IpamError {
 }
 
 pub(super) struct Pool {
-    cidr: Ipv4Net,
+    cidr: IpNet,
     dir: PathBuf,
     state: Mutex<State>,
 }
 
 struct State {
-    by_ip: BTreeMap<Ipv4Addr, Lease>,
-    last: u32,
+    by_ip: BTreeMap<IpAddr, Lease>,
+    last: IpAddr,
 }
 
 impl Pool {
     /// Opens the leases of a pod CIDR; those of another CIDR are dropped, their sandboxes are rebuilt.
-    pub(super) fn open(dir: &Path, cidr: Ipv4Net) -> Result<Self, IpamError> {
+    pub(super) fn open(dir: &Path, cidr: IpNet) -> Result<Self, IpamError> {
         let fail = |source| IpamError::State {
             path: dir.to_owned(),
             source,
@@ -66,10 +67,7 @@ impl Pool {
                 }
             }
         }
-        let last = by_ip
-            .keys()
-            .next_back()
-            .map_or(u32::from(gateway_of(cidr)), |ip| u32::from(*ip));
+        let last = by_ip.keys().next_back().map_or(gateway_of(cidr), |ip| *ip);
         Ok(Self {
             cidr,
             dir: dir.to_owned(),
@@ -77,12 +75,8 @@ impl Pool {
         })
     }
 
-    pub(super) fn cidr(&self) -> Ipv4Net {
+    pub(super) fn cidr(&self) -> IpNet {
         self.cidr
-    }
-
-    pub(super) fn gateway(&self) -> Ipv4Addr {
-        gateway_of(self.cidr)
     }
 
     pub(super) fn leases(&self) -> Vec<Lease> {
@@ -99,30 +93,24 @@ impl Pool {
     }
 
     /// The sandbox's address: the one it has, or the next free one, on disk before it is returned.
-    pub(super) fn acquire(&self, mut lease: Lease) -> Result<Ipv4Addr, IpamError> {
+    pub(super) fn acquire(&self, sandbox: &str) -> Result<IpAddr, IpamError> {
         let mut state = self.state.lock();
-        if let Some(held) = state
-            .by_ip
-            .values()
-            .find(|held| held.sandbox == lease.sandbox)
-        {
+        if let Some(held) = state.by_ip.values().find(|held| held.sandbox == sandbox) {
             return Ok(held.ip);
         }
-        let first = u32::from(self.gateway()) + 1;
-        let end = u32::from(self.cidr.broadcast());
-        let count = end.saturating_sub(first);
-        let start = if state.last + 1 >= end {
-            first
-        } else {
-            (state.last + 1).max(first)
-        };
-        let free = (0..count)
-            .map(|step| Ipv4Addr::from(first + (start - first + step) % count))
-            .find(|ip| !state.by_ip.contains_key(ip))
+        let usable = nth(self.cidr, 2)..self.cidr.broadcast();
+        let free = addresses(state.last, usable.end)
+            .skip(1)
+            .chain(addresses(usable.start, state.last))
+            .find(|ip| usable.contains(ip) && !state.by_ip.contains_key(ip))
             .ok_or(IpamError::Exhausted(self.cidr))?;
-        lease.ip = free;
+        let lease = Lease {
+            sandbox: sandbox.to_owned(),
+            ip: free,
+            host_ports: Vec::new(),
+        };
         self.write(&lease)?;
-        state.last = u32::from(free);
+        state.last = free;
         state.by_ip.insert(free, lease);
         Ok(free)
     }
@@ -167,7 +155,7 @@ impl Pool {
         }
     }
 
-    fn path(&self, ip: Ipv4Addr) -> PathBuf {
+    fn path(&self, ip: IpAddr) -> PathBuf {
         self.dir.join(ip.to_string())
     }
 
@@ -187,17 +175,19 @@ impl Pool {
     }
 }
 
+/// The addresses from `first` to `last` inclusive.
+fn addresses(first: IpAddr, last: IpAddr) -> impl Iterator<Item = IpAddr> {
+    let range: Option<IpAddrRange> = match (first, last) {
+        (IpAddr::V4(first), IpAddr::V4(last)) => Some(Ipv4AddrRange::new(first, last).into()),
+        (IpAddr::V6(first), IpAddr::V6(last)) => Some(Ipv6AddrRange::new(first, last).into()),
+        _ => None,
+    };
+    range.into_iter().flatten()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn lease(sandbox: &str) -> Lease {
-        Lease {
-            sandbox: sandbox.to_owned(),
-            ip: Ipv4Addr::UNSPECIFIED,
-            host_ports: Vec::new(),
-        }
-    }
 
     #[test]
     fn addresses_are_unique_survive_a_restart_and_run_out() {
@@ -205,29 +195,26 @@ mod tests {
         let cidr = "10.244.3.0/29".parse().expect("cidr");
         let pool = Pool::open(dir.path(), cidr).expect("open");
         let ips: Vec<_> = (0..5)
-            .map(|i| pool.acquire(lease(&format!("s{i}"))).expect("free"))
+            .map(|i| pool.acquire(&format!("s{i}")).expect("free"))
             .collect();
-        let expected: Vec<Ipv4Addr> = (2..7).map(|i| Ipv4Addr::new(10, 244, 3, i)).collect();
+        let expected: Vec<IpAddr> = (2..7).map(|i| IpAddr::from([10, 244, 3, i])).collect();
         assert_eq!(
             ips, expected,
             "not the network, the gateway or the broadcast address"
         );
-        assert!(matches!(
-            pool.acquire(lease("more")),
-            Err(IpamError::Exhausted(_))
-        ));
+        assert!(matches!(pool.acquire("more"), Err(IpamError::Exhausted(_))));
         let again = Pool::open(dir.path(), cidr).expect("open again");
-        assert_eq!(again.acquire(lease("s3")).expect("held"), ips[3]);
+        assert_eq!(again.acquire("s3").expect("held"), ips[3]);
         again.release("s1").expect("release");
-        assert_eq!(again.acquire(lease("new")).expect("freed"), ips[1]);
+        assert_eq!(again.acquire("new").expect("freed"), ips[1]);
     }
 
     #[test]
     fn a_freed_address_is_not_reused_at_once() {
         let dir = tempfile::tempdir().expect("temp dir");
         let pool = Pool::open(dir.path(), "10.244.3.0/24".parse().expect("cidr")).expect("open");
-        let first = pool.acquire(lease("a")).expect("free");
+        let first = pool.acquire("a").expect("free");
         pool.release("a").expect("release");
-        assert_ne!(pool.acquire(lease("b")).expect("free"), first);
+        assert_ne!(pool.acquire("b").expect("free"), first);
     }
 }

@@ -1,62 +1,88 @@
 //! Links, addresses and routes through iproute2: one `ip -batch` on the host and one inside the sandbox for each pod. Every
 //! function may be called again after a crash half-way.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 
+use corten_api::rules::ip::Family;
 use corten_base::command::{CommandError, run};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use sha2::{Digest, Sha256};
+
+use super::{failed, gateway_of, sysctl};
+use crate::traits::NetworkError;
 
 /// Everything about one sandbox's link.
 pub(super) struct Wiring<'a> {
     pub(super) bridge: &'a str,
     pub(super) netns: &'a Path,
     pub(super) veth: String,
-    pub(super) ip: Ipv4Addr,
-    pub(super) prefix: u8,
-    pub(super) gateway: Ipv4Addr,
+    /// One address per IP family, with the prefix length of its pod CIDR.
+    pub(super) addresses: Vec<IpNet>,
     pub(super) mtu: u32,
 }
 
 /// Interface names hold 15 bytes: a prefix and a hash of the sandbox id.
 pub(super) fn veth_name(sandbox: &str) -> String {
-    use sha2::Digest;
-    let digest = sha2::Sha256::digest(sandbox.as_bytes());
+    let digest = Sha256::digest(sandbox.as_bytes());
     format!("ve{}", hex::encode(&digest[..6]))
 }
 
+/// A locally administered MAC address that other hosts can compute from the IP address.
+pub(super) fn mac(ip: IpAddr) -> String {
+    let bytes = match ip {
+        IpAddr::V4(ip) => [&[0xc0][..], &ip.octets()].concat(),
+        IpAddr::V6(ip) => Sha256::digest(ip.octets())[..5].to_vec(),
+    };
+    bytes
+        .iter()
+        .fold("02".to_owned(), |mac, byte| format!("{mac}:{byte:02x}"))
+}
+
+/// The line of `ip -batch` that gives a link an address, usable at once.
+pub(super) fn add_address(address: IpNet, link: &str) -> String {
+    let flags = Family::of(address).choose("", " nodad");
+    format!("address replace {address} dev {link}{flags}\n")
+}
+
+/// Gives the bridge the gateway address of each CIDR. `renumber` removes its other addresses, which interrupts traffic.
 pub(super) async fn ensure_bridge(
     name: &str,
-    gateway: Ipv4Addr,
-    cidr: Ipv4Net,
+    cidrs: &[IpNet],
     mtu: u32,
+    renumber: bool,
 ) -> Result<(), CommandError> {
-    if !exists(name).await {
-        run("ip", &["link", "add", "name", name, "type", "bridge"], "").await?;
+    if let Some(primary) = cidrs.first()
+        && !exists(name).await
+    {
+        // Without an address of its own, a bridge takes a port's, and changes it as pods come and go.
+        let mac = mac(gateway_of(*primary));
+        run(
+            "ip",
+            &[
+                "link", "add", "name", name, "address", &mac, "type", "bridge",
+            ],
+            "",
+        )
+        .await?;
     }
-    let prefix = cidr.prefix_len();
-    let batch = format!(
-        "link set dev {name} mtu {mtu} up\n\
-         address flush dev {name} scope global\n\
-         address replace {gateway}/{prefix} dev {name}\n"
-    );
+    sysctl::ignore_router_advertisements(name);
+    let mut batch = format!("link set dev {name} mtu {mtu} up\n");
+    if renumber {
+        batch.push_str(&format!("address flush dev {name} scope global\n"));
+    }
+    for cidr in cidrs {
+        batch.push_str(&add_address(
+            IpNet::new_assert(gateway_of(*cidr), cidr.prefix_len()),
+            name,
+        ));
+    }
     run("ip", &["-batch", "-"], &batch).await.map(drop)
 }
 
-/// Enables IP forwarding. A failure is only logged, because the host may be configured by other means.
-pub(super) fn forwarding() {
-    let key = "net/ipv4/ip_forward";
-    if let Err(error) = switch_on(&Path::new("/proc/sys").join(key)) {
-        tracing::warn!(key, %error, "cannot set sysctl; pods may not reach each other");
-    }
-}
-
-/// Whether the kernel shows bridged packets to the packet filter.
-pub(super) const BRIDGE_FILTER: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
-
-/// Loads br_netfilter. It may be built in or modprobe may be missing; only the presence of [`BRIDGE_FILTER`] matters.
+/// Loads br_netfilter. It may be built in or modprobe may be missing; only the presence of its settings matters.
 pub(super) async fn load_bridge_filter() {
-    if !Path::new(BRIDGE_FILTER).exists()
+    if !sysctl::bridge_filter(Family::V4).exists()
         && let Err(error) = run("modprobe", &["br_netfilter"], "").await
     {
         tracing::warn!(%error, "cannot load br_netfilter");
@@ -73,14 +99,7 @@ pub(super) fn filter_bridge(key: &Path) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    switch_on(key).map_err(|error| format!("cannot set {} to 1: {error}", key.display()))
-}
-
-fn switch_on(key: &Path) -> std::io::Result<()> {
-    if std::fs::read_to_string(key).is_ok_and(|now| now.trim() == "1") {
-        return Ok(());
-    }
-    std::fs::write(key, "1")
+    sysctl::set(key, "1").map_err(|error| format!("cannot set {} to 1: {error}", key.display()))
 }
 
 pub(super) async fn exists(link: &str) -> bool {
@@ -93,24 +112,22 @@ pub(super) async fn is_wired(wiring: &Wiring<'_>) -> bool {
     if !exists(&wiring.veth).await {
         return false;
     }
-    let inside = inside(
-        wiring.netns,
-        &["-4", "-o", "address", "show", "dev", "eth0"],
-        "",
-    )
-    .await;
-    inside.is_ok_and(|out| out.contains(&format!(" {}/{} ", wiring.ip, wiring.prefix)))
+    let inside = inside(wiring.netns, &["-o", "address", "show", "dev", "eth0"], "").await;
+    inside.is_ok_and(|out| {
+        wiring
+            .addresses
+            .iter()
+            .all(|address| out.contains(&format!(" {address} ")))
+    })
 }
 
-pub(super) async fn wire(wiring: &Wiring<'_>) -> Result<(), CommandError> {
-    remove(&wiring.veth).await?; // half-made by a process that died
+pub(super) async fn wire(wiring: &Wiring<'_>) -> Result<(), NetworkError> {
+    remove(&wiring.veth).await.map_err(failed)?; // half-made by a process that died
     let Wiring {
         bridge,
         veth,
         mtu,
-        prefix,
-        gateway,
-        ip,
+        addresses,
         ..
     } = wiring;
     let peer = format!("p{}", &veth[1..]);
@@ -119,17 +136,26 @@ pub(super) async fn wire(wiring: &Wiring<'_>) -> Result<(), CommandError> {
         "link add name {veth} mtu {mtu} type veth peer name {peer} mtu {mtu}\n\
          link set dev {peer} netns {netns} name eth0\n"
     );
-    run("ip", &["-batch", "-"], &outside).await?;
-    attach(veth, bridge).await?;
-    let within = format!(
-        "link set dev lo up\n\
-         address add {ip}/{prefix} dev eth0\n\
-         link set dev eth0 up\n\
-         route add default via {gateway} dev eth0\n"
-    );
+    run("ip", &["-batch", "-"], &outside)
+        .await
+        .map_err(failed)?;
+    let has_ipv6 = addresses.iter().any(|address| address.addr().is_ipv6());
+    sysctl::prepare_pod(wiring.netns, has_ipv6)
+        .await
+        .map_err(failed)?;
+    attach(veth, bridge).await.map_err(failed)?;
+    let mut within = "link set dev lo up\nlink set dev eth0 up\n".to_owned();
+    for address in addresses {
+        within.push_str(&add_address(*address, "eth0"));
+        within.push_str(&format!(
+            "route add default via {} dev eth0\n",
+            gateway_of(*address)
+        ));
+    }
     inside(wiring.netns, &["-batch", "-"], &within)
         .await
         .map(drop)
+        .map_err(failed)
 }
 
 /// Puts a sandbox's interface on the bridge, which it has left if the bridge was removed and made again.

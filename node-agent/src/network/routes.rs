@@ -2,18 +2,23 @@
 //! others through VXLAN with MAC addresses derived from the peer's IP, so nothing needs to be exchanged. The tunnel's
 //! own address is the network address of our pod CIDR: replies to this host's traffic then return through the tunnel,
 //! and are not dropped by the underlay.
+//!
+//! The tunnel runs between the hosts' primary addresses and carries both IP families.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use corten_api::kinds::addresses::meant_ipv4_range;
+use corten_api::rules::ip::{Family, PerFamily, pod_cidrs};
 use corten_base::command::{CommandError, run};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::Cache;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
+
+use super::links::{self, mac};
+use super::sysctl;
 
 /// How pods of other hosts are reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -28,13 +33,15 @@ pub enum Overlay {
     Direct,
 }
 
-/// Another host.
+/// Another host, once for each of its pod CIDRs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its address.
-    pub host: Ipv4Addr,
+    /// Its end of the tunnel.
+    pub host: IpAddr,
+    /// Its address in the family of `pods`: the next hop of a direct route.
+    pub next_hop: Option<IpAddr>,
     /// Its pod CIDR.
-    pub pods: Ipv4Net,
+    pub pods: IpNet,
 }
 
 /// VXLAN as flannel sets it up, so that firewalls need nothing new.
@@ -47,8 +54,8 @@ const RESYNC: Duration = Duration::from_secs(60);
 pub struct RouteReconciler {
     /// This node's name.
     pub node: String,
-    /// This node's address.
-    pub host: Ipv4Addr,
+    /// This node's addresses.
+    pub hosts: PerFamily<IpAddr>,
     /// Name of the VXLAN link.
     pub vxlan: String,
     /// MTU of pod interfaces, and so of the tunnel.
@@ -62,8 +69,8 @@ pub struct RouteReconciler {
 /// What was set last.
 #[derive(Default)]
 struct Applied {
-    own: Option<Ipv4Net>,
-    peers: BTreeMap<Ipv4Net, Peer>,
+    own: Vec<IpNet>,
+    peers: BTreeMap<IpNet, Peer>,
 }
 
 impl RouteReconciler {
@@ -89,29 +96,37 @@ impl RouteReconciler {
 
     async fn sync(&self, applied: &mut Applied) -> Result<(), CommandError> {
         let nodes = self.nodes.list();
-        let wanted: BTreeMap<Ipv4Net, Peer> = nodes
+        let wanted: BTreeMap<IpNet, Peer> = nodes
             .iter()
-            .filter_map(|node| peer(node, &self.node))
+            .flat_map(|node| peers(node, &self.node, Family::of(self.hosts.primary())))
             .map(|peer| (peer.pods, peer))
             .collect();
         let own = nodes
             .iter()
             .find(|node| node.metadata.name.as_deref() == Some(&self.node))
-            .and_then(|node| pod_cidr(node));
+            .map(|node| pod_cidrs(node))
+            .unwrap_or_default();
         if applied.own == own && applied.peers == wanted {
             return Ok(());
         }
-        let local = segments(&run("ip", &["-4", "-o", "address", "show"], "").await?);
+        let local = segments(&run("ip", &["-o", "address", "show"], "").await?);
         let mut vxlan_made = false;
         for (pods, peer) in &wanted {
             if applied.own == own && applied.peers.get(pods) == Some(peer) {
                 continue;
             }
-            if is_direct(self.overlay, &local, self.host, peer.host) {
-                self.direct(peer).await?;
+            if let Some((host, next_hop)) = self.hosts.of(Family::of(*pods)).zip(peer.next_hop)
+                && is_direct(self.overlay, &local, host, next_hop)
+            {
+                run(
+                    "ip",
+                    &["-batch", "-"],
+                    &format!("route replace {pods} via {next_hop}\n"),
+                )
+                .await?;
             } else {
                 if !vxlan_made {
-                    self.ensure_vxlan(own).await?;
+                    self.ensure_vxlan(&own).await?;
                     vxlan_made = true;
                 }
                 self.tunnel(peer).await?;
@@ -146,40 +161,23 @@ impl RouteReconciler {
         let _ = run("bridge", &entry, "").await;
     }
 
-    async fn direct(&self, peer: &Peer) -> Result<(), CommandError> {
-        run(
-            "ip",
-            &[
-                "route",
-                "replace",
-                &peer.pods.to_string(),
-                "via",
-                &peer.host.to_string(),
-            ],
-            "",
-        )
-        .await
-        .map(drop)
-    }
-
-    async fn ensure_vxlan(&self, own: Option<Ipv4Net>) -> Result<(), CommandError> {
+    async fn ensure_vxlan(&self, own: &[IpNet]) -> Result<(), CommandError> {
         let name = &self.vxlan;
-        if !super::links::exists(name).await {
+        if !links::exists(name).await {
             let make = format!(
                 "link add {name} address {} type vxlan id {VXLAN_ID} local {} dstport {VXLAN_PORT} nolearning\n",
-                mac(self.host),
-                self.host
+                mac(self.hosts.primary()),
+                self.hosts.primary()
             );
             run("ip", &["-batch", "-"], &make).await?;
         }
+        sysctl::ignore_router_advertisements(name);
         // Set the MTU explicitly: the default for a link without a parent would cause fragmentation.
         let mut batch = format!("link set dev {name} mtu {} up\n", self.mtu);
-        if let Some(own) = own {
-            batch.push_str(&format!(
-                "address replace {}/32 dev {name}\n",
-                own.network()
-            ));
-        }
+        batch.extend(
+            own.iter()
+                .map(|cidr| links::add_address(cidr.network().into(), name)),
+        );
         run("ip", &["-batch", "-"], &batch).await.map(drop)
     }
 
@@ -211,50 +209,37 @@ impl RouteReconciler {
     }
 }
 
-/// The MAC address of a host's VXLAN link: locally administered, and derived from its IP so that peers can compute it.
-fn mac(host: Ipv4Addr) -> String {
-    let [a, b, c, d] = host.octets();
-    format!("02:c0:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
-}
-
-fn peer(node: &Node, own: &str) -> Option<Peer> {
+/// A node's pod CIDRs as peers. `underlay` is the family of the tunnel's ends.
+fn peers(node: &Node, own: &str, underlay: Family) -> Vec<Peer> {
     if node.metadata.name.as_deref() == Some(own) {
-        return None;
+        return Vec::new();
     }
-    let pods = pod_cidr(node)?;
-    let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let host = addresses
-        .iter()
-        .filter(|a| a.type_ == "InternalIP")
-        .find_map(|a| a.address.parse().ok())?;
-    Some(Peer { host, pods })
-}
-
-fn pod_cidr(node: &Node) -> Option<Ipv4Net> {
-    let spec = node.spec.as_ref()?;
-    spec.pod_cidrs
-        .iter()
-        .flatten()
-        .chain(spec.pod_cidr.iter())
-        .find_map(|cidr| meant_ipv4_range(cidr))
+    let address = |family| {
+        let addresses = node.status.as_ref()?.addresses.iter().flatten();
+        let internal = addresses.filter(|address| address.type_ == "InternalIP");
+        internal
+            .filter_map(|it| it.address.parse::<IpAddr>().ok())
+            .find(|ip| Family::of(*ip) == family)
+    };
+    let peer = |pods| {
+        Some(Peer {
+            host: address(underlay)?,
+            next_hop: address(Family::of(pods)),
+            pods,
+        })
+    };
+    pod_cidrs(node).into_iter().filter_map(peer).collect()
 }
 
 /// Our own address with the networks of the interface that carries it, from `ip -o address`.
-fn segments(text: &str) -> Vec<(Ipv4Addr, Ipv4Net)> {
-    let after_inet = text
+fn segments(text: &str) -> Vec<(IpAddr, IpNet)> {
+    let nets = text
         .lines()
-        .filter_map(|line| line.split_once(" inet ").map(|(_, rest)| rest));
-    let nets =
-        after_inet.filter_map(|rest| rest.split_whitespace().next()?.parse::<Ipv4Net>().ok());
+        .filter_map(|line| line.split_whitespace().nth(3)?.parse::<IpNet>().ok());
     nets.map(|net| (net.addr(), net.trunc())).collect()
 }
 
-fn is_direct(
-    overlay: Overlay,
-    local: &[(Ipv4Addr, Ipv4Net)],
-    own: Ipv4Addr,
-    peer: Ipv4Addr,
-) -> bool {
+fn is_direct(overlay: Overlay, local: &[(IpAddr, IpNet)], own: IpAddr, peer: IpAddr) -> bool {
     match overlay {
         Overlay::Direct => true,
         Overlay::Vxlan => false,
@@ -273,7 +258,7 @@ mod tests {
         let text = "1: lo    inet 127.0.0.1/8 scope host lo\n2: u0    inet 192.168.77.1/24 brd 192.168.77.255 scope global u0\n\
                     3: cn0    inet 10.244.0.1/24 scope global cn0\n";
         let local = segments(text);
-        let own = Ipv4Addr::new(192, 168, 77, 1);
+        let own = IpAddr::from([192, 168, 77, 1]);
         for (overlay, peer, expected) in [
             (Overlay::Auto, [192, 168, 77, 2], true),
             (Overlay::Auto, [192, 168, 78, 2], false),
@@ -298,8 +283,14 @@ mod tests {
             }))
             .expect("node")
         };
-        assert_eq!(peer(&node("n1", Some("10.244.1.0/24")), "n1"), None);
-        assert_eq!(peer(&node("n2", None), "n1"), None);
-        assert!(peer(&node("n2", Some("10.244.1.0/24")), "n1").is_some());
+        assert_eq!(
+            peers(&node("n1", Some("10.244.1.0/24")), "n1", Family::V4),
+            []
+        );
+        assert_eq!(peers(&node("n2", None), "n1", Family::V4), []);
+        assert_eq!(
+            peers(&node("n2", Some("10.244.1.0/24")), "n1", Family::V4).len(),
+            1
+        );
     }
 }

@@ -20,7 +20,7 @@ fn model(protocol: &str, endpoints: serde_json::Value) -> Model {
     });
     let service = serde_json::from_value(service).expect("service");
     let slice = serde_json::from_value(slice).expect("slice");
-    service_ports(&service, &[&slice], "n1")
+    service_ports(&service, &[&slice], "n1", Family::V4)
         .into_iter()
         .collect()
 }
@@ -46,13 +46,13 @@ fn scope() -> Scope {
     Scope {
         pod_cidr: "10.244.0.0/16".parse().expect("cidr"),
         service_cidr: "10.96.0.0/16".parse().expect("cidr"),
-        node_local: BTreeSet::from([Ipv4Addr::new(10, 96, 0, 10)]),
+        node_local: BTreeSet::from([IpAddr::from([10, 96, 0, 10])]),
     }
 }
 
 /// Whether a flow from one address to the other is stale.
 fn ends(service: &str, endpoint: &str, before: &Model, now: &Model) -> bool {
-    let [service, endpoint]: [SocketAddrV4; 2] =
+    let [service, endpoint]: [SocketAddr; 2] =
         [service, endpoint].map(|address| address.parse().expect("an address"));
     let listing = format!(
         "conntrack v1.4.7 (conntrack-tools): 1 flow entries have been shown.\n\
@@ -65,8 +65,8 @@ fn ends(service: &str, endpoint: &str, before: &Model, now: &Model) -> bool {
     );
     let context = Context {
         scope: &scope(),
-        node_addresses: BTreeSet::from([Ipv4Addr::new(192, 0, 2, 1)]),
-        others: BTreeSet::from([Ipv4Addr::new(10, 96, 0, 77)]),
+        node_addresses: BTreeSet::from([IpAddr::from([192, 0, 2, 1])]),
+        others: BTreeSet::from([IpAddr::from([10, 96, 0, 77])]),
     };
     let found = stale(&listing, before, now, &context);
     assert!(found.is_empty() || found == BTreeSet::from([Flow { service, endpoint }]));
@@ -207,8 +207,8 @@ fn an_external_address_does_not_end_the_flows_of_the_service_that_has_it() {
         .into_values()
         .next()
         .expect("a port");
-    (thief.cluster_ip, thief.node_port) = (Ipv4Addr::new(10, 96, 0, 4), None);
-    thief.external_ips = vec![Ipv4Addr::new(10, 96, 0, 3)];
+    (thief.cluster_ip, thief.node_port) = (IpAddr::from([10, 96, 0, 4]), None);
+    thief.external_ips = vec![IpAddr::from([10, 96, 0, 3])];
     let name = PortName {
         namespace: "a".to_owned(),
         service: "thief".to_owned(),

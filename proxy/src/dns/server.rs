@@ -11,6 +11,7 @@ use corten_base::tasks::{TaskKind, spawn};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
 use parking_lot::Mutex;
+use rand::seq::SliceRandom;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -120,8 +121,7 @@ async fn udp_loop(server: Arc<Server>, socket: Arc<UdpSocket>, shutdown: Shutdow
                 continue;
             }
         };
-        let question = buffer[..length].to_vec();
-        match server.local(&question, false) {
+        match server.local(&buffer[..length], false) {
             Step::Answer(answer) => {
                 if let Err(error) = socket.send_to(&answer, peer).await {
                     tracing::debug!(%error, %peer, "cannot answer");
@@ -133,6 +133,7 @@ async fn udp_loop(server: Arc<Server>, socket: Arc<UdpSocket>, shutdown: Shutdow
                     continue;
                 };
                 let (server, socket) = (Arc::clone(&server), Arc::clone(&socket));
+                let question = buffer[..length].to_vec();
                 spawn("dns-forward", TaskKind::Connection, async move {
                     let answer = server.forward(&forward, &question, false).await;
                     // The client asks again when this is lost.
@@ -231,7 +232,8 @@ impl Server {
         let mut aliases = Vec::new();
         let mut name = query.name().clone();
         while aliases.len() <= ALIASES_MAX {
-            let (code, records) = match self.zone.lookup(&name, query.query_type()) {
+            let mut additionals = Vec::new();
+            let (code, mut records) = match self.zone.lookup(&name, query.query_type()) {
                 Answer::NotOurs => {
                     return Step::Forward(Box::new(Forward {
                         request,
@@ -250,7 +252,13 @@ impl Server {
                 Answer::NotReady => break,
                 Answer::NxDomain => (ResponseCode::NXDomain, Vec::new()),
                 Answer::Records(records) => (ResponseCode::NoError, records),
+                Answer::Srv { records, addresses } => {
+                    additionals = addresses;
+                    (ResponseCode::NoError, records)
+                }
             };
+            // Most clients take the first record.
+            records.shuffle(&mut rand::rng());
             let mut answer = reply(&request, code);
             answer.metadata.authoritative = true;
             if records.is_empty() {
@@ -258,6 +266,7 @@ impl Server {
             }
             answer.add_answers(aliases);
             answer.add_answers(records);
+            answer.additionals = additionals;
             return Step::Answer(encode(&answer, &request, over_tcp));
         }
         let failed = reply(&request, ResponseCode::ServFail);
@@ -321,13 +330,32 @@ fn encode(answer: &Message, request: &Message, over_tcp: bool) -> Vec<u8> {
     };
     match answer.to_vec() {
         Ok(bytes) if bytes.len() <= usize::from(limit) => bytes,
-        Ok(_) => answer.truncate().to_vec().unwrap_or_default(),
+        Ok(_) => shortened(answer.clone(), limit.into()),
         Err(error) => {
             tracing::warn!(%error, "cannot encode a DNS answer");
             reply(request, ResponseCode::ServFail)
                 .to_vec()
                 .unwrap_or_default()
         }
+    }
+}
+
+/// Drops the additional section, then answers, until the message fits. Some resolvers never retry over TCP, so a truncated
+/// response keeps what it can.
+fn shortened(mut answer: Message, limit: usize) -> Vec<u8> {
+    answer.additionals.clear();
+    loop {
+        let bytes = answer.to_vec().unwrap_or_default();
+        if bytes.len() <= limit {
+            return bytes;
+        }
+        if answer.answers.is_empty() {
+            return answer.truncate().to_vec().unwrap_or_default();
+        }
+        answer.metadata.truncation = true;
+        answer
+            .answers
+            .truncate(answer.answers.len() * limit / bytes.len());
     }
 }
 

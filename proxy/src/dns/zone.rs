@@ -1,20 +1,21 @@
-//! The cluster zone of the Kubernetes DNS specification 1.1: A, SRV and PTR records of Services, endpoints and pods.
+//! The cluster zone of the Kubernetes DNS specification 1.1: A, AAAA, SRV and PTR records of Services, endpoints and pods.
 //! Reads the caches; no IO.
 //!
 //! The records match CoreDNS with `pods insecure`, the usual configuration.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use corten_api::kinds::addresses::meant_ipv4;
+use corten_api::kinds::addresses::meant_ip;
+use corten_api::rules::ip::cluster_ips;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, MetaCache};
-use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV};
+use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
-use crate::sync::BY_SERVICE;
+use crate::sync::{BY_SERVICE, service_of};
 
 /// Index of Services by cluster address.
 pub const BY_CLUSTER_IP: &str = "clusterIP";
@@ -22,17 +23,10 @@ pub const BY_CLUSTER_IP: &str = "clusterIP";
 pub const BY_ADDRESS: &str = "address";
 /// How long clients may keep an answer: short, since endpoints move. CoreDNS's default for clusters.
 const TTL_SECONDS: u32 = 5;
-/// Where addresses are looked up as names (RFC 1035, 3.5).
-const REVERSE_ZONE: &str = "in-addr.arpa.";
 
 /// The key of [`BY_CLUSTER_IP`].
 pub fn cluster_ip_of(service: &Service) -> Vec<String> {
-    service
-        .spec
-        .iter()
-        .filter_map(|spec| spec.cluster_ip.clone())
-        .filter(|ip| ip != "None")
-        .collect()
+    cluster_ips(service).iter().map(IpAddr::to_string).collect()
 }
 
 /// The keys of [`BY_ADDRESS`].
@@ -40,7 +34,7 @@ pub fn addresses_of(slice: &EndpointSlice) -> Vec<String> {
     slice
         .endpoints
         .iter()
-        .filter_map(|e| e.addresses.first().cloned())
+        .filter_map(|e| Some(meant_ip(e.addresses.first()?)?.to_string()))
         .collect()
 }
 
@@ -49,6 +43,13 @@ pub fn addresses_of(slice: &EndpointSlice) -> Vec<String> {
 pub enum Answer {
     /// Records of the wanted type; empty when the name exists without them.
     Records(Vec<Record>),
+    /// SRV records.
+    Srv {
+        /// For the answer section.
+        records: Vec<Record>,
+        /// Those of their targets, for the additional section.
+        addresses: Vec<Record>,
+    },
     /// The name is a CNAME whose target is still to be resolved.
     Alias {
         /// The CNAME record.
@@ -76,19 +77,18 @@ pub struct Zone {
     /// All slices, indexed by [`BY_SERVICE`] and [`BY_ADDRESS`].
     pub slices: Cache<EndpointSlice>,
     /// The cluster's reverse ranges: pods and Services.
-    pub reverse: Vec<ipnet::Ipv4Net>,
+    pub reverse: Vec<ipnet::IpNet>,
 }
 
 impl Zone {
     /// Answers one question.
     pub fn lookup(&self, name: &Name, kind: RecordType) -> Answer {
-        if let Ok(address) = name.parse_arpa_name() {
-            return self.reverse_lookup(name, address.addr(), kind);
-        }
         if !self.domain.zone_of(name) {
-            return Answer::NotOurs;
+            return name.parse_arpa_name().map_or(Answer::NotOurs, |range| {
+                self.reverse_lookup(name, range, kind)
+            });
         }
-        let depth = usize::from(name.num_labels()) - usize::from(self.domain.num_labels());
+        let depth = name.iter().len() - self.domain.iter().len();
         let labels: Vec<String> = name
             .iter()
             .take(depth)
@@ -102,7 +102,10 @@ impl Zone {
                 Vec::new()
             }),
             ["svc" | "pod"] => Answer::Records(Vec::new()),
-            ["dns-version"] if kind == RecordType::TXT => text(name, "1.1.0"),
+            ["dns-version"] => {
+                let version = RData::TXT(TXT::new(vec!["1.1.0".to_owned()]));
+                Answer::Records(Vec::from_iter(if_wanted(name, version, kind)))
+            }
             [_, .., "svc" | "pod"] if !self.is_ready() => Answer::NotReady,
             [.., namespace, "svc" | "pod"] if self.namespaces.get("", namespace).is_none() => {
                 Answer::NxDomain
@@ -127,7 +130,7 @@ impl Zone {
         let zone = if self.domain.zone_of(name) {
             self.domain.clone()
         } else {
-            Name::from_ascii(REVERSE_ZONE).unwrap_or_default()
+            name.trim_to(2) // in-addr.arpa or ip6.arpa
         };
         let prefixed = |label: &str| {
             Name::from_ascii(label)
@@ -151,23 +154,23 @@ impl Zone {
         let Some(service) = self.services.get_named(of) else {
             return Answer::NxDomain;
         };
-        let spec = service.spec.clone().unwrap_or_default();
+        let Some(spec) = &service.spec else {
+            return Answer::NxDomain;
+        };
         if spec.type_.as_deref() == Some("ExternalName") {
-            let target = spec
-                .external_name
-                .as_deref()
-                .and_then(|n| Name::from_utf8(format!("{n}.")).ok());
-            return match (prefix, target) {
-                ([], Some(target)) => Answer::Alias {
-                    record: Box::new(Record::from_rdata(
-                        name.clone(),
-                        TTL_SECONDS,
-                        RData::CNAME(CNAME(target.clone())),
-                    )),
-                    target,
-                },
-                _ => Answer::NxDomain,
-            };
+            let external = spec.external_name.as_deref().filter(|_| prefix.is_empty());
+            return external
+                .and_then(|external| alias(name, external))
+                .unwrap_or(Answer::NxDomain);
+        }
+        let ips = cluster_ips(&service);
+        // The most common question needs neither ports nor target names.
+        if prefix.is_empty() && !ips.is_empty() && kind.is_ip_addr() {
+            return Answer::Records(
+                ips.iter()
+                    .filter_map(|ip| address(name, *ip, kind))
+                    .collect(),
+            );
         }
         let (host, port) = match prefix {
             [] => (None, None),
@@ -178,32 +181,22 @@ impl Zone {
             },
             _ => return Answer::NxDomain,
         };
-        let is_wanted = |found: &Port| {
-            port.is_none_or(|(name, protocol)| {
-                found.name.eq_ignore_ascii_case(name)
-                    && found.protocol.eq_ignore_ascii_case(protocol)
-            })
+        let targets = if ips.is_empty() || host.is_some() {
+            self.endpoints(&service, of, host)
+        } else {
+            let target = |ip| Target {
+                ip,
+                name: self.service_name(&of.namespace, &of.name),
+                ports: spec
+                    .ports
+                    .iter()
+                    .flatten()
+                    .filter_map(Port::of_service)
+                    .collect(),
+            };
+            ips.into_iter().map(target).collect()
         };
-        let cluster_ip = spec.cluster_ip.as_deref().and_then(meant_ipv4);
-        let mut targets = match (cluster_ip, host) {
-            (Some(ip), None) => {
-                let ports = spec.ports.iter().flatten().filter_map(Port::of_service);
-                let name = self.service_name(&of.namespace, &of.name);
-                let ports = ports.collect();
-                vec![Target { ip, name, ports }]
-            }
-            _ => self.endpoints(&service, of, host),
-        };
-        for target in &mut targets {
-            target.ports.retain(is_wanted);
-        }
-        if port.is_some() {
-            targets.retain(|target| !target.ports.is_empty());
-        }
-        if targets.is_empty() {
-            return Answer::NxDomain;
-        }
-        Answer::Records(records(name, &targets, kind))
+        answer(name, targets, port, kind)
     }
 
     /// Endpoints with this host name, or all: ready ones, or whatever is there with `publishNotReadyAddresses`.
@@ -222,9 +215,8 @@ impl Zone {
                 let Some((ip, label)) = host_of(endpoint) else {
                     continue;
                 };
-                let name = Name::from_ascii(&label).and_then(|n| n.append_domain(&base));
-                if let Ok(name) = name
-                    && host.is_none_or(|host| label.eq_ignore_ascii_case(host))
+                if host.is_none_or(|host| label.eq_ignore_ascii_case(host))
+                    && let Ok(name) = base.prepend_label(label.as_bytes())
                 {
                     let ports = ports.clone();
                     targets.push(Target { ip, name, ports });
@@ -242,18 +234,21 @@ impl Zone {
             .unwrap_or_default()
     }
 
-    fn reverse_lookup(&self, name: &Name, ip: IpAddr, kind: RecordType) -> Answer {
-        let IpAddr::V4(ip) = ip else {
-            return Answer::NotOurs;
+    /// Addresses outside the cluster's ranges are answered only if a Service has them, as with pods on the host network.
+    fn reverse_lookup(&self, name: &Name, range: ipnet::IpNet, kind: RecordType) -> Answer {
+        let is_address = range.prefix_len() == range.max_prefix_len();
+        let names = if is_address {
+            self.names_of(range.addr())
+        } else {
+            BTreeSet::new()
         };
-        if !self.reverse.iter().any(|net| net.contains(&ip)) {
+        if names.is_empty() && !self.reverse.iter().any(|net| net.contains(&range)) {
             return Answer::NotOurs;
         }
         if !self.is_ready() {
             return Answer::NotReady;
         }
-        let names = self.names_of(ip);
-        if names.is_empty() {
+        if names.is_empty() && is_address {
             return Answer::NxDomain;
         }
         if kind != RecordType::PTR && kind != RecordType::ANY {
@@ -264,46 +259,37 @@ impl Zone {
         Answer::Records(names.into_iter().map(record).collect())
     }
 
-    fn names_of(&self, ip: Ipv4Addr) -> Vec<Name> {
+    /// The Service with this cluster IP, or else the ready endpoints of headless Services with this address.
+    fn names_of(&self, ip: IpAddr) -> BTreeSet<Name> {
         let text = ip.to_string();
-        let of = |meta: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta| {
-            (
-                meta.namespace.clone().unwrap_or_default(),
-                meta.name.clone().unwrap_or_default(),
-            )
+        if let Some(service) = self.services.by_index(BY_CLUSTER_IP, &text).first() {
+            let of = ObjectName::of(&**service);
+            return [self.service_name(&of.namespace, &of.name)].into();
+        }
+        let headless_endpoints = |key: String| {
+            let (namespace, name) = key.split_once('/')?;
+            let of = ObjectName::new(namespace, name);
+            let service = self.services.get_named(&of)?;
+            cluster_ips(&service)
+                .is_empty()
+                .then(|| self.endpoints(&service, &of, None))
         };
-        let services = self.services.by_index(BY_CLUSTER_IP, &text);
-        if let Some(service) = services.first() {
-            let (namespace, name) = of(&service.metadata);
-            return vec![self.service_name(&namespace, &name)];
-        }
-        let mut names = Vec::new();
-        for slice in self.slices.by_index(BY_ADDRESS, &text) {
-            let Some(key) = crate::sync::service_of(&slice).pop() else {
-                continue;
-            };
-            let Some((namespace, service)) = key.split_once('/') else {
-                continue;
-            };
-            let base = self.service_name(namespace, service);
-            let found = slice
-                .endpoints
-                .iter()
-                .find(|e| e.addresses.first() == Some(&text));
-            names.extend(found.and_then(host_of).and_then(|(_, host)| {
-                Name::from_ascii(host)
-                    .and_then(|n| n.append_domain(&base))
-                    .ok()
-            }));
-        }
-        names.dedup();
-        names
+        let slices = self.slices.by_index(BY_ADDRESS, &text);
+        let targets = slices
+            .iter()
+            .flat_map(|slice| service_of(slice))
+            .filter_map(headless_endpoints)
+            .flatten();
+        targets
+            .filter(|target| target.ip == ip)
+            .map(|target| target.name)
+            .collect()
     }
 }
 
 /// Something that a name leads to: a cluster address or an endpoint.
 struct Target {
-    ip: Ipv4Addr,
+    ip: IpAddr,
     /// Its own name, which SRV records give.
     name: Name,
     ports: Vec<Port>,
@@ -335,68 +321,113 @@ impl Port {
 }
 
 /// An endpoint's address and host name, which is its own or made from the address.
-fn host_of(endpoint: &Endpoint) -> Option<(Ipv4Addr, String)> {
-    let ip = meant_ipv4(endpoint.addresses.first()?)?;
-    let made = || ip.to_string().replace('.', "-");
+fn host_of(endpoint: &Endpoint) -> Option<(IpAddr, String)> {
+    let ip = meant_ip(endpoint.addresses.first()?)?;
+    let made = || {
+        let label = ip.to_string().replace(['.', ':'], "-");
+        // A label must not end in a hyphen.
+        if label.ends_with('-') {
+            label + "0"
+        } else {
+            label
+        }
+    };
     Some((ip, endpoint.hostname.clone().unwrap_or_else(made)))
+}
+
+/// The answer from those targets that have `port`, given by name and protocol.
+fn answer(
+    name: &Name,
+    mut targets: Vec<Target>,
+    port: Option<(&str, &str)>,
+    kind: RecordType,
+) -> Answer {
+    let is_wanted = |found: &Port| {
+        port.is_none_or(|(name, protocol)| {
+            found.name.eq_ignore_ascii_case(name) && found.protocol.eq_ignore_ascii_case(protocol)
+        })
+    };
+    for target in &mut targets {
+        target.ports.retain(is_wanted);
+    }
+    if port.is_some() {
+        targets.retain(|target| !target.ports.is_empty());
+    }
+    if targets.is_empty() {
+        return Answer::NxDomain;
+    }
+    let records = records(name, &targets, kind);
+    if kind != RecordType::SRV || records.is_empty() {
+        return Answer::Records(records);
+    }
+    let addresses = targets
+        .iter()
+        .filter_map(|target| address(&target.name, target.ip, RecordType::ANY));
+    let mut addresses: Vec<Record> = addresses.collect();
+    addresses.dedup();
+    Answer::Srv { records, addresses }
 }
 
 /// The records of the wanted kind, each once: an endpoint may be in several slices, and have two ports of one number.
 fn records(name: &Name, targets: &[Target], kind: RecordType) -> Vec<Record> {
     let record = |data| Record::from_rdata(name.clone(), TTL_SECONDS, data);
-    let mut found = Vec::new();
-    if matches!(kind, RecordType::A | RecordType::ANY) {
-        let mut seen = BTreeSet::new();
-        let ips = targets.iter().map(|target| target.ip);
-        let ips = ips.filter(|ip| seen.insert(*ip));
-        found.extend(ips.map(|ip| record(RData::A(A(ip)))));
-    }
+    let ips: BTreeSet<IpAddr> = targets.iter().map(|target| target.ip).collect();
+    let mut found: Vec<Record> = ips
+        .into_iter()
+        .filter_map(|ip| address(name, ip, kind))
+        .collect();
     if matches!(kind, RecordType::SRV | RecordType::ANY) {
-        let all: usize = targets.iter().map(|target| target.ports.len()).sum();
-        let weight = u16::try_from(100 / all.max(1)).map_or(1, |weight| weight.max(1));
         let mut seen = BTreeSet::new();
-        for target in targets {
-            let ports = target.ports.iter().map(|port| port.number);
-            let ports = ports.filter(|port| seen.insert((&target.name, *port)));
-            let srv = |port| SRV::new(0, weight, port, target.name.clone());
-            found.extend(ports.map(|port| record(RData::SRV(srv(port)))));
-        }
+        let ports = targets
+            .iter()
+            .flat_map(|target| target.ports.iter().map(|port| (&target.name, port.number)));
+        let ports: Vec<_> = ports.filter(|port| seen.insert(*port)).collect();
+        let weight = u16::try_from(100 / ports.len().max(1)).map_or(1, |weight| weight.max(1));
+        found.extend(
+            ports.into_iter().map(|(target, port)| {
+                record(RData::SRV(SRV::new(0, weight, port, target.clone())))
+            }),
+        );
     }
     found
 }
 
-fn one(name: &Name, data: RData) -> Answer {
-    Answer::Records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, data)])
-}
-
-fn text(name: &Name, value: &str) -> Answer {
-    one(
-        name,
-        RData::TXT(hickory_proto::rr::rdata::TXT::new(vec![value.to_owned()])),
-    )
-}
-
-fn address(name: &Name, ips: &[Ipv4Addr], kind: RecordType) -> Answer {
-    let records = match kind {
-        RecordType::A | RecordType::ANY => ips
-            .iter()
-            .map(|ip| Record::from_rdata(name.clone(), TTL_SECONDS, RData::A(A(*ip))))
-            .collect(),
-        _ => Vec::new(),
+/// The A or AAAA record of `ip`, if that is the wanted kind.
+fn address(name: &Name, ip: IpAddr, kind: RecordType) -> Option<Record> {
+    let data = match ip {
+        IpAddr::V4(ip) => RData::A(A(ip)),
+        IpAddr::V6(ip) => RData::AAAA(AAAA(ip)),
     };
-    Answer::Records(records)
+    if_wanted(name, data, kind)
+}
+
+fn if_wanted(name: &Name, data: RData, kind: RecordType) -> Option<Record> {
+    (kind == data.record_type() || kind == RecordType::ANY)
+        .then(|| Record::from_rdata(name.clone(), TTL_SECONDS, data))
 }
 
 /// `10-244-0-7.default.pod`: the address in the name, whether or not such a pod exists (as the specification allows).
 fn pod_address(name: &Name, pod: &str, kind: RecordType) -> Answer {
-    if let Ok(ip) = pod.replace('-', ".").parse::<Ipv4Addr>() {
-        return address(name, &[ip], kind);
-    }
-    match pod.replace('-', ":").parse::<std::net::Ipv6Addr>() {
-        Ok(ip) if kind == RecordType::AAAA => one(name, RData::AAAA(AAAA(ip))),
-        Ok(_) => Answer::Records(Vec::new()),
-        Err(_) => Answer::NxDomain,
-    }
+    let ip = [".", ":"]
+        .iter()
+        .find_map(|separator| pod.replace('-', separator).parse().ok());
+    ip.map_or(Answer::NxDomain, |ip| {
+        Answer::Records(Vec::from_iter(address(name, ip, kind)))
+    })
+}
+
+/// The CNAME of an ExternalName Service. An IP address is no name, and gets none.
+fn alias(name: &Name, external: &str) -> Option<Answer> {
+    let mut target = Name::from_ascii(external)
+        .ok()
+        .filter(|_| meant_ip(external).is_none())?;
+    target.set_fqdn(true);
+    let record = Box::new(Record::from_rdata(
+        name.clone(),
+        TTL_SECONDS,
+        RData::CNAME(CNAME(target.clone())),
+    ));
+    Some(Answer::Alias { record, target })
 }
 
 #[cfg(test)]

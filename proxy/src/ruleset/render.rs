@@ -2,13 +2,31 @@
 //! another. Either is one transaction: all of it or nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
+use std::fmt::{self, Write};
+use std::net::IpAddr;
+
+use corten_api::rules::ip::Family;
 
 use super::{IGNORE, MASQUERADE_MARK, NodePortKey, Ruleset, Scope, ServiceKey};
 
+/// An nftables table. Each IP family has its own, so that one can fail alone.
+#[derive(Clone, Copy, Debug)]
+pub struct Table<'a> {
+    /// Its family.
+    pub family: Family,
+    /// Its name.
+    pub name: &'a str,
+}
+
+impl fmt::Display for Table<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.family.nft(), self.name)
+    }
+}
+
 /// Builds the table anew. Connections that are already translated keep going: the kernel's connection tracking holds them.
-pub fn full(table: &str, rules: &Ruleset, scope: &Scope) -> String {
-    let mut script = format!("add table ip {table}\ndelete table ip {table}\n");
+pub fn full(table: Table<'_>, rules: &Ruleset, scope: &Scope) -> String {
+    let mut script = format!("add table {table}\ndelete table {table}\n");
     script.push_str(&skeleton(table, scope));
     script.push_str(&diff(table, &Ruleset::default(), rules));
     script
@@ -16,38 +34,41 @@ pub fn full(table: &str, rules: &Ruleset, scope: &Scope) -> String {
 
 /// The fixed maps, hooks and base chains. A packet still addressed to the Service CIDR after DNAT is for an unknown
 /// port or an unknown Service. The latter is dropped, since the Service may be about to appear.
-fn skeleton(table: &str, scope: &Scope) -> String {
+fn skeleton(table: Table<'_>, scope: &Scope) -> String {
     let mark = format!("{MASQUERADE_MARK:#x}");
+    let (ip, address) = (table.family.nft(), table.family.nft_type());
+    let loopback = table.family.loopback();
     let (pods, services) = (scope.pod_cidr, scope.service_cidr);
     format!(
-        "table ip {table} {{
-  map services {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
+        "table {table} {{
+  map services {{ type {address} . inet_proto . inet_service : verdict; }}
   map nodeports {{ type inet_proto . inet_service : verdict; }}
-  map closed {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
+  map closed {{ type {address} . inet_proto . inet_service : verdict; }}
   map closed-nodeports {{ type inet_proto . inet_service : verdict; }}
-  set addresses {{ type ipv4_addr; }}
+  set addresses {{ type {address}; }}
+  set announced {{ type {address}; }}
   chain mark-masquerade {{
     meta mark set meta mark or {mark}
   }}
   chain refuse {{
     meta l4proto tcp reject with tcp reset
-    reject with icmp type port-unreachable
+    reject
   }}
   chain {IGNORE} {{
     drop
   }}
   chain dispatch {{
-    ip daddr . meta l4proto . th dport vmap @services
-    fib daddr type local ip daddr != 127.0.0.0/8 meta l4proto . th dport vmap @nodeports
+    {ip} daddr . meta l4proto . th dport vmap @services
+    fib daddr type local {ip} daddr != {loopback} {ip} daddr != @announced meta l4proto . th dport vmap @nodeports
   }}
   chain closed-ports {{
-    ip daddr . meta l4proto . th dport vmap @closed
+    {ip} daddr . meta l4proto . th dport vmap @closed
     fib daddr type local meta l4proto . th dport vmap @closed-nodeports
   }}
   chain unused {{
     fib daddr type local return
-    ip daddr @addresses goto refuse
-    ip daddr {services} drop
+    {ip} daddr @addresses goto refuse
+    {ip} daddr {services} drop
   }}
   chain nat-prerouting {{
     type nat hook prerouting priority -100; policy accept;
@@ -60,7 +81,7 @@ fn skeleton(table: &str, scope: &Scope) -> String {
   chain nat-postrouting {{
     type nat hook postrouting priority 100; policy accept;
     meta mark and {mark} == {mark} meta mark set meta mark xor {mark} masquerade fully-random
-    ip saddr {pods} ip daddr != {pods} fib daddr type != local oifname != \"lo\" masquerade fully-random
+    {ip} saddr {pods} {ip} daddr != {pods} fib daddr type != local oifname != \"lo\" masquerade fully-random
   }}
   chain filter-forward {{
     type filter hook forward priority -5; policy accept;
@@ -69,6 +90,7 @@ fn skeleton(table: &str, scope: &Scope) -> String {
   }}
   chain filter-input {{
     type filter hook input priority -5; policy accept;
+    ct state new {ip} daddr @announced meta l4proto {{ tcp, udp, sctp }} goto refuse
     ct state new jump closed-ports
   }}
   chain filter-output {{
@@ -86,7 +108,7 @@ fn skeleton(table: &str, scope: &Scope) -> String {
     clippy::too_many_lines,
     reason = "the order of the steps is the point, and reads top to bottom"
 )]
-pub fn diff(table: &str, old: &Ruleset, new: &Ruleset) -> String {
+pub fn diff(table: Table<'_>, old: &Ruleset, new: &Ruleset) -> String {
     let mut script = String::new();
     // What is referred to is declared before and removed after what refers to it.
     for set in new
@@ -94,16 +116,13 @@ pub fn diff(table: &str, old: &Ruleset, new: &Ruleset) -> String {
         .keys()
         .filter(|set| !old.affinity.contains_key(*set))
     {
-        let kind = "type ipv4_addr; flags dynamic,timeout;";
-        line(
-            &mut script,
-            &format!("add set ip {table} {set} {{ {kind} }}"),
-        );
+        let kind = format!("type {}; flags dynamic,timeout;", table.family.nft_type());
+        line(&mut script, &format!("add set {table} {set} {{ {kind} }}"));
     }
     // Existing entries keep their old timeout; `affinity` restores them with the new one.
     for (set, seconds) in &new.affinity {
         if old.affinity.get(set).is_some_and(|old| old != seconds) {
-            line(&mut script, &format!("flush set ip {table} {set}"));
+            line(&mut script, &format!("flush set {table} {set}"));
         }
     }
     for chain in new
@@ -111,15 +130,15 @@ pub fn diff(table: &str, old: &Ruleset, new: &Ruleset) -> String {
         .keys()
         .filter(|chain| !old.chains.contains_key(*chain))
     {
-        line(&mut script, &format!("add chain ip {table} {chain}"));
+        line(&mut script, &format!("add chain {table} {chain}"));
     }
     for (chain, rules) in &new.chains {
         if old.chains.get(chain) == Some(rules) {
             continue;
         }
-        line(&mut script, &format!("flush chain ip {table} {chain}"));
+        line(&mut script, &format!("flush chain {table} {chain}"));
         for rule in rules {
-            line(&mut script, &format!("add rule ip {table} {chain} {rule}"));
+            line(&mut script, &format!("add rule {table} {chain} {rule}"));
         }
     }
     map(
@@ -154,36 +173,58 @@ pub fn diff(table: &str, old: &Ruleset, new: &Ruleset) -> String {
         &refused(&new.closed_nodeports),
         nodeport_key,
     );
-    for (verb, these, others) in [("delete", old, new), ("add", new, old)] {
-        let changed = these.addresses.difference(&others.addresses);
-        let changed: Vec<String> = changed.map(ToString::to_string).collect();
-        if !changed.is_empty() {
-            let list = changed.join(", ");
-            line(
-                &mut script,
-                &format!("{verb} element ip {table} addresses {{ {list} }}"),
-            );
-        }
-    }
+    set(
+        &mut script,
+        table,
+        "addresses",
+        &old.addresses,
+        &new.addresses,
+    );
+    set(
+        &mut script,
+        table,
+        "announced",
+        &old.announced,
+        &new.announced,
+    );
     let gone: Vec<&String> = old
         .chains
         .keys()
         .filter(|chain| !new.chains.contains_key(*chain))
         .collect();
     for chain in &gone {
-        line(&mut script, &format!("flush chain ip {table} {chain}"));
+        line(&mut script, &format!("flush chain {table} {chain}"));
     }
     for chain in gone {
-        line(&mut script, &format!("delete chain ip {table} {chain}"));
+        line(&mut script, &format!("delete chain {table} {chain}"));
     }
     for set in old
         .affinity
         .keys()
         .filter(|set| !new.affinity.contains_key(*set))
     {
-        line(&mut script, &format!("delete set ip {table} {set}"));
+        line(&mut script, &format!("delete set {table} {set}"));
     }
     script
+}
+
+fn set(
+    script: &mut String,
+    table: Table<'_>,
+    name: &str,
+    old: &BTreeSet<IpAddr>,
+    new: &BTreeSet<IpAddr>,
+) {
+    for (verb, these, others) in [("delete", old, new), ("add", new, old)] {
+        let changed: Vec<String> = these.difference(others).map(ToString::to_string).collect();
+        if !changed.is_empty() {
+            let list = changed.join(", ");
+            line(
+                script,
+                &format!("{verb} element {table} {name} {{ {list} }}"),
+            );
+        }
+    }
 }
 
 fn refused<K: Ord + Clone>(keys: &BTreeSet<K>) -> BTreeMap<K, String> {
@@ -194,7 +235,7 @@ fn refused<K: Ord + Clone>(keys: &BTreeSet<K>) -> BTreeMap<K, String> {
 
 fn map<K: Ord>(
     script: &mut String,
-    table: &str,
+    table: Table<'_>,
     name: &str,
     old: &BTreeMap<K, String>,
     new: &BTreeMap<K, String>,
@@ -215,16 +256,13 @@ fn map<K: Ord>(
     if !delete.is_empty() {
         line(
             script,
-            &format!(
-                "delete element ip {table} {name} {{ {} }}",
-                delete.join(", ")
-            ),
+            &format!("delete element {table} {name} {{ {} }}", delete.join(", ")),
         );
     }
     if !add.is_empty() {
         line(
             script,
-            &format!("add element ip {table} {name} {{ {} }}", add.join(", ")),
+            &format!("add element {table} {name} {{ {} }}", add.join(", ")),
         );
     }
 }

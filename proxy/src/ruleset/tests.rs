@@ -5,11 +5,16 @@ use proptest::prelude::*;
 
 use super::*;
 
+const TABLE: Table = Table {
+    family: Family::V4,
+    name: "t",
+};
+
 fn scope() -> Scope {
     Scope {
         pod_cidr: "10.244.0.0/16".parse().expect("cidr"),
         service_cidr: "10.96.0.0/16".parse().expect("cidr"),
-        node_local: BTreeSet::from([Ipv4Addr::new(10, 96, 0, 10)]),
+        node_local: BTreeSet::from([IpAddr::from([10, 96, 0, 10])]),
     }
 }
 
@@ -24,8 +29,9 @@ fn name(service: &str) -> PortName {
 fn port(last: u8, endpoints: &[u8]) -> ServicePort {
     ServicePort {
         protocol: Protocol::Tcp,
-        cluster_ip: Ipv4Addr::new(10, 96, 0, last),
+        cluster_ip: IpAddr::from([10, 96, 0, last]),
         port: 80,
+        balancer_ips: Vec::new(),
         external_ips: Vec::new(),
         node_port: None,
         health_port: None,
@@ -38,7 +44,7 @@ fn port(last: u8, endpoints: &[u8]) -> ServicePort {
         endpoints: endpoints
             .iter()
             .map(|e| Endpoint {
-                ip: Ipv4Addr::new(10, 244, 0, *e),
+                ip: IpAddr::from([10, 244, 0, *e]),
                 port: 8080,
                 local: e % 2 == 0,
                 ready: true,
@@ -97,14 +103,14 @@ fn is_from_within(rule: &str) -> bool {
 #[test]
 fn policy_local_serves_pods_from_everywhere_and_drops_what_it_cannot_serve() {
     let mut elsewhere = port(5, &[1, 3]); // odd ones are on other nodes
-    elsewhere.external_ips = vec![Ipv4Addr::new(192, 0, 2, 1)];
+    elsewhere.external_ips = vec![IpAddr::from([192, 0, 2, 1])];
     elsewhere.node_port = Some(30080);
     elsewhere.external_local = true;
     for internal_local in [false, true] {
         elsewhere.internal_local = internal_local;
         let rules = compute(&Model::from([(name("a"), elsewhere.clone())]), &scope());
         assert!(rules.closed_nodeports.is_empty(), "nothing is rejected");
-        let key = (Ipv4Addr::new(192, 0, 2, 1), Protocol::Tcp, 80);
+        let key = (IpAddr::from([192, 0, 2, 1]), Protocol::Tcp, 80);
         let body = &rules.chains[&rules.services[&key]];
         assert_eq!(body.len(), 3, "{body:?}");
         assert!(
@@ -138,9 +144,9 @@ fn internal_policy_local_ignores_clients_while_endpoints_are_elsewhere_and_refus
 #[test]
 fn an_address_stays_with_its_service() {
     let owner = port(5, &[1]);
-    let taken = [owner.cluster_ip, Ipv4Addr::new(10, 96, 0, 10)];
-    let free = Ipv4Addr::new(192, 0, 2, 1);
-    let external = |last, address: &[Ipv4Addr]| {
+    let taken = [owner.cluster_ip, IpAddr::from([10, 96, 0, 10])];
+    let free = IpAddr::from([192, 0, 2, 1]);
+    let external = |last, address: &[IpAddr]| {
         let mut other = port(last, &[2]);
         other.external_ips = address.to_vec();
         other
@@ -170,10 +176,10 @@ fn a_changed_service_leaves_the_others_alone() {
     let mut model = Model::from([(name("a"), port(5, &[1, 2])), (name("b"), port(6, &[3]))]);
     let before = compute(&model, &scope());
     model.insert(name("b"), port(6, &[3, 4]));
-    let script = diff("t", &before, &compute(&model, &scope()));
+    let script = diff(TABLE, &before, &compute(&model, &scope()));
     let a = chain_id(&name("a"), Protocol::Tcp);
     assert!(!script.contains(&a), "{script}");
-    assert_eq!(diff("t", &before, &before), "");
+    assert_eq!(diff(TABLE, &before, &before), "");
 }
 
 /// What the kernel would hold after a script: enough of nft to run our own output, and strict about order.
@@ -312,7 +318,7 @@ proptest! {
         for step in steps {
             let model: Model = step.into_iter().map(|(id, port)| (name(&format!("s{id}")), port)).collect();
             let wanted = compute(&model, &scope());
-            run(&mut kernel, &diff("t", &applied, &wanted));
+            run(&mut kernel, &diff(TABLE, &applied, &wanted));
             prop_assert_eq!(&kernel, &wanted);
             applied = wanted;
         }

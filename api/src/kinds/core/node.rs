@@ -6,9 +6,7 @@ use serde_json::Value;
 use super::pod::{validate_quantity, validate_taint_effect};
 use crate::kinds::addresses::{range_warnings, sloppy_range};
 use crate::kinds::descriptor::{ALL_VERBS, PROXY};
-use crate::kinds::value::{
-    Get, default_absent, default_to, items_at, object_at, remove, same, set,
-};
+use crate::kinds::value::{Get, default_absent, default_to, items_at, object_at, remove, set};
 use crate::kinds::{
     Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, names,
 };
@@ -147,7 +145,9 @@ impl Strategy for Node {
                 );
             }
         }
-        if cidrs.len() > 2 {
+        let is_ipv6 = |cidr: &Value| cidr.as_str().is_some_and(|text| text.contains(':'));
+        if cidrs.len() > 2 || matches!(cidrs, [first, second] if is_ipv6(first) == is_ipv6(second))
+        {
             errors.invalid(
                 &at,
                 spec.at("podCIDRs"),
@@ -176,7 +176,8 @@ impl Strategy for Node {
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         let (new, old) = (new.at("spec"), old.at("spec"));
         let path = Path::new("spec");
-        if !old.is_empty_at("podCIDRs") && !same(new.at("podCIDRs"), old.at("podCIDRs")) {
+        // Unlike upstream, a CIDR of the second family may be appended: docs/decisions/0022-dual-stack.md.
+        if !new.list("podCIDRs").starts_with(old.list("podCIDRs")) {
             errors.forbidden(
                 &path.child("podCIDRs"),
                 "node updates may not change podCIDR except from \"\" to valid",

@@ -5,9 +5,11 @@
 
 mod addresses;
 mod carry;
+mod families;
 mod validate;
 mod warnings;
 
+pub use families::assign_families;
 pub(crate) use validate::{validate_load_balancer_ingress, validate_port_reference};
 
 use jiff::Timestamp;

@@ -140,7 +140,10 @@ fn redirect_to_root(uri: &Uri) -> Result<Response<Body>, Status> {
 }
 
 async fn dial(to: &Destination) -> Result<agent::Connection, Status> {
-    let host = format!("{}:{}", to.address, to.port);
+    let host = match to.address.parse() {
+        Ok(ip) => std::net::SocketAddr::new(ip, to.port).to_string(),
+        Err(_) => format!("{}:{}", to.address, to.port),
+    };
     let refused = |error: String| {
         Status::service_unavailable(format!(
             "error trying to reach service: dial tcp {host}: {error}"

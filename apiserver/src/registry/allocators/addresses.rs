@@ -4,13 +4,14 @@
 //! Upstream writes them one after the other.
 
 use std::collections::HashSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use corten_api::kinds::networking::GROUP;
 use corten_api::meta::{self, Uid};
-use ipnet::Ipv4Net;
+use corten_api::rules::ip::{Family, PerFamily};
+use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -26,10 +27,11 @@ const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 pub(super) fn ip_address(ip: &str, service: &str, now: Timestamp) -> Bytes {
     let (namespace, name) = service.split_once('/').unwrap_or(("", service));
     let (key, value) = MANAGED_BY;
+    let family = ip.parse::<IpAddr>().map_or(Family::V4, Family::of);
     let mut object = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "IPAddress",
-        "metadata": {"name": ip, "generation": 1, "labels": {FAMILY: "IPv4", key: value}},
+        "metadata": {"name": ip, "generation": 1, "labels": {FAMILY: family.as_str(), key: value}},
         "spec": {"parentRef": {"resource": "services", "namespace": namespace, "name": name}},
     });
     meta::set_uid(&mut object, &Uid::random());
@@ -47,38 +49,41 @@ pub(super) fn is_ours(stored: &[u8]) -> bool {
 /// A cached snapshot of the ranges and allocated addresses.
 pub struct AddressPool {
     /// Ranges that may be taken from, the server's own first.
-    ranges: Vec<Ipv4Net>,
+    ranges: Vec<IpNet>,
     taken: Arc<Snapshot>,
 }
 
 impl AddressPool {
     /// The server's own range and those of the ServiceCIDRs that are ready.
-    pub fn of(caches: &Caches, own: Ipv4Net) -> Option<Self> {
+    pub fn of(caches: &Caches, own: PerFamily<IpNet>) -> Option<Self> {
         let more = caches.named(GROUP, "servicecidrs")?.snapshot();
         let more = more.iter().filter_map(|item| {
             let object = item.value();
             is_ready(&object).then(|| ranges_of(&object))
         });
-        let mut ranges = vec![own];
-        ranges.extend(more.flatten().filter(|range| *range != own));
+        let mut ranges = own.to_vec();
+        ranges.extend(more.flatten().filter(|range| !own.contains(range)));
         let taken = caches.named(GROUP, "ipaddresses")?.snapshot();
         Some(Self { ranges, taken })
     }
 
-    pub(crate) fn contains(&self, ip: Ipv4Addr) -> bool {
+    pub(crate) fn contains(&self, ip: IpAddr) -> bool {
         self.ranges.iter().any(|range| range.contains(&ip))
     }
 
     /// An address that is free according to the cache.
-    pub(super) fn free(&self) -> Option<Ipv4Addr> {
+    pub(super) fn free(&self, family: Family) -> Option<IpAddr> {
         let names = self.taken.iter().map(|item| &*item.name);
-        let taken: HashSet<Ipv4Addr> = names.filter_map(|name| name.parse().ok()).collect();
-        let free = |range: &Ipv4Net| super::pick::free_ip(*range, |ip| taken.contains(&ip));
-        self.ranges.iter().find_map(free)
+        let taken: HashSet<IpAddr> = names.filter_map(|name| name.parse().ok()).collect();
+        let free = |range: &IpNet| super::pick::free_ip(*range, |ip| taken.contains(&ip));
+        self.ranges
+            .iter()
+            .filter(|range| Family::of(**range) == family)
+            .find_map(free)
     }
 }
 
-fn ranges_of(object: &Value) -> Vec<Ipv4Net> {
+fn ranges_of(object: &Value) -> Vec<IpNet> {
     let ranges = object["spec"]["cidrs"].as_array();
     let texts = ranges.into_iter().flatten().filter_map(Value::as_str);
     texts.filter_map(|text| text.parse().ok()).collect()

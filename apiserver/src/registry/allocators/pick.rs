@@ -4,10 +4,11 @@
 
 use std::collections::HashSet;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::str::FromStr;
 
-use ipnet::Ipv4Net;
+use corten_api::rules::ip;
+use ipnet::IpNet;
 use rand::Rng;
 use serde_json::Value;
 
@@ -74,12 +75,11 @@ impl PortRange {
 }
 
 /// An address that is not used, as far as known. Network, broadcast and first address (the API server's) are left out.
-pub(super) fn free_ip(range: Ipv4Net, used: impl Fn(Ipv4Addr) -> bool) -> Option<Ipv4Addr> {
-    let base = u64::from(u32::from(range.network()));
-    let size = 1_u64 << (32 - range.prefix_len());
+pub(super) fn free_ip(range: IpNet, used: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+    let size = ip::size(range);
     // Offset 0 of the choice is the second address.
     let choice = size.saturating_sub(3);
-    let to_ip = |offset: u64| Ipv4Addr::from(u32::try_from(base + 2 + offset).unwrap_or(u32::MAX));
+    let to_ip = |offset: u64| ip::nth(range, 2 + offset);
     let free = |offset: &u64| !used(to_ip(*offset));
     pick(choice, reserved(size, 16, 256, 16), free).map(to_ip)
 }
@@ -124,17 +124,20 @@ mod tests {
 
     #[test]
     fn picks_from_the_upper_part_until_it_is_full() {
-        let range: Ipv4Net = "10.96.0.0/24".parse().unwrap();
+        let range: IpNet = "10.96.0.0/24".parse().unwrap();
         for _ in 0..200 {
             let ip = free_ip(range, |_| false).unwrap();
-            assert!(ip.octets()[3] >= 18 && ip.octets()[3] < 255, "{ip}");
+            assert!(ip >= ip::nth(range, 18) && ip < ip::nth(range, 255), "{ip}");
         }
-        let low = free_ip(range, |ip| ip.octets()[3] > 9).unwrap();
-        assert!(low.octets()[3] >= 2 && low.octets()[3] <= 9, "{low}");
+        let low = free_ip(range, |ip| ip > ip::nth(range, 9)).unwrap();
+        assert!(
+            low >= ip::nth(range, 2) && low <= ip::nth(range, 9),
+            "{low}"
+        );
         assert_eq!(free_ip(range, |_| true), None);
         assert_eq!(
             free_ip("10.0.0.0/30".parse().unwrap(), |_| false),
-            Some(Ipv4Addr::new(10, 0, 0, 2))
+            Some(IpAddr::from([10, 0, 0, 2]))
         );
     }
 

@@ -237,3 +237,43 @@ async fn ready_cidrs_are_allocated_from_and_existing_addresses_are_kept() {
         "203.0.113.10"
     );
 }
+
+#[tokio::test]
+async fn a_second_family_comes_and_goes_with_the_policy_and_the_first_stays() {
+    let store = corten_store::memory::channel();
+    let endpoints = || crate::storage::Endpoints::in_process(store.clone());
+    let single = TestApi::on(endpoints()).await;
+    let prefer = service("a", json!({"ipFamilyPolicy": "PreferDualStack"}));
+    let mut current = single.create("", "services", "default", prefer).await;
+    let first = current["spec"]["clusterIP"].clone();
+    let api = TestApi::with_service_cidr(endpoints(), "10.96.0.0/24,fd00::/48");
+    let context = Context::internal();
+    for (policy, count) in [
+        ("PreferDualStack", 1),
+        ("RequireDualStack", 2),
+        ("SingleStack", 1),
+    ] {
+        current["spec"]["ipFamilyPolicy"] = json!(policy);
+        current = api
+            .registry
+            .update(&context, &target("a"), current)
+            .await
+            .unwrap()
+            .into_value();
+        let spec = &current["spec"];
+        assert_eq!(spec["ipFamilies"], json!(["IPv4", "IPv6"][..count]));
+        assert_eq!(spec["clusterIPs"][0], first);
+        let claimed = api.store.range_all("/registry/ipaddresses/").await.unwrap();
+        assert_eq!(claimed.items.len(), count, "{policy}");
+    }
+    let wanted = json!({"clusterIP": "fd00::7", "ipFamilyPolicy": "PreferDualStack"});
+    let made = api
+        .create("", "services", "default", service("b", wanted.clone()))
+        .await;
+    assert_eq!(made["spec"]["ipFamilies"], json!(["IPv6", "IPv4"]));
+    let again = api
+        .registry
+        .create(&context, &target(""), service("c", wanted))
+        .await;
+    assert!(again.unwrap_err().message.contains("already allocated"));
+}

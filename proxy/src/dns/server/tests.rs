@@ -77,6 +77,12 @@ async fn a_large_answer_is_truncated_over_udp_and_whole_over_tcp() {
     let question = question("big.d.svc.cluster.local.");
     let short = ask(addr, &question).await;
     assert!(short.metadata.truncation && short.metadata.id == 77);
+    assert!(short.answers.len() > 20, "{short:?}");
+    assert_ne!(
+        short.answers,
+        ask(addr, &question).await.answers,
+        "each answer is shuffled"
+    );
     let mut stream = TcpStream::connect(addr).await.expect("connect");
     assert_eq!(ask_tcp(&mut stream, &question).await.answers.len(), 100);
     shutdown.trigger();

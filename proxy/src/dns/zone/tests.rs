@@ -6,7 +6,6 @@ use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;
 
 use super::*;
-use crate::sync::service_of;
 
 /// A cache of these namespaces.
 pub(in crate::dns) fn namespaces(names: &[&str]) -> MetaCache {
@@ -105,7 +104,7 @@ fn ask_of(zone: &Zone, name: &str, kind: RecordType) -> String {
         Answer::Alias { record, .. } => record.data.to_string(),
         Answer::NxDomain => "nxdomain".to_owned(),
         Answer::NotOurs => "not ours".to_owned(),
-        Answer::Records(records) => records
+        Answer::Records(records) | Answer::Srv { records, .. } => records
             .iter()
             .map(|r| r.data.to_string())
             .collect::<Vec<_>>()
@@ -173,7 +172,7 @@ fn srv_records_list_each_port_and_names_without_endpoints_are_nxdomain() {
         (
             "web.default.svc.cluster.local.",
             SRV,
-            "0 33 80 web.default.svc.cluster.local. | 0 33 53 web.default.svc.cluster.local.",
+            "0 50 80 web.default.svc.cluster.local. | 0 50 53 web.default.svc.cluster.local.",
         ),
         (
             "db.default.svc.cluster.local.",
@@ -199,6 +198,73 @@ fn srv_records_list_each_port_and_names_without_endpoints_are_nxdomain() {
         ("10-244-3-4.other.pod.cluster.local.", A, "nxdomain"),
     ] {
         assert_eq!(ask(name, kind), expected, "{name} {kind}");
+    }
+}
+
+/// The zone with a dual-stack Service, IPv6 endpoints for `db`, and unusual external names.
+async fn dual_zone() -> Zone {
+    let zone = zone();
+    for (name, spec) in [
+        (
+            "both",
+            json!({"clusterIPs": ["10.96.0.8", "fd96::8"], "ports": [{"port": 80}]}),
+        ),
+        (
+            "dot",
+            json!({"type": "ExternalName", "externalName": "example.org."}),
+        ),
+        (
+            "ip",
+            json!({"type": "ExternalName", "externalName": "192.0.2.1"}),
+        ),
+    ] {
+        let service = json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec});
+        zone.services
+            .put_for_test(serde_json::from_value(service).unwrap())
+            .await;
+    }
+    let mut six = slice(
+        "db",
+        json!([{"addresses": ["fd00::5"], "hostname": "db-0"}, {"addresses": ["fd01::"]}]),
+    );
+    (six.metadata.name, six.address_type) = (Some("db-2".to_owned()), "IPv6".to_owned());
+    zone.slices.put_for_test(six).await;
+    zone
+}
+
+#[tokio::test]
+async fn names_resolve_in_both_families() {
+    use RecordType::{A, AAAA, SRV};
+    let zone = dual_zone().await;
+    let full = |name: &str| format!("{name}.default.svc.cluster.local.");
+    for (name, kind, expected) in [
+        ("both", A, "10.96.0.8"),
+        ("both", AAAA, "fd96::8"),
+        ("both", SRV, "0 100 80 both.default.svc.cluster.local."),
+        ("db", AAAA, "fd00::5 | fd01::"),
+        ("fd01--0.db", AAAA, "fd01::"),
+        ("dot", A, "example.org."),
+        ("ip", A, "nxdomain"),
+    ] {
+        assert_eq!(ask_of(&zone, &full(name), kind), expected, "{name} {kind}");
+    }
+    let answer = zone.lookup(&Name::from_ascii(full("db-0.db")).unwrap(), SRV);
+    assert!(
+        matches!(answer, Answer::Srv { records, addresses } if (records.len(), addresses.len()) == (1, 2))
+    );
+}
+
+#[tokio::test]
+async fn only_cluster_ips_and_ready_headless_endpoints_have_reverse_names() {
+    let zone = dual_zone().await;
+    for (ip, expected) in [
+        ("fd96::8", "both.default.svc.cluster.local."),
+        ("fd00::5", "db-0.db.default.svc.cluster.local."),
+        ("10.244.0.9", "nxdomain"),
+        ("10.244.1.7", "nxdomain"),
+    ] {
+        let name = Name::from(ip.parse::<IpAddr>().unwrap()).to_string();
+        assert_eq!(ask_of(&zone, &name, RecordType::PTR), expected, "{ip}");
     }
 }
 

@@ -1,20 +1,19 @@
 //! A Service's cluster IPs and IP families, which are filled in and validated before everything else.
 //!
-//! Only IPv4 addresses are allocated. A headless Service without a selector may still list both families, because its
-//! endpoints are managed externally.
+//! What depends on the cluster's IP families is in [`super::families`].
 
 use serde_json::{Value, json};
 
 use crate::kinds::addresses::meant_ip;
 use crate::kinds::value::{Get, remove, same, set};
 use crate::kinds::{Errors, Path, names};
+use crate::rules::ip::Family;
 
 const FAMILIES: &[&str] = &["IPv4", "IPv6"];
-const POLICIES: &[&str] = &["PreferDualStack", REQUIRE_DUAL, SINGLE];
-const SINGLE: &str = "SingleStack";
-const REQUIRE_DUAL: &str = "RequireDualStack";
-/// The family that Services get addresses of.
-const CONFIGURED: &str = FAMILIES[0];
+const POLICIES: &[&str] = &[PREFER_DUAL, REQUIRE_DUAL, SINGLE];
+pub(super) const SINGLE: &str = "SingleStack";
+pub(super) const PREFER_DUAL: &str = "PreferDualStack";
+pub(super) const REQUIRE_DUAL: &str = "RequireDualStack";
 
 /// Whether the Service is headless (`clusterIP: None`).
 pub(super) fn is_headless(spec: &Value) -> bool {
@@ -26,16 +25,16 @@ fn has_no_address(spec: &Value) -> bool {
 }
 
 /// A headless Service whose endpoints are made by others.
-fn is_bare(spec: &Value) -> bool {
+pub(super) fn is_bare(spec: &Value) -> bool {
     spec.text("clusterIP") == "None" && spec.is_empty_at("selector")
 }
 
 fn family_of(ip: &Value) -> Option<&'static str> {
     let ip = meant_ip(ip.as_str()?)?;
-    Some(if ip.is_ipv4() { "IPv4" } else { "IPv6" })
+    Some(Family::of(ip).as_str())
 }
 
-/// Brings `clusterIP` and `clusterIPs` together, and fills in policy and families. `old` is the `spec` before an update.
+/// Brings `clusterIP` and `clusterIPs` together, and fills in the family policy. `old` is the `spec` before an update.
 pub(super) fn fill(spec: &mut Value, old: Option<&Value>) {
     match old {
         Some(old) => follow(spec, old),
@@ -69,28 +68,6 @@ pub(super) fn fill(spec: &mut Value, old: Option<&Value>) {
                 set(spec, key, first);
             }
         }
-    }
-    fill_families(spec, single);
-}
-
-fn fill_families(spec: &mut Value, single: bool) {
-    let mut families = spec.list("ipFamilies").to_vec();
-    let ips = spec.list("clusterIPs");
-    for ip in ips.iter().skip(families.len()) {
-        match family_of(ip) {
-            Some(CONFIGURED) => families.push(CONFIGURED.into()),
-            _ => break,
-        }
-    }
-    if families.is_empty() && ips.iter().all(|ip| ip == "None") {
-        families.push(CONFIGURED.into());
-    }
-    if is_bare(spec) && !single && families.len() == 1 {
-        let other = if families[0] == FAMILIES[0] { 1 } else { 0 };
-        families.push(FAMILIES[other].into());
-    }
-    if !families.is_empty() {
-        set(spec, "ipFamilies", families);
     }
 }
 
@@ -133,28 +110,6 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
         return;
     }
     validate_policy(spec, old, &path, errors);
-    let (ips, families) = (spec.list("clusterIPs"), spec.list("ipFamilies"));
-    let at = path.child("clusterIPs");
-    for (i, ip) in ips.iter().enumerate().skip(families.len()) {
-        if let Some(family) = family_of(ip).filter(|family| *family != CONFIGURED) {
-            let detail = format!("{family} is not configured on this cluster");
-            errors.invalid(&at.index(i), spec.at("clusterIPs"), detail);
-        }
-    }
-    if !errors.is_empty() || is_bare(spec) {
-        return;
-    }
-    let policy = spec.text("ipFamilyPolicy");
-    if policy == REQUIRE_DUAL {
-        let detail = "this cluster is not configured for dual-stack services";
-        errors.invalid(&path.child("ipFamilyPolicy"), policy, detail);
-    }
-    let at = path.child("ipFamilies");
-    for (i, family) in families.iter().enumerate() {
-        if family != CONFIGURED {
-            errors.invalid(&at.index(i), family, "not configured on this cluster");
-        }
-    }
 }
 
 fn validate_fields(spec: &Value, path: &Path<'_>, errors: &mut Errors) {

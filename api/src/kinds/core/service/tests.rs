@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::kinds::errors::testing::{create, update, with};
+use crate::rules::ip::Family;
 
 fn service() -> Value {
     json!({"metadata": {"name": "a", "namespace": "b"}, "spec": {"ports": [{"port": 80}], "selector": {"x": "y"}}})
@@ -161,6 +162,7 @@ fn families_are_those_of_the_cluster() {
         }
         Service.default(&mut object);
         Service.prepare_for_create(&mut object);
+        assert!(assign_families(&mut object, None, &[Family::V4]).is_empty());
         let spec = &object["spec"];
         assert_eq!(
             json!([spec["ipFamilyPolicy"], spec["ipFamilies"]]),
@@ -186,8 +188,11 @@ fn families_are_those_of_the_cluster() {
         ),
     ];
     for (pointer, value, expected) in refused {
+        let mut object = with(service(), pointer, value);
+        Service.prepare_for_create(&mut object);
+        let errors = assign_families(&mut object, None, &[Family::V4]);
         assert_eq!(
-            create(&Service, with(service(), pointer, value)),
+            errors.iter().map(ToString::to_string).collect::<Vec<_>>(),
             [expected]
         );
     }

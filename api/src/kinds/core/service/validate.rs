@@ -8,6 +8,7 @@ use crate::kinds::core::endpoints::validate_endpoint_ip;
 use crate::kinds::object_meta::validate_labels;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
+use crate::rules::ip::SOURCE_RANGES;
 
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 /// The maximum session affinity timeout: one day.
@@ -18,7 +19,6 @@ const DISTRIBUTIONS: &[&str] = &["PreferClose", "PreferSameZone", "PreferSameNod
 /// Annotations that fields have replaced.
 pub(super) const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
-const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// Checks a new or updated service except for its addresses.
 pub(super) fn service(service: &Value, errors: &mut Errors) {

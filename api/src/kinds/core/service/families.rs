@@ -1,0 +1,91 @@
+//! Completes a Service's `ipFamilies` from its policy, its cluster IPs and the families of the cluster.
+//!
+//! Source: `initIPFamilyFields` in upstream's Service storage.
+
+use serde_json::Value;
+
+use super::addresses::{self, PREFER_DUAL, REQUIRE_DUAL, SINGLE, is_bare};
+use crate::field::FieldError;
+use crate::kinds::addresses::meant_ip;
+use crate::kinds::value::{Get, same, set};
+use crate::kinds::{Errors, Path};
+use crate::rules::ip::Family;
+
+/// Sets `spec.ipFamilies` of a Service that the strategy has prepared. `cluster` has the families with a Service CIDR, primary
+/// first. Returns the errors of a Service that needs another family; leaves malformed fields to validation.
+pub fn assign_families(
+    service: &mut Value,
+    old: Option<&Value>,
+    cluster: &[Family],
+) -> Vec<FieldError> {
+    let (spec, old) = (service.at("spec"), old.map(|old| old.at("spec")));
+    let mut errors = Errors::new();
+    addresses::validate(spec, old, &mut errors);
+    // An unrelated update must not give a Service a second address because the cluster has gained a family.
+    let unchanged = |old: &Value| {
+        ["type", "ipFamilyPolicy", "clusterIPs", "ipFamilies"]
+            .iter()
+            .all(|key| same(spec.at(key), old.at(key)))
+    };
+    let policy = spec.text("ipFamilyPolicy");
+    if !errors.is_empty()
+        || !super::needs_cluster_ip(service)
+        || (policy == PREFER_DUAL && old.is_some_and(unchanged))
+    {
+        return Vec::new();
+    }
+    let mut families = requested(spec, cluster, &mut errors);
+    if families.is_empty() {
+        families.extend(cluster.first());
+    }
+    if let [only] = families[..]
+        && policy != SINGLE
+        && (cluster.len() > 1 || is_bare(spec))
+    {
+        families.push(only.other());
+    }
+    let names: Vec<&str> = families.into_iter().map(Family::as_str).collect();
+    set(&mut service["spec"], "ipFamilies", names);
+    errors.finish()
+}
+
+/// The families that the client has named, or implied by cluster IPs.
+fn requested(spec: &Value, cluster: &[Family], errors: &mut Errors) -> Vec<Family> {
+    let named = spec.list("ipFamilies").iter();
+    let mut families: Vec<Family> = named
+        .filter_map(|name| Family::parse(name.as_str()?))
+        .collect();
+    let ips = spec
+        .list("clusterIPs")
+        .iter()
+        .filter_map(|ip| meant_ip(ip.as_str()?));
+    for (i, family) in ips.map(Family::of).enumerate().skip(families.len()) {
+        families.push(family);
+        if !cluster.contains(&family) {
+            let detail = format!("{family} is not configured on this cluster");
+            errors.invalid(
+                &Path::new("spec.clusterIPs").index(i),
+                spec.at("clusterIPs"),
+                detail,
+            );
+        }
+    }
+    // The endpoints of a headless Service without a selector are outside the cluster, and may be of any family.
+    if !errors.is_empty() || is_bare(spec) {
+        return families;
+    }
+    if spec.text("ipFamilyPolicy") == REQUIRE_DUAL && cluster.len() < 2 {
+        let detail = "this cluster is not configured for dual-stack services";
+        errors.invalid(&Path::new("spec.ipFamilyPolicy"), REQUIRE_DUAL, detail);
+    }
+    for (i, family) in families.iter().enumerate() {
+        if !cluster.contains(family) {
+            errors.invalid(
+                &Path::new("spec.ipFamilies").index(i),
+                family.as_str(),
+                "not configured on this cluster",
+            );
+        }
+    }
+    families
+}

@@ -1,0 +1,180 @@
+//! Zone hints for `service.kubernetes.io/topology-mode: Auto` (KEP-2433): each zone gets a share of the ready endpoints that
+//! matches its share of the nodes' CPU. Pure.
+//!
+//! Invariant: all ready endpoints of a family have a hint, or none has.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corten_api::rules;
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForZone};
+
+use crate::node::role::CONTROL_PLANE;
+
+/// The deprecated annotation comes first, because upstream lets it win.
+const ANNOTATIONS: [&str; 2] = [
+    "service.kubernetes.io/topology-aware-hints",
+    "service.kubernetes.io/topology-mode",
+];
+/// The most traffic that an endpoint may get, in percent of an even share.
+const LOAD_PERCENT_MAX: u128 = 120;
+
+/// Allocatable millicores by zone. Empty if a node lacks its zone or CPU.
+pub(super) type Capacity = BTreeMap<String, u128>;
+
+/// Whether the Service asks for these hints, which then replace those of `trafficDistribution`.
+pub(super) fn is_auto(service: &Service) -> bool {
+    let mode = ANNOTATIONS
+        .iter()
+        .find_map(|key| service.metadata.annotations.as_ref()?.get(*key));
+    matches!(mode.map(String::as_str), Some("Auto" | "auto"))
+}
+
+pub(super) fn zone(node: &Node) -> Option<&String> {
+    node.metadata
+        .labels
+        .as_ref()?
+        .get("topology.kubernetes.io/zone")
+}
+
+/// A node's allocatable millicores; `None` if it runs no clients. Upstream skips every node labelled as control plane; here
+/// only the taint counts, as servers often run ordinary pods.
+pub(super) fn cpu(node: &Node) -> Option<u128> {
+    let mut taints = node
+        .spec
+        .iter()
+        .flat_map(|spec| spec.taints.iter().flatten());
+    let counts = rules::node::is_ready(node) && !taints.any(|taint| taint.key == CONTROL_PLANE);
+    let milli = rules::quantity::of(node.status.as_ref()?.allocatable.as_ref(), "cpu");
+    counts.then(|| milli.unwrap_or(0).unsigned_abs().into())
+}
+
+pub(super) fn capacity(nodes: &[Arc<Node>]) -> Capacity {
+    let mut capacity = Capacity::new();
+    for node in nodes {
+        match (cpu(node), zone(node)) {
+            (None, _) => {}
+            (Some(0), _) | (_, None) => return Capacity::new(),
+            (Some(cpu), Some(zone)) => *capacity.entry(zone.clone()).or_default() += cpu,
+        }
+    }
+    capacity
+}
+
+/// Sets the hints of one family's endpoints. Returns the reason if they get none.
+pub(super) fn assign(
+    mut endpoints: Vec<&mut Endpoint>,
+    capacity: &Capacity,
+) -> Result<(), &'static str> {
+    endpoints.retain(|endpoint| endpoint.conditions.as_ref().and_then(|it| it.ready) == Some(true));
+    let mut present: BTreeMap<&str, u128> = BTreeMap::new();
+    for endpoint in &endpoints {
+        let zone = endpoint
+            .zone
+            .as_deref()
+            .ok_or("an endpoint's node has no zone label")?;
+        *present.entry(zone).or_default() += 1;
+    }
+    let mut quotas = quotas(&present, capacity)?;
+    // Endpoints serve their own zone first; the surplus goes to the zones that are short.
+    for own_zone_only in [true, false] {
+        for endpoint in endpoints
+            .iter_mut()
+            .filter(|endpoint| endpoint.hints.is_none())
+        {
+            let fits = |zone: &str| !own_zone_only || endpoint.zone.as_deref() == Some(zone);
+            if let Some((zone, left)) = quotas
+                .iter_mut()
+                .find(|(zone, left)| *left > 0 && fits(zone))
+            {
+                *left -= 1;
+                let for_zones = Some(vec![ForZone {
+                    name: (*zone).to_owned(),
+                }]);
+                endpoint.hints = Some(EndpointHints {
+                    for_zones,
+                    for_nodes: None,
+                });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// How many endpoints each zone gets, given how many are `present` in each.
+fn quotas<'a>(
+    present: &BTreeMap<&str, u128>,
+    capacity: &'a Capacity,
+) -> Result<Vec<(&'a str, u128)>, &'static str> {
+    if capacity.len() < 2 {
+        return Err(
+            "the ready nodes must all have a zone label and allocatable CPU, and span two zones",
+        );
+    }
+    let (count, total): (u128, u128) = (present.values().sum(), capacity.values().sum());
+    let minimum = |cpu: u128| {
+        (count * cpu * 100)
+            .div_ceil(total * LOAD_PERCENT_MAX)
+            .max(1)
+    };
+    let mut quotas: Vec<_> = capacity
+        .iter()
+        .map(|(zone, cpu)| (zone.as_str(), minimum(*cpu)))
+        .collect();
+    let spare = count.checked_sub(quotas.iter().map(|(_, quota)| quota).sum());
+    for _ in
+        0..spare.ok_or("there are too few ready endpoints to serve each zone without overload")?
+    {
+        // The zone with the most CPU per endpoint; among equals, the one that has the endpoints.
+        let busiest = quotas.iter_mut().max_by_key(|(zone, quota)| {
+            (capacity[*zone] * count / quota, present.get(*zone).copied())
+        });
+        if let Some((_, quota)) = busiest {
+            *quota += 1;
+        }
+    }
+    Ok(quotas)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn zones_get_endpoints_by_their_cpu_unless_one_would_be_overloaded() {
+        // Cores of the zones a, b and c; the zone of each endpoint; the zone that each serves.
+        for (cores, zones, expected) in [
+            (&[4, 4][..], "ab", "ab"),
+            (&[4, 4], "aaab", "aabb"),
+            (&[4, 4], "aaaabbb", "aaaabbb"),
+            (&[8, 4], "bbb", "baa"),
+            (&[4, 4], "ac", "ab"),
+            (&[4, 4], "aab", ""),
+            (&[4, 4, 4], "ab", ""),
+            (&[4], "aa", ""),
+        ] {
+            let capacity = ('a'..='c')
+                .zip(cores)
+                .map(|(zone, cores)| (zone.to_string(), cores * 1000))
+                .collect();
+            let endpoints = zones
+                .chars()
+                .map(|zone| json!({"zone": zone, "conditions": {"ready": true}}));
+            let mut endpoints: Vec<Endpoint> = serde_json::from_value(endpoints.collect()).unwrap();
+            let outcome = assign(endpoints.iter_mut().collect(), &capacity);
+            let hints = endpoints
+                .into_iter()
+                .filter_map(|endpoint| endpoint.hints?.for_zones)
+                .flatten();
+            assert_eq!(
+                hints.map(|zone| zone.name).collect::<String>(),
+                expected,
+                "{zones}"
+            );
+            assert_eq!(outcome.is_err(), expected.is_empty());
+        }
+    }
+}
