@@ -127,6 +127,10 @@ bench-node: setup-test ## Measure what a node spends on each container, beside c
 	@xtask/setup/packages.sh node
 	@$(ENV); bench/node.sh --out "$(OUT)" $(ARGS)
 
+.PHONY: bench-scheduler
+bench-scheduler: setup-build ## Measure the scheduler beside kube-scheduler; ARGS="--percent 10 --turns 1" for less
+	@$(ENV); xtask/setup/bench-scheduler.sh --out "$(OUT)" $(ARGS)
+
 bench-volume: setup-test ## Latencies of the store while 20 GiB are loaded, compacted and snapshotted; ARGS="--gib 3 --live-gib 1" for less
 	@$(ENV); xtask/setup/bench-volume.sh --out "$(OUT)" $(ARGS)
 

@@ -1,5 +1,5 @@
 //! The node agent, Corten's kubelet: runs the pods bound to its node on OCI runtimes and reports their status.
-//! Invariant: killing this process never affects a running container.
+//! Invariant: killing this process never affects a running container, unless its pod is fenced.
 
 pub mod traits;
 
