@@ -21,5 +21,6 @@ pub mod rules;
 pub mod schema;
 pub mod selector;
 pub mod status;
+pub mod validation_rules;
 
 pub use corten_cel::syntax::{names, quantity, quote};

@@ -1,6 +1,6 @@
 //! The kinds of resource.k8s.io (Dynamic Resource Allocation).
 //!
-//! Fields of disabled features are dropped, as upstream. CEL device selectors are stored but not compiled.
+//! Fields of disabled features are dropped, as upstream. Admin access depends on the namespace, so admission checks it.
 
 pub mod device_class;
 pub mod resource_claim;

@@ -7,6 +7,7 @@ use serde_json::Value;
 use crate::kinds::storage::validate_driver_name;
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
+use crate::rules::devices::selector::Selector;
 
 /// Longest name of a pool of devices.
 const POOL_NAME_BYTES_MAX: usize = 253;
@@ -109,7 +110,7 @@ fn identifier(id: &str, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks the expressions that choose devices. They are not compiled.
+/// Checks the expressions that choose devices.
 pub(super) fn selectors(selectors: &[Value], path: &Path<'_>, errors: &mut Errors) {
     for (i, selector) in bounded(selectors, SELECTORS_MAX, path, errors)
         .iter()
@@ -125,8 +126,14 @@ pub(super) fn selectors(selectors: &[Value], path: &Path<'_>, errors: &mut Error
         let at = at.child("expression");
         if expression.len() > EXPRESSION_BYTES_MAX {
             errors.too_long(&at, EXPRESSION_BYTES_MAX);
-        } else if expression.trim().is_empty() {
-            errors.invalid(&at, expression, "compilation failed: no expression");
+            continue;
+        }
+        match Selector::compile(expression) {
+            Ok(selector) if selector.is_too_expensive() => {
+                errors.forbidden(&at, "too complex, exceeds cost limit")
+            }
+            Ok(_) => {}
+            Err(detail) => errors.invalid(&at, expression, detail),
         }
     }
 }

@@ -65,7 +65,10 @@ fn drop_disabled(object: &mut Value) {
 
 fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
     let path = Path::new("spec");
-    selectors(spec.list("selectors"), &path.child("selectors"), errors);
+    // Earlier versions stored selectors without compiling them.
+    if spec.list("selectors") != old.list("selectors") {
+        selectors(spec.list("selectors"), &path.child("selectors"), errors);
+    }
     let stored = !old.is_null() && same(spec.at("config"), old.at("config"));
     let at = path.child("config");
     let configs = bounded(spec.list("config"), CONFIGS_MAX, &at, errors);

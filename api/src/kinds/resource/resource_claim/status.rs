@@ -14,8 +14,8 @@ use crate::kinds::storage::validate_driver_name;
 use crate::kinds::strategy::immutable;
 use crate::kinds::value::{Get, items_at, object_at, remove};
 use crate::kinds::{Errors, Path};
+use crate::rules::devices::CONSUMERS_MAX;
 
-const USERS_MAX: usize = 256;
 const CONDITIONS_MAX: usize = 8;
 const ADDRESSES_MAX: usize = 16;
 /// Bounds of the strings that describe an interface.
@@ -95,7 +95,7 @@ pub(super) fn validate_status(new: &Value, old: &Value, errors: &mut Errors) {
 }
 
 fn users(status: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let users = bounded(status.list("reservedFor"), USERS_MAX, path, errors);
+    let users = bounded(status.list("reservedFor"), CONSUMERS_MAX, path, errors);
     for (i, user) in users.iter().enumerate() {
         let at = path.index(i);
         for key in ["resource", "name", "uid"] {

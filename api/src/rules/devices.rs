@@ -1,0 +1,174 @@
+//! Dynamic Resource Allocation: which ResourceClaims a pod uses, and what a claim's status says.
+
+pub mod selector;
+
+use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
+};
+
+/// Keeps an allocated claim from being deleted. The scheduler adds it; the claim controller removes it.
+pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
+/// On a claim made from a template: the name of its entry in the pod's `spec.resourceClaims`.
+pub const POD_CLAIM_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
+/// With the value `true`, this namespace label permits admin access to devices.
+pub const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
+/// The most devices in one allocation.
+pub const DEVICES_MAX: usize = 32;
+/// The most consumers of one claim.
+pub const CONSUMERS_MAX: usize = 256;
+
+/// An entry of a pod's `spec.resourceClaims`, resolved through the pod's status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PodClaim {
+    /// The name by which containers refer to it.
+    pub entry: String,
+    /// The ResourceClaim in the pod's namespace; `None` until it has been made from the template.
+    pub claim: Option<String>,
+    /// The ResourceClaimTemplate. With one, the pod must own the claim.
+    pub template: Option<String>,
+}
+
+impl PodClaim {
+    /// The claims of a pod, without those that its status marks as not needed.
+    pub fn all_of(pod: &Pod) -> Vec<PodClaim> {
+        let entries = pod
+            .spec
+            .iter()
+            .flat_map(|spec| spec.resource_claims.iter().flatten());
+        entries
+            .filter_map(|entry| PodClaim::resolve(pod, entry))
+            .collect()
+    }
+
+    fn resolve(pod: &Pod, entry: &PodResourceClaim) -> Option<PodClaim> {
+        let mut statuses = pod
+            .status
+            .iter()
+            .flat_map(|status| status.resource_claim_statuses.iter().flatten());
+        let claim = match (
+            &entry.resource_claim_name,
+            statuses.find(|status| status.name == entry.name),
+        ) {
+            (None, Some(status)) => Some(status.resource_claim_name.clone()?),
+            (named, _) => named.clone(),
+        };
+        Some(PodClaim {
+            entry: entry.name.clone(),
+            claim,
+            template: entry.resource_claim_template_name.clone(),
+        })
+    }
+
+    /// Whether the pod with this UID may use `claim` for this entry.
+    pub fn accepts(&self, claim: &ResourceClaim, pod_uid: &str) -> bool {
+        self.template.is_none() || owning_pod(claim).is_some_and(|(_, uid)| uid == pod_uid)
+    }
+}
+
+/// The name and UID of the pod that controls the claim.
+pub fn owning_pod(claim: &ResourceClaim) -> Option<(&str, &str)> {
+    let mut owners = claim.metadata.owner_references.iter().flatten();
+    let owner = owners.find(|owner| {
+        owner.controller == Some(true) && owner.api_version == "v1" && owner.kind == "Pod"
+    })?;
+    Some((&owner.name, &owner.uid))
+}
+
+/// `status.allocation`.
+pub fn allocation(claim: &ResourceClaim) -> Option<&AllocationResult> {
+    claim.status.as_ref()?.allocation.as_ref()
+}
+
+/// The devices of an allocation.
+pub fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
+    allocation
+        .devices
+        .as_ref()
+        .and_then(|devices| devices.results.as_deref())
+        .unwrap_or_default()
+}
+
+/// `status.reservedFor`.
+pub fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
+    claim
+        .status
+        .as_ref()
+        .and_then(|status| status.reserved_for.as_deref())
+        .unwrap_or_default()
+}
+
+/// Whether the pod with this UID is among the consumers.
+pub fn is_reserved_for(claim: &ResourceClaim, pod_uid: &str) -> bool {
+    consumers(claim)
+        .iter()
+        .any(|consumer| consumer.uid == pod_uid)
+}
+
+/// Adds a pod to the consumers, unless it is one.
+pub fn reserve(claim: &mut ResourceClaim, pod_name: &str, pod_uid: &str) {
+    if !is_reserved_for(claim, pod_uid) {
+        let consumer = ResourceClaimConsumerReference {
+            api_group: None,
+            resource: "pods".to_owned(),
+            name: pod_name.to_owned(),
+            uid: pod_uid.to_owned(),
+        };
+        claim
+            .status
+            .get_or_insert_default()
+            .reserved_for
+            .get_or_insert_default()
+            .push(consumer);
+    }
+}
+
+/// Whether the claim has [`FINALIZER`].
+pub fn has_finalizer(claim: &ResourceClaim) -> bool {
+    claim
+        .metadata
+        .finalizers
+        .iter()
+        .flatten()
+        .any(|finalizer| finalizer == FINALIZER)
+}
+
+/// Whether `reference` means `request`, which is `name` or `name/subrequest`. A name covers its subrequests.
+pub fn refers_to(reference: &str, request: &str) -> bool {
+    reference == request
+        || request
+            .split_once('/')
+            .is_some_and(|(name, _)| name == reference)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::rules::typed;
+
+    #[test]
+    fn only_claims_from_templates_take_their_name_from_the_status() {
+        let template = |name| json!({"name": name, "resourceClaimTemplateName": "t"});
+        let entries = [
+            json!({"name": "a", "resourceClaimName": "shared"}),
+            template("b"),
+            template("c"),
+            template("d"),
+        ];
+        let statuses = json!([{"name": "a", "resourceClaimName": "other"}, {"name": "b", "resourceClaimName": "made"}, {"name": "c"}]);
+        let pod = typed(
+            &json!({"spec": {"containers": [], "resourceClaims": entries}, "status": {"resourceClaimStatuses": statuses}}),
+        );
+        let claims = PodClaim::all_of(&pod);
+        let names: Vec<_> = claims
+            .iter()
+            .map(|it| (&*it.entry, it.claim.as_deref()))
+            .collect();
+        assert_eq!(
+            names,
+            [("a", Some("shared")), ("b", Some("made")), ("d", None)]
+        );
+    }
+}

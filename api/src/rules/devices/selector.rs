@@ -1,0 +1,162 @@
+//! CEL device selectors. They see one variable, `device`, with `driver`, `attributes[domain][name]` and
+//! `capacity[domain][name]`. An unknown domain is an empty map; an unknown name is an error.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use corten_cel::{Bindings, Budget, Decl, Env, PER_CALL_LIMIT, Program, Type, Value};
+use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
+
+/// The limits of a ResourceSlice, which bound the estimated cost.
+const DOMAIN_BYTES_MAX: u64 = 63;
+const NAME_BYTES_MAX: u64 = 32;
+const VALUE_BYTES_MAX: u64 = 64;
+const ENTRIES_MAX: u64 = 32;
+
+static ENV: LazyLock<Env> = LazyLock::new(|| {
+    let string = |max| Decl::string().with_max_size(max);
+    let map = |key_max, value| Decl::keyed_map(string(key_max), value).with_max_size(ENTRIES_MAX);
+    let by_domain = |value| map(DOMAIN_BYTES_MAX, map(NAME_BYTES_MAX, value));
+    let fields = [
+        ("driver", string(DOMAIN_BYTES_MAX)),
+        (
+            "attributes",
+            by_domain(Decl::of(Type::Any).with_max_size(VALUE_BYTES_MAX)),
+        ),
+        ("capacity", by_domain(Decl::quantity())),
+    ];
+    Env::new()
+        .with_bind()
+        .variable("device", Decl::object("kubernetes.DRADevice", fields))
+});
+
+/// A compiled selector.
+#[derive(Clone, Debug)]
+pub struct Selector(Program);
+
+/// A device as selectors see it.
+#[derive(Clone, Debug)]
+pub struct Selectable(Value<'static>);
+
+impl Selector {
+    /// The error is the detail of a validation error.
+    pub fn compile(expression: &str) -> Result<Selector, String> {
+        let program = ENV
+            .compile(expression)
+            .map_err(|error| format!("compilation failed: {error}"))?;
+        match program.result_type() {
+            Type::Bool | Type::Any => Ok(Selector(program)),
+            other => Err(format!(
+                "must evaluate to bool or the unknown type, not {other}"
+            )),
+        }
+    }
+
+    /// Whether the estimated cost is too high for a new selector.
+    pub fn is_too_expensive(&self) -> bool {
+        self.0.estimated_cost() > PER_CALL_LIMIT
+    }
+
+    /// Evaluates the selector on `budget`. An error must abort the allocation: it does not mean "no match".
+    pub fn matches(&self, device: &Selectable, budget: &mut Budget) -> Result<bool, String> {
+        let bindings = Bindings::new().value("device", device.0.clone());
+        let result = self
+            .0
+            .eval(&bindings, budget)
+            .map_err(|error| error.to_string())?;
+        result.as_bool().ok_or_else(|| {
+            format!(
+                "CEL result of type {} could not be converted to bool",
+                result.type_name()
+            )
+        })
+    }
+}
+
+impl Selectable {
+    /// Converts a device from a valid ResourceSlice of `driver`.
+    pub fn new(driver: &str, device: &Device) -> Selectable {
+        let attributes = by_domain(driver, &device.attributes, |attribute| {
+            let version = attribute
+                .version
+                .as_deref()
+                .and_then(|text| Value::semver(text).ok());
+            let string = attribute.string.as_deref().map(Value::from);
+            attribute
+                .int
+                .map(Value::Int)
+                .or(attribute.bool.map(Value::Bool))
+                .or(string)
+                .or(version)
+        });
+        let capacity = by_domain(driver, &device.capacity, |capacity| {
+            Value::quantity(&capacity.value.0).ok()
+        });
+        Selectable(Value::map(
+            [
+                ("driver", driver.into()),
+                ("attributes", attributes),
+                ("capacity", capacity),
+            ],
+            None,
+        ))
+    }
+}
+
+/// The attribute with the fully qualified `name`. A driver may leave out its own domain.
+pub fn attribute<'d>(driver: &str, device: &'d Device, name: &str) -> Option<&'d DeviceAttribute> {
+    let attributes = device.attributes.as_ref()?;
+    attributes
+        .get(name)
+        .or_else(|| attributes.get(name.strip_prefix(driver)?.strip_prefix('/')?))
+}
+
+fn by_domain<T>(
+    driver: &str,
+    entries: &Option<BTreeMap<String, T>>,
+    convert: fn(&T) -> Option<Value<'static>>,
+) -> Value<'static> {
+    let mut domains: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for (name, entry) in entries.iter().flatten() {
+        let (domain, name) = name.split_once('/').unwrap_or((driver, name));
+        domains
+            .entry(domain)
+            .or_default()
+            .extend(convert(entry).map(|value| (name, value)));
+    }
+    let domains = domains
+        .into_iter()
+        .map(|(domain, entries)| (domain, Value::map(entries, None)));
+    Value::map(domains, Some(Value::map([], None)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::rules::typed;
+
+    #[test]
+    fn selectors_see_typed_attributes_by_domain() {
+        let device = typed(
+            &json!({"name": "a", "capacity": {"memory": {"value": "2Gi"}},
+            "attributes": {"fast": {"bool": true}, "b.io/firmware": {"version": "1.2.3"}}}),
+        );
+        let device = Selectable::new("a.io", &device);
+        let select = |source| Selector::compile(source)?.matches(&device, &mut Budget::new(100));
+        for source in [
+            "device.attributes[device.driver].fast",
+            "cel.bind(b, device.attributes['b.io'], b.firmware.isLessThan(semver('1.10.0')))",
+            "device.capacity['a.io'].memory == quantity('2048Mi')",
+            "!has(device.attributes['c.io'].fast) && !('c.io' in device.attributes)",
+        ] {
+            assert_eq!(select(source), Ok(true), "{source}");
+        }
+        assert_eq!(
+            select("device.attributes['c.io'].fast").unwrap_err(),
+            "no such key: fast"
+        );
+        assert!(select("device.driver").unwrap_err().ends_with("not string"));
+    }
+}

@@ -1,0 +1,86 @@
+//! `x-kubernetes-validations`: the CEL rules in the schema of a custom resource. Schemas are the JSON of a structural
+//! `openAPIV3Schema`. Invariant: a rule that cannot be compiled or evaluated refuses the object; it is never skipped.
+
+mod compile;
+mod declare;
+mod evaluate;
+mod rule;
+#[cfg(test)]
+mod tests;
+
+use corten_cel::Decl;
+use serde_json::Value;
+
+use self::compile::Compiler;
+pub use self::declare::declare;
+use self::evaluate::Evaluation;
+use self::rule::Rule;
+use crate::field::{FieldError, FieldPath};
+use crate::kinds::Path;
+
+const VALIDATIONS: &str = "x-kubernetes-validations";
+
+/// The compiled rules of one schema.
+#[derive(Debug)]
+pub struct Rules(Result<Node, FieldError>);
+
+/// What the rules found in an object.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// Why the object is refused.
+    pub errors: Vec<FieldError>,
+    /// Failed rules on parts that the update leaves unchanged (ratcheting), as texts for `Warning` headers.
+    pub warnings: Vec<String>,
+}
+
+/// A place in the schema with rules at or below it.
+#[derive(Debug, Default)]
+struct Node {
+    rules: Vec<Rule>,
+    /// The type of `self`; set if there are rules.
+    decl: Option<Decl>,
+    /// The schema's `type`, which evaluation errors show in place of the value.
+    type_name: String,
+    properties: Vec<(String, Node)>,
+    /// `items` or `additionalProperties`.
+    elements: Option<Box<Node>>,
+    /// `x-kubernetes-list-map-keys`. Only such lists have items with an old value.
+    list_keys: Vec<String>,
+}
+
+/// Validates the rules of a schema at `path`: their fields, types and estimated cost, and the defaults against them.
+/// A schema that an update leaves `unchanged` is exempt from the cost limit for single rules.
+pub fn check_schema(schema: &Value, path: &FieldPath, unchanged: bool) -> Vec<FieldError> {
+    let mut compiler = Compiler {
+        defaults: Some(Evaluation::new()),
+        ..Compiler::default()
+    };
+    compiler.root(schema, &Path::new(path.as_str()));
+    compiler.finish(path, unchanged)
+}
+
+impl Rules {
+    /// `None` if the schema has no rules.
+    pub fn compile(schema: &Value) -> Option<Rules> {
+        let mut compiler = Compiler::default();
+        let root = compiler.root(schema, &Path::ROOT);
+        match compiler.errors.finish().first() {
+            Some(error) => Some(Rules(Err(FieldError::invalid(
+                &FieldPath::root(),
+                "object",
+                format!("rule compile error: {error}"),
+            )))),
+            None => root.map(|root| Rules(Ok(root))),
+        }
+    }
+
+    /// Evaluates the rules on a whole object, within one cost budget. `old` is `None` for a create.
+    pub fn validate(&self, new: &Value, old: Option<&Value>) -> Outcome {
+        let mut evaluation = Evaluation::new();
+        match &self.0 {
+            Ok(root) => evaluation.object(root, new, old),
+            Err(error) => evaluation.outcome.errors.push(error.clone()),
+        }
+        evaluation.outcome
+    }
+}

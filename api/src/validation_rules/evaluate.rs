@@ -1,0 +1,249 @@
+//! Walks an object beside its old version and evaluates the rules. Invariant: once a cost limit is exceeded, an error
+//! is reported and no further rule runs.
+
+use std::cell::LazyCell;
+use std::collections::HashMap;
+
+use corten_cel::{Bindings, Budget, Decl, EvalError, RUNTIME_BUDGET};
+use serde_json::Value;
+
+use super::rule::Rule;
+use super::{Node, Outcome};
+use crate::field::{ErrorKind, FieldError};
+use crate::kinds::Path;
+use crate::kinds::value::Get;
+
+/// A longer result of `messageExpression` is replaced by the rule's plain message.
+const MESSAGE_BYTES_MAX: usize = 5 << 10;
+/// Bounds the response. The object is refused anyway once it has this many errors.
+const FINDINGS_MAX: usize = 1_000;
+
+pub(super) struct Evaluation {
+    pub(super) outcome: Outcome,
+    budget: Budget,
+    stopped: bool,
+}
+
+/// A value in the object.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    path: &'a Path<'a>,
+    new: &'a Value,
+    /// Null if there is none.
+    old: &'a Value,
+    /// Whether the nearest value that has an old one equals it. `None` where failures are never ratcheted.
+    unchanged: Option<&'a dyn Fn() -> bool>,
+}
+
+impl Evaluation {
+    pub(super) fn new() -> Self {
+        Evaluation {
+            outcome: Outcome::default(),
+            budget: Budget::new(RUNTIME_BUDGET),
+            stopped: false,
+        }
+    }
+
+    pub(super) fn object(&mut self, root: &Node, new: &Value, old: Option<&Value>) {
+        self.visit(
+            root,
+            Place {
+                path: &Path::ROOT,
+                new,
+                old: old.unwrap_or(&Value::Null),
+                unchanged: Some(&|| false),
+            },
+        );
+    }
+
+    /// A default must pass both when it is kept and when it is first set.
+    pub(super) fn default_value(&mut self, node: &Node, default: &Value, path: &Path<'_>) {
+        let before = self.outcome.errors.len();
+        for old in [default, &Value::Null] {
+            if self.outcome.errors.len() == before {
+                self.visit(
+                    node,
+                    Place {
+                        path,
+                        new: default,
+                        old,
+                        unchanged: None,
+                    },
+                );
+            }
+        }
+    }
+
+    fn visit(&mut self, node: &Node, place: Place<'_>) {
+        let Place { path, new, old, .. } = place;
+        if new.is_null() || self.stopped {
+            return;
+        }
+        let equal = LazyCell::new(|| new == old);
+        let is_equal = || *equal;
+        let unchanged = place
+            .unchanged
+            .map(|outer| if old.is_null() { outer } else { &is_equal });
+        if let Some(decl) = &node.decl {
+            self.rules(node, decl, Place { unchanged, ..place });
+        }
+        for (name, child) in &node.properties {
+            // The old object was converted to this version, so it tells nothing about these two.
+            let unchanged =
+                unchanged.filter(|_| !(path.is_root() && matches!(&**name, "apiVersion" | "kind")));
+            self.visit(
+                child,
+                Place {
+                    path: &path.child(name),
+                    new: new.at(name),
+                    old: old.at(name),
+                    unchanged,
+                },
+            );
+        }
+        if let Some(child) = &node.elements {
+            self.elements(child, &node.list_keys, Place { unchanged, ..place });
+        }
+    }
+
+    fn elements<'a>(&mut self, node: &Node, list_keys: &[String], place: Place<'a>) {
+        for (key, new) in place.new.as_object().into_iter().flatten() {
+            self.visit(
+                node,
+                Place {
+                    path: &place.path.key(key),
+                    new,
+                    old: place.old.at(key),
+                    ..place
+                },
+            );
+        }
+        let identity =
+            |item: &'a Value| list_keys.iter().map(|key| item.at(key)).collect::<Vec<_>>();
+        let old_items = place
+            .old
+            .as_array()
+            .filter(|_| !list_keys.is_empty())
+            .into_iter()
+            .flatten();
+        let old_items: HashMap<_, _> = old_items.rev().map(|item| (identity(item), item)).collect();
+        for (index, new) in place.new.as_array().into_iter().flatten().enumerate() {
+            let old = old_items
+                .get(&identity(new))
+                .copied()
+                .unwrap_or(&Value::Null);
+            self.visit(
+                node,
+                Place {
+                    path: &place.path.index(index),
+                    new,
+                    old,
+                    ..place
+                },
+            );
+        }
+    }
+
+    fn rules(&mut self, node: &Node, decl: &Decl, place: Place<'_>) {
+        for rule in &node.rules {
+            if self.stopped
+                || (rule.is_transition && !rule.optional_old_self && place.old.is_null())
+            {
+                continue;
+            }
+            match self.rule(rule, decl, place) {
+                Ok(None) => {}
+                Ok(Some(message)) => self.report(rule, message, place),
+                Err(error) => {
+                    self.stopped = !matches!(error, EvalError::Failed(_));
+                    let detail = describe(&error, rule.label());
+                    self.outcome.errors.push(FieldError::invalid(
+                        &place.path.to_field_path(),
+                        &*node.type_name,
+                        detail,
+                    ));
+                }
+            }
+            self.stopped |= self.outcome.errors.len() >= FINDINGS_MAX;
+        }
+    }
+
+    /// The message, if the rule does not hold.
+    fn rule(
+        &mut self,
+        rule: &Rule,
+        decl: &Decl,
+        place: Place<'_>,
+    ) -> Result<Option<String>, EvalError> {
+        let read = |json| corten_cel::Value::typed(json, decl);
+        let mut bindings = Bindings::new().value("self", read(place.new)?);
+        match read(place.old) {
+            Ok(old) if rule.optional_old_self => {
+                bindings = bindings.value(
+                    "oldSelf",
+                    corten_cel::Value::optional(Some(old).filter(|old| !old.is_null())),
+                );
+            }
+            Ok(old) => bindings = bindings.value("oldSelf", old),
+            Err(error) if rule.is_transition => return Err(error),
+            // An old value from before a change of the schema must not keep it from being corrected.
+            Err(_) => {}
+        }
+        if rule.program.eval(&bindings, &mut self.budget)?.as_bool() == Some(true) {
+            return Ok(None);
+        }
+        let computed = match rule
+            .message_expression
+            .as_ref()
+            .map(|message| message.eval(&bindings, &mut self.budget))
+        {
+            None | Some(Err(EvalError::Failed(_))) => None,
+            Some(result) => result?.as_str().map(|message| message.trim().to_owned()),
+        };
+        let usable = computed.filter(|message| {
+            (1..=MESSAGE_BYTES_MAX).contains(&message.len()) && !message.contains('\n')
+        });
+        Ok(usable
+            .or_else(|| rule.message.clone())
+            .or_else(|| Some(format!("failed rule: {}", rule.label()))))
+    }
+
+    fn report(&mut self, rule: &Rule, message: String, place: Place<'_>) {
+        let path = place.path.to_field_path();
+        let is_scalar = !place.new.is_object() && !place.new.is_array();
+        let error = FieldError {
+            kind: rule.reason,
+            path: rule
+                .field_path
+                .iter()
+                .fold(path, |path, field| path.child(field.as_str())),
+            value: (is_scalar && matches!(rule.reason, ErrorKind::Invalid | ErrorKind::Duplicate))
+                .then(|| place.new.clone()),
+            detail: if rule.reason == ErrorKind::Duplicate {
+                String::new()
+            } else {
+                message
+            },
+        };
+        if rule.is_transition || !place.unchanged.is_some_and(|unchanged| unchanged()) {
+            self.outcome.errors.push(error);
+        } else if self.outcome.warnings.len() < FINDINGS_MAX {
+            self.outcome.warnings.push(error.to_string());
+        }
+    }
+}
+
+fn describe(error: &EvalError, rule: &str) -> String {
+    match error {
+        EvalError::OutOfBudget => error.to_string(),
+        EvalError::CostLimit => format!(
+            "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {rule}"
+        ),
+        EvalError::Failed(cause) if cause.starts_with("no such overload") => {
+            format!(
+                "'{cause}': call arguments did not match a supported operator, function or macro signature for rule: {rule}"
+            )
+        }
+        EvalError::Failed(cause) => format!("{cause} evaluating rule: {rule}"),
+    }
+}
