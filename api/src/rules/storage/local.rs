@@ -67,7 +67,10 @@ pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
 
 /// The pool of a local volume, and the bytes that it takes of it.
 pub fn reservation(volume: &PersistentVolume) -> Option<(&str, i64)> {
-    let attributes = volume::csi(volume)?.volume_attributes.as_ref()?;
+    let attributes = volume::csi(volume)
+        .filter(|source| source.driver == DRIVER)?
+        .volume_attributes
+        .as_ref()?;
     let bytes = if is_thin(Some(attributes)) {
         0
     } else {
