@@ -10,6 +10,7 @@ pub mod node;
 pub mod policy;
 pub mod rbac;
 pub mod restriction;
+mod storage;
 mod webhook;
 
 use corten_api::meta::GroupResource;

@@ -332,6 +332,7 @@ create | policy | poddisruptionbudgets
 create | certificates.k8s.io | certificatesigningrequests
 create | resource.k8s.io | resourceclaims
 create | storage.k8s.io | volumeattachments csistoragecapacities
+create | storage.k8s.io | csidrivers storageclasses
 approve sign | certificates.k8s.io | signers
 get | url | /healthz /livez /readyz /metrics /api /api/* /apis /apis/* /openapi/*";
 

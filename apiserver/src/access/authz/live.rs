@@ -23,13 +23,18 @@ use crate::access::user::{GROUP_MASTERS, User};
 use crate::access::webhook::ReviewWebhook;
 use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
 
-/// The watched resources: RBAC objects, and pods for the node authorizer.
-pub const FOLLOWED: [Resource; 5] = [
+/// The watched resources: RBAC objects, and pods, volumes and attachments for the node authorizer.
+pub const FOLLOWED: [Resource; 7] = [
     Resource::rbac("clusterroles"),
     Resource::rbac("clusterrolebindings"),
     Resource::rbac("roles"),
     Resource::rbac("rolebindings"),
     Resource::core("pods"),
+    Resource::core("persistentvolumes"),
+    Resource {
+        group: "storage.k8s.io",
+        name: "volumeattachments",
+    },
 ];
 
 /// Authorizes requests by the cluster's current RBAC objects and pods.
@@ -150,6 +155,12 @@ impl ClusterAuthorizer {
             gone.iter()
                 .for_each(|(namespace, name)| graph.remove_pod(namespace, name));
             set.iter().for_each(|pod| graph.set_pod(pod));
+        } else if matches!(resource, "persistentvolumes" | "volumeattachments") {
+            let edges = &mut self.graph.write().storage;
+            gone.iter()
+                .for_each(|(_, name)| edges.set(resource, name, None));
+            set.iter()
+                .for_each(|it| edges.set(resource, &key_of(it).1, Some(it)));
         } else {
             let mut policy = Policy::clone(&self.policy.load());
             gone.iter()

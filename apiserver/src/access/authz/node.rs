@@ -12,7 +12,7 @@ use corten_api::selector::FieldSelector;
 use serde_json::Value;
 
 use crate::access::authz::policy::Rule;
-use crate::access::authz::{Attributes, Decision, rbac};
+use crate::access::authz::{Attributes, Decision, rbac, storage};
 
 type PodKey = (String, String);
 /// Kind, namespace and name of a referenced object.
@@ -23,6 +23,7 @@ type Reference = (Referent, String, String);
 pub struct Graph {
     pods: HashMap<PodKey, (String, HashSet<Reference>)>,
     nodes: HashMap<String, HashMap<Reference, usize>>,
+    pub(super) storage: storage::Edges,
 }
 
 /// References of mirror pods are ignored: the agent writes them and could widen its own permissions.
@@ -44,7 +45,13 @@ impl Graph {
         let references = if mirror {
             HashSet::new()
         } else {
-            references_of(&pod["spec"], namespace)
+            let mut references = references_of(&pod["spec"], namespace);
+            let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+            for volume in volumes.filter(|volume| volume["ephemeral"].is_object()) {
+                let claim = format!("{name}-{}", text(&volume["name"]));
+                references.insert((Referent::Claim, namespace.to_owned(), claim));
+            }
+            references
         };
         let edges = self.nodes.entry(node.to_owned()).or_default();
         for reference in &references {
@@ -107,6 +114,9 @@ pub fn authorize(graph: &Graph, attributes: &Attributes<'_>) -> Decision {
         return Decision::NoOpinion(String::new());
     };
     if attributes.is_resource_request {
+        if storage::allows(graph, node, attributes) {
+            return allow();
+        }
         let request = NodeRequest {
             graph,
             node,
@@ -303,8 +313,6 @@ const RULES: &[(&[&str], &str, &[&str])] = &[
         &["runtimeclasses"],
     ),
     (&["get", "list", "watch"], "storage.k8s.io", &["csidrivers"]),
-    (&["get"], "storage.k8s.io", &["volumeattachments"]),
-    (&["get"], "", &["persistentvolumes"]),
     (
         &["get", "list", "watch"],
         "discovery.k8s.io",

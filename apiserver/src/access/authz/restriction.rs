@@ -50,6 +50,8 @@ pub fn check(write: &Write<'_>) -> Result<(), String> {
     match (write.group, write.resource, write.subresource) {
         ("", "pods", sub) => pod(write, node, sub),
         ("", "nodes", _) => node_object(write, node),
+        ("", "persistentvolumes" | "persistentvolumeclaims", _)
+        | ("storage.k8s.io", "csinodes", _) => super::storage::restrict(write, node),
         ("", "serviceaccounts", "token") => token(write),
         ("coordination.k8s.io", "leases", _) => lease(write, node),
         _ => Ok(()),

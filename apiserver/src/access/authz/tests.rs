@@ -2,6 +2,7 @@
 
 mod faults;
 mod network;
+mod volumes;
 
 use serde_json::{Value, json};
 

@@ -2,17 +2,13 @@
 
 use corten_api::meta;
 use corten_api::quantity::Quantity;
+use corten_api::rules::storage::DEFAULT_CLASS;
 use corten_api::status::Status;
 use serde_json::Value;
 
 use super::{Operation, Review};
 use crate::registry::Registry;
 
-/// Annotations that mark the default StorageClass.
-const DEFAULT: [&str; 2] = [
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-];
 /// The older way to name a class.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
@@ -47,7 +43,7 @@ pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, claim: &mut
     let classes = cache.snapshot();
     let defaults = classes.iter().map(|item| item.value()).filter(|class| {
         let annotations = &class["metadata"]["annotations"];
-        DEFAULT.iter().any(|key| annotations[key] == "true")
+        DEFAULT_CLASS.iter().any(|key| annotations[key] == "true")
     });
     let age = |class: &Value| {
         let created = class["metadata"]["creationTimestamp"].as_str();
