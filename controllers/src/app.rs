@@ -63,6 +63,7 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::servicecidr::start,
     crate::signing::start,
     crate::statefulset::start,
+    crate::volumes::start,
 ];
 
 /// The lease's name; upstream's, so that tools find the holder.

@@ -36,6 +36,7 @@ pub mod serviceaccount;
 pub mod servicecidr;
 pub mod signing;
 pub mod statefulset;
+mod volumes;
 
 pub use app::Controllers;
 pub use config::Config;

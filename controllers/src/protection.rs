@@ -24,23 +24,20 @@ const CLASS: &str = "kubernetes.io/vac-protection";
 
 /// The claims that a pod on a node uses, as `namespace/name`: its own, and those made for its ephemeral volumes.
 pub fn claims_of(pod: &Pod) -> Vec<String> {
-    let Some(spec) = pod.spec.as_ref().filter(|spec| spec.node_name.is_some()) else {
+    if pod
+        .spec
+        .as_ref()
+        .is_none_or(|spec| spec.node_name.is_none())
+    {
         // An unscheduled pod mounts nothing, and the node agent rejects a terminating claim.
         return Vec::new();
-    };
+    }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let name = pod.metadata.name.as_deref().unwrap_or_default();
     let over = rules::pod::is_terminal(pod);
-    let volumes = spec.volumes.iter().flatten();
-    let claims =
-        volumes.filter_map(
-            |volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
-                (Some(claim), _) => Some(format!("{namespace}/{}", claim.claim_name)),
-                (None, Some(_)) if !over => Some(format!("{namespace}/{name}-{}", volume.name)),
-                _ => None,
-            },
-        );
-    claims.collect()
+    let used =
+        rules::storage::pod_claims(pod).filter(|(volume, _)| !over || volume.ephemeral.is_none());
+    used.map(|(_, name)| format!("{namespace}/{name}"))
+        .collect()
 }
 
 /// The inputs of one plan: the object, and whether somebody uses it.

@@ -1,0 +1,150 @@
+//! The controllers of persistent storage. They share one set of caches; each is a module.
+//!
+//! ```text
+//! ephemeral ─▶ claim ─▶ binder ─▶ volume ─▶ attach ─▶ VolumeAttachment ─▶ (CSI attacher) ─▶ attached ─▶ Node status
+//!                         └▶ local   └▶ reclaim
+//! ```
+//!
+//! Invariant: a volume's `claimRef` is written first and with a resourceVersion, so no volume gets two claims.
+
+mod attach;
+mod attached;
+mod binder;
+mod default_class;
+mod ephemeral;
+mod local;
+mod reclaim;
+
+use corten_api::rules::storage::{self, claim, volume};
+use corten_client::ObjectName;
+use corten_client::cache::{Cache, Caches, Change};
+use corten_client::object::Object;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment};
+use serde_json::{Value, json};
+
+use crate::app::Starter;
+use crate::protection::{BY_CLAIM, claims_of};
+
+/// Unbound claims and unreserved volumes, by class name.
+const UNBOUND: &str = "unbound";
+/// Claims and attachments, by volume name.
+const BY_VOLUME: &str = "volume";
+/// Local volumes and attachments, by node name.
+const BY_NODE: &str = "node";
+
+/// The caches that the storage controllers read.
+#[derive(Clone)]
+struct Storage {
+    claims: Cache<PersistentVolumeClaim>,
+    volumes: Cache<PersistentVolume>,
+    classes: Cache<StorageClass>,
+    drivers: Cache<CSIDriver>,
+    attachments: Cache<VolumeAttachment>,
+    csi_nodes: Cache<CSINode>,
+    nodes: Cache<Node>,
+    pods: Cache<Pod>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let storage = Storage {
+        claims: caches.of(),
+        volumes: caches.of(),
+        classes: caches.of(),
+        drivers: caches.of(),
+        attachments: caches.of(),
+        csi_nodes: caches.of(),
+        nodes: caches.of(),
+        pods: caches.of(),
+    }
+    .indexed();
+    attach::start(&storage, starter);
+    attached::start(&storage, starter);
+    binder::start(&storage, starter);
+    default_class::start(&storage, starter);
+    ephemeral::start(&storage, starter);
+    reclaim::start(&storage, starter);
+}
+
+impl Storage {
+    fn indexed(self) -> Self {
+        Self {
+            claims: self
+                .claims
+                .with_index(BY_VOLUME, |it| key(claim::volume_name(it)))
+                .with_index(UNBOUND, |it| {
+                    key(claim::volume_name(it)
+                        .is_none()
+                        .then(|| claim::class(it).unwrap_or_default()))
+                }),
+            volumes: self
+                .volumes
+                .with_index(BY_NODE, |it| key(storage::local::node_of(it)))
+                .with_index(BY_CLAIM, |it| claim_of(it).iter().map(claim_key).collect())
+                .with_index(UNBOUND, |it| {
+                    key(volume::claim_ref(it).is_none().then(|| volume::class(it)))
+                }),
+            attachments: self
+                .attachments
+                .with_index(BY_NODE, |it| vec![it.spec.node_name.clone()])
+                .with_index(BY_VOLUME, |it| key(attached_volume(it))),
+            pods: self.pods.with_index(BY_CLAIM, claims_of),
+            ..self
+        }
+    }
+}
+
+fn key(name: Option<&str>) -> Vec<String> {
+    name.into_iter().map(str::to_owned).collect()
+}
+
+/// A claim's key in the indexes [`BY_CLAIM`].
+fn claim_key(name: &ObjectName) -> String {
+    format!("{}/{}", name.namespace, name.name)
+}
+
+fn claim_of(volume: &PersistentVolume) -> Option<ObjectName> {
+    let claim = volume::claim_ref(volume)?;
+    Some(ObjectName::new(
+        claim.namespace.clone()?,
+        claim.name.clone()?,
+    ))
+}
+
+fn attached_volume(attachment: &VolumeAttachment) -> Option<&str> {
+    attachment.spec.source.persistent_volume_name.as_deref()
+}
+
+fn node_of(pod: &Pod) -> Option<&str> {
+    pod.spec
+        .as_ref()?
+        .node_name
+        .as_deref()
+        .filter(|name| !name.is_empty())
+}
+
+fn claims_of_pod(pod: &Pod) -> Vec<ObjectName> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    storage::pod_claims(pod)
+        .map(|(_, name)| ObjectName::new(namespace, name))
+        .collect()
+}
+
+fn name_of<K: Object>(change: &Change<K>) -> String {
+    change.object().metadata().name.clone().unwrap_or_default()
+}
+
+/// Makes a merge patch fail unless the object is still as it was read.
+fn if_unchanged<K: Object>(object: &K, mut patch: Value) -> Value {
+    patch["metadata"]["resourceVersion"] = json!(object.metadata().resource_version);
+    patch
+}
+
+/// Makes a merge patch fail if another object has taken the name.
+fn if_same<K: Object>(object: &K, mut patch: Value) -> Value {
+    patch["metadata"]["uid"] = json!(object.metadata().uid);
+    patch
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,220 @@
+//! Creates a VolumeAttachment for each node whose pods use a CSI volume, and deletes it once the node has unmounted
+//! the volume. The driver's attacher does the rest. Invariant: a single-node volume has at most one attachment.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::rules::pod::is_terminal;
+use corten_api::rules::storage::{self, claim, volume};
+use corten_client::cache::Change;
+use corten_client::events::EventKind;
+use corten_client::runner::{Action, Controller, Plan};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttachment;
+
+use super::{
+    BY_CLAIM, BY_NODE, BY_VOLUME, Storage, attached_volume, claim_key, claim_of, claims_of_pod,
+    key, name_of, node_of,
+};
+use crate::app::Starter;
+
+/// How long a node that is not ready keeps a volume that it reports as mounted; upstream's value.
+const UNMOUNT_TIMEOUT: SignedDuration = SignedDuration::from_mins(6);
+/// Taints that assert that the node's containers have stopped.
+const STOPPED: [&str; 2] = [
+    "node.kubernetes.io/out-of-service",
+    "node.corten.dev/fenced",
+];
+
+pub(super) struct Attacher(pub(super) Storage);
+
+/// The inputs of one plan.
+pub(super) struct View {
+    name: String,
+    volume: Option<Arc<PersistentVolume>>,
+    /// A pod that needs the volume attached, for each node that has one.
+    users: BTreeMap<String, Arc<Pod>>,
+    attachments: Vec<(Arc<VolumeAttachment>, Option<Arc<Node>>)>,
+}
+
+pub(super) fn start(storage: &Storage, starter: &mut Starter) {
+    let runner = starter
+        .runner(Attacher(storage.clone()))
+        .watch(&storage.volumes, |_, change| vec![name_of(change)])
+        .watch(&storage.claims, |_, change| {
+            key(claim::volume_name(change.object()))
+        })
+        .watch(&storage.attachments, |_, change| {
+            key(attached_volume(change.object()))
+        })
+        .watch(&storage.pods, Attacher::of_pod)
+        .watch(&storage.nodes, |it, change| {
+            let attachments = it.0.attachments.by_index(BY_NODE, &name_of(change));
+            attachments
+                .iter()
+                .flat_map(|it| key(attached_volume(it)))
+                .collect()
+        })
+        .watch(&storage.drivers, |it, _| {
+            it.0.volumes
+                .list()
+                .iter()
+                .map(|it| volume::name(it).to_owned())
+                .collect()
+        });
+    starter.spawn(runner);
+}
+
+impl Attacher {
+    fn of_pod(&self, change: &Change<Pod>) -> Vec<String> {
+        let claims = claims_of_pod(change.object());
+        let volumes = claims
+            .iter()
+            .flat_map(|it| self.0.volumes.by_index(BY_CLAIM, &claim_key(it)));
+        volumes.map(|it| volume::name(&it).to_owned()).collect()
+    }
+
+    fn users(&self, volume: &PersistentVolume) -> Option<BTreeMap<String, Arc<Pod>>> {
+        let driver = &volume::csi(volume)?.driver;
+        let name = claim_of(volume)?;
+        let claim = self.0.claims.get_named(&name)?;
+        let bound = claim::volume_name(&claim) == Some(volume::name(volume))
+            && volume::refers_to(volume, &claim);
+        if !bound || !storage::needs_attachment(driver, self.0.drivers.get("", driver).as_deref()) {
+            return None;
+        }
+        let pods = self
+            .0
+            .pods
+            .by_index(BY_CLAIM, &claim_key(&name))
+            .into_iter();
+        Some(
+            pods.filter(|pod| !is_terminal(pod))
+                .filter_map(|pod| Some((node_of(&pod)?.to_owned(), pod)))
+                .collect(),
+        )
+    }
+}
+
+impl Controller for Attacher {
+    type Key = String;
+    type View = View;
+
+    fn name(&self) -> &'static str {
+        "attachdetach-controller"
+    }
+
+    fn view(&self, name: &String) -> View {
+        let volume = self.0.volumes.get("", name);
+        let attachments = self.0.attachments.by_index(BY_VOLUME, name).into_iter();
+        View {
+            name: name.clone(),
+            users: volume
+                .as_ref()
+                .and_then(|it| self.users(it))
+                .unwrap_or_default(),
+            attachments: attachments
+                .map(|it| (it.clone(), self.0.nodes.get("", &it.spec.node_name)))
+                .collect(),
+            volume,
+        }
+    }
+
+    fn plan(&self, view: &View, now: Timestamp) -> Plan {
+        let mut plan = Plan::nothing();
+        for (attachment, node) in &view.attachments {
+            // Attachments with other names belong to whoever created them.
+            let ours = attachment
+                .metadata
+                .name
+                .as_ref()
+                .is_some_and(|name| name.starts_with("csi-"));
+            let needed = view.users.contains_key(&attachment.spec.node_name);
+            if !ours || needed || attachment.metadata.deletion_timestamp.is_some() {
+                continue;
+            }
+            let Some(volume) = &view.volume else {
+                return Plan::of([
+                    Action::expect_gone::<PersistentVolume>("", &view.name),
+                    Action::delete(&**attachment),
+                ]);
+            };
+            match node
+                .as_ref()
+                .map_or(Some(Duration::ZERO), |node| detach_after(volume, node, now))
+            {
+                Some(Duration::ZERO) => plan.push(Action::delete(&**attachment)),
+                Some(delay) => plan.requeue(delay),
+                None => {}
+            }
+        }
+        if let Some(volume) = &view.volume {
+            attach(view, volume, &mut plan);
+        }
+        plan
+    }
+}
+
+/// How long until the volume may be taken from the node. `None` while a ready node has it mounted.
+fn detach_after(volume: &PersistentVolume, node: &Node, now: Timestamp) -> Option<Duration> {
+    let source = volume::csi(volume)?;
+    let name = storage::unique_name(&source.driver, &source.volume_handle);
+    let mounted = node
+        .status
+        .iter()
+        .flat_map(|it| it.volumes_in_use.iter().flatten())
+        .any(|it| *it == name);
+    let mut taints = node
+        .spec
+        .iter()
+        .flat_map(|spec| spec.taints.iter().flatten());
+    if !mounted || taints.any(|taint| STOPPED.contains(&taint.key.as_str())) {
+        return Some(Duration::ZERO);
+    }
+    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
+    let unready = conditions.find(|it| it.type_ == "Ready" && it.status != "True")?;
+    let left = UNMOUNT_TIMEOUT - now.duration_since(unready.last_transition_time.as_ref()?.0);
+    Some(left.try_into().unwrap_or_default())
+}
+
+fn attach(view: &View, volume: &PersistentVolume, plan: &mut Plan) {
+    let Some(source) = volume::csi(volume) else {
+        return;
+    };
+    let shared = volume::access_modes(volume)
+        .iter()
+        .any(|mode| mode.ends_with("Many"));
+    // An attachment that is being deleted counts: the driver has not detached it yet.
+    let mut holders: Vec<&String> = view
+        .attachments
+        .iter()
+        .map(|(it, _)| &it.spec.node_name)
+        .collect();
+    for (node, pod) in &view.users {
+        if holders.contains(&node) {
+            continue;
+        }
+        if let Some(holder) = holders.first().filter(|_| !shared) {
+            let message = format!(
+                "Multi-Attach error for volume {:?}: it is still attached to node {holder}",
+                view.name
+            );
+            plan.push(Action::event(
+                &**pod,
+                EventKind::Warning,
+                "FailedAttachVolume",
+                message,
+            ));
+            continue;
+        }
+        let mut attachment = VolumeAttachment::default();
+        attachment.metadata.name = Some(storage::attachment_name(source, node));
+        attachment.spec.attacher.clone_from(&source.driver);
+        attachment.spec.node_name.clone_from(node);
+        attachment.spec.source.persistent_volume_name = Some(view.name.clone());
+        plan.push(Action::create(&attachment));
+        holders.push(node);
+    }
+}

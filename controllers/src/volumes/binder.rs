@@ -1,0 +1,407 @@
+//! Binds each claim to a volume, or has one provisioned. Watches claims, volumes, classes and pods; writes claims and
+//! volumes. A binding is four writes, and the plan continues from wherever an earlier one stopped.
+
+use std::sync::Arc;
+
+use corten_api::rules::pod::is_active;
+use corten_api::rules::storage::{
+    self, BIND_COMPLETED, BOUND_BY_CONTROLLER, NO_PROVISIONER, SELECTED_NODE, claim, volume,
+};
+use corten_client::ObjectName;
+use corten_client::cache::Change;
+use corten_client::events::EventKind::{Normal, Warning};
+use corten_client::object::reference;
+use corten_client::runner::{Action, Controller, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::json;
+
+use super::local::{self, Pool};
+use super::{
+    BY_CLAIM, BY_VOLUME, Storage, UNBOUND, claim_key, claim_of, claims_of_pod, if_same,
+    if_unchanged, name_of, node_of,
+};
+use crate::app::Starter;
+
+/// The annotations that hand a claim to an external provisioner.
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+const PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
+/// The writes of a binding are sequential, so only concurrent bindings share the store's fsyncs.
+const WORKERS: usize = 32;
+
+pub(super) struct Binder(pub(super) Storage);
+
+/// The inputs of one plan.
+pub(super) struct View {
+    pub(super) claim: Arc<PersistentVolumeClaim>,
+    /// The claim's class, or the default if it names none.
+    pub(super) class: Option<Arc<StorageClass>>,
+    /// The volume that the claim names, else the best fit.
+    volume: Option<Arc<PersistentVolume>>,
+    /// The selected node, else that of a pod that bypassed the scheduler.
+    node: Option<Arc<Node>>,
+    /// Where a local volume is, or could be provisioned.
+    pub(super) pools: Vec<Pool>,
+}
+
+pub(super) fn start(storage: &Storage, starter: &mut Starter) {
+    let runner = starter
+        .runner(Binder(storage.clone()))
+        .workers(WORKERS)
+        .watch(&storage.claims, |_, change| {
+            vec![ObjectName::of(&**change.object())]
+        })
+        .watch(&storage.volumes, Binder::of_volume)
+        .watch(&storage.classes, |binder, change| {
+            [
+                binder.claims(UNBOUND, &name_of(change)),
+                binder.claims(UNBOUND, ""),
+            ]
+            .concat()
+        })
+        .watch(&storage.pods, |_, change| match change.old() {
+            None if node_of(change.object()).is_some() => claims_of_pod(change.object()),
+            Some(old) if node_of(old) != node_of(change.object()) => claims_of_pod(old),
+            _ => Vec::new(),
+        })
+        .watch(&storage.nodes, Binder::of_node)
+        .wait_for(&storage.csi_nodes);
+    starter.spawn(runner);
+}
+
+impl Binder {
+    fn claims(&self, index: &'static str, key: &str) -> Vec<ObjectName> {
+        let claims = self.0.claims.by_index(index, key);
+        claims
+            .iter()
+            .map(|claim| ObjectName::of(&**claim))
+            .collect()
+    }
+
+    fn of_volume(&self, change: &Change<PersistentVolume>) -> Vec<ObjectName> {
+        let volume = change.object();
+        let mut keys = self.claims(BY_VOLUME, volume::name(volume));
+        match claim_of(volume) {
+            None if volume::phase(volume) == "Available" => {
+                keys.extend(self.claims(UNBOUND, volume::class(volume)))
+            }
+            claim => keys.extend(claim),
+        }
+        keys
+    }
+
+    /// A node that comes or goes concerns the claims that are not bound yet.
+    fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
+        if change.old().is_some() {
+            return Vec::new();
+        }
+        let classes = self.0.classes.list();
+        let names = classes
+            .iter()
+            .filter_map(|class| class.metadata.name.as_deref());
+        names
+            .flat_map(|class| self.claims(UNBOUND, class))
+            .collect()
+    }
+
+    fn class_of(&self, claim: &PersistentVolumeClaim) -> Option<Arc<StorageClass>> {
+        if let Some(name) = claim::class(claim) {
+            return self.0.classes.get("", name);
+        }
+        // The newest, and of those the first by name, as in admission.
+        let defaults = self
+            .0
+            .classes
+            .list()
+            .into_iter()
+            .rev()
+            .filter(|class| storage::is_default(class));
+        defaults.max_by_key(|class| class.metadata.creation_timestamp.clone())
+    }
+
+    /// With delayed binding the scheduler chooses among free volumes, unless the pod is `pinned` to a node already.
+    fn best_fit(
+        &self,
+        claim: &PersistentVolumeClaim,
+        delayed: bool,
+        pinned: Option<&Node>,
+    ) -> Option<Arc<PersistentVolume>> {
+        let mut candidates = self
+            .0
+            .volumes
+            .by_index(BY_CLAIM, &claim_key(&ObjectName::of(claim)));
+        if !delayed || pinned.is_some() {
+            let free = self
+                .0
+                .volumes
+                .by_index(UNBOUND, claim::class(claim).unwrap_or_default());
+            candidates.extend(free.into_iter().filter(|it| {
+                pinned.is_none_or(|Node { metadata, .. }| {
+                    volume::NodeAffinity::of(it).matches(
+                        metadata.name.as_deref().unwrap_or_default(),
+                        &metadata.labels,
+                    )
+                })
+            }));
+        }
+        let ranked = candidates
+            .into_iter()
+            .filter_map(|it| Some((volume::rank(&it, claim)?, it)));
+        ranked.min_by_key(|(rank, _)| *rank).map(|(_, best)| best)
+    }
+}
+
+impl Controller for Binder {
+    type Key = ObjectName;
+    type View = Option<View>;
+
+    fn name(&self) -> &'static str {
+        "persistentvolume-binder-controller"
+    }
+
+    fn view(&self, key: &ObjectName) -> Option<View> {
+        let claim = self.0.claims.get_named(key)?;
+        let class = self.class_of(&claim);
+        let delayed = class.as_deref().is_some_and(storage::waits_for_consumer);
+        let pods = self.0.pods.by_index(BY_CLAIM, &claim_key(key));
+        let selected = claim::selected_node(&claim);
+        let node = selected.or_else(|| {
+            pods.iter()
+                .filter(|pod| is_active(pod))
+                .find_map(|pod| node_of(pod))
+        });
+        let node = node.and_then(|name| self.0.nodes.get("", name));
+        let volume = match claim::volume_name(&claim) {
+            Some(name) => self.0.volumes.get("", name),
+            None => self.best_fit(
+                &claim,
+                delayed,
+                node.as_deref().filter(|_| selected.is_none()),
+            ),
+        };
+        let is_local = class
+            .as_ref()
+            .is_some_and(|class| class.provisioner == storage::local::DRIVER);
+        let hosts = match &volume {
+            Some(volume) => Vec::from_iter(
+                storage::local::node_of(volume).and_then(|name| self.0.nodes.get("", name)),
+            ),
+            None if is_local && !delayed && node.is_none() => self.0.nodes.list(),
+            None => Vec::from_iter(node.clone()),
+        };
+        let pools = hosts
+            .into_iter()
+            .filter_map(|node| Pool::of(&self.0, node))
+            .collect();
+        Some(View {
+            claim,
+            class,
+            volume,
+            node,
+            pools,
+        })
+    }
+
+    fn plan(&self, view: &Option<View>, now: Timestamp) -> Plan {
+        let Some(view) = view else {
+            return Plan::nothing();
+        };
+        let claim = &*view.claim;
+        match (claim::bound_volume(claim), view.volume.as_deref()) {
+            (Some(name), None) => {
+                let message =
+                    "Bound claim has lost its PersistentVolume. Data on the volume is lost!";
+                lose(
+                    claim,
+                    Action::expect_gone::<PersistentVolume>("", name),
+                    "ClaimLost",
+                    message,
+                )
+            }
+            (Some(_), Some(volume)) if is_taken(volume, claim) => {
+                let message =
+                    "Two claims are bound to the same volume, this one is bound incorrectly";
+                lose(
+                    claim,
+                    Action::merge(volume, if_unchanged(volume, json!({}))),
+                    "ClaimMisbound",
+                    message,
+                )
+            }
+            (Some(_), Some(volume)) => match bind(claim, volume) {
+                rest if rest.is_empty() => local::expand(view, volume, now),
+                rest => Plan::of(rest),
+            },
+            (None, _) if claim.metadata.deletion_timestamp.is_some() => Plan::nothing(),
+            (None, Some(volume)) => bind_if_fit(claim, volume),
+            (None, None) => without_volume(view),
+        }
+    }
+}
+
+fn is_taken(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    volume::claim_ref(volume).is_some() && !volume::refers_to(volume, claim)
+}
+
+/// Marks a claim as Lost, once `confirm` has shown that the volume cache is not stale.
+fn lose(claim: &PersistentVolumeClaim, confirm: Action, reason: &str, message: &str) -> Plan {
+    if claim::phase(claim) == "Lost" {
+        return Plan::nothing();
+    }
+    let status = json!({"status": {"phase": "Lost", "capacity": null, "accessModes": null}});
+    Plan::of([
+        confirm,
+        Action::merge_status(claim, if_unchanged(claim, status)),
+        Action::event(claim, Warning, reason, message),
+    ])
+}
+
+fn bind_if_fit(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
+    let name = volume::name(volume);
+    if is_taken(volume, claim) {
+        let message = format!("volume {name:?} already bound to a different claim.");
+        return Plan::of([Action::event(claim, Warning, "FailedBinding", message)]);
+    }
+    match volume::mismatch(volume, claim) {
+        // A user who names each in the other has decided that they fit.
+        Some(cause) if !volume::refers_to(volume, claim) => {
+            let message = format!("Cannot bind to requested volume {name:?}: {cause}");
+            Plan::of([Action::event(claim, Warning, "VolumeMismatch", message)])
+        }
+        _ => Plan::of(bind(claim, volume)),
+    }
+}
+
+/// The writes of the binding that are still missing, in their order.
+fn bind(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let mut bound = json!({"status": {"phase": "Bound", "message": null}});
+    if volume::claim_uid(volume).is_none() {
+        let mut patch = json!({"spec": {"claimRef": reference(claim)}});
+        if volume::claim_ref(volume).is_none() {
+            patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = json!("yes");
+        }
+        actions.push(Action::merge(volume, if_unchanged(volume, patch)));
+    } else {
+        bound = if_unchanged(volume, bound);
+    }
+    if volume::phase(volume) == "Released" {
+        // The claim cache may lag behind the deletion that released the volume.
+        actions.push(Action::expect_alive(claim));
+    }
+    if volume::phase(volume) != "Bound" {
+        actions.push(Action::merge_status(volume, bound));
+    }
+    if claim::bound_volume(claim).is_none() {
+        let mut patch = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}, "spec": {"volumeName": volume::name(volume)}});
+        if claim::volume_name(claim).is_none() {
+            patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = json!("yes");
+        }
+        actions.push(Action::merge(claim, if_same(claim, patch)));
+    }
+    if let Some(spec) = volume
+        .spec
+        .as_ref()
+        .filter(|_| claim::phase(claim) != "Bound")
+    {
+        let status = json!({"status": {
+            "phase": "Bound",
+            "accessModes": spec.access_modes,
+            "capacity": spec.capacity,
+            "currentVolumeAttributesClassName": spec.volume_attributes_class_name,
+        }});
+        actions.push(Action::merge_status(claim, if_same(claim, status)));
+    }
+    actions
+}
+
+/// Gives the claim the default class, has a volume provisioned, or reports what it waits for.
+fn without_volume(view: &View) -> Plan {
+    let claim = &*view.claim;
+    let report =
+        |kind, reason, message: &str| Plan::of([Action::event(claim, kind, reason, message)]);
+    if let Some(name) = claim::volume_name(claim) {
+        return report(
+            Normal,
+            "FailedBinding",
+            &format!("waiting for volume {name:?} to be created"),
+        );
+    }
+    let class = match (claim::class(claim), &view.class) {
+        (Some(_), Some(class)) => class,
+        (None, Some(default)) => {
+            let patch = json!({"spec": {"storageClassName": default.metadata.name}});
+            return Plan::of([Action::merge(claim, if_unchanged(claim, patch))]);
+        }
+        (None | Some(""), None) => {
+            let message =
+                "no persistent volumes available for this claim and no storage class is set";
+            return report(Normal, "FailedBinding", message);
+        }
+        (Some(name), None) => {
+            return report(
+                Warning,
+                "ProvisioningFailed",
+                &format!("storageclass.storage.k8s.io {name:?} not found"),
+            );
+        }
+    };
+    let is_local = class.provisioner == storage::local::DRIVER;
+    if is_local && let Some(cause) = storage::local::unsupported(claim, class) {
+        return report(Warning, "ProvisioningFailed", cause);
+    }
+    match (claim::selected_node(claim), &view.node) {
+        (Some(gone), None) => Plan::of([Action::expect_gone::<Node>("", gone), reschedule(claim)]),
+        (None, None) if storage::waits_for_consumer(class) => report(
+            Normal,
+            "WaitForFirstConsumer",
+            "waiting for first consumer to be created before binding",
+        ),
+        _ if is_local => local::provision(view, class),
+        _ if class.provisioner == NO_PROVISIONER => report(
+            Warning,
+            "ProvisioningFailed",
+            "no volume fits this claim, and its class has no provisioner",
+        ),
+        _ => provision_externally(view, class),
+    }
+}
+
+/// Asks the scheduler to choose a node again.
+pub(super) fn reschedule(claim: &PersistentVolumeClaim) -> Action {
+    Action::merge(
+        claim,
+        if_unchanged(
+            claim,
+            json!({"metadata": {"annotations": {SELECTED_NODE: null}}}),
+        ),
+    )
+}
+
+fn provision_externally(view: &View, class: &StorageClass) -> Plan {
+    let (claim, provisioner) = (&*view.claim, class.provisioner.as_str());
+    if storage::annotation(&claim.metadata, PROVISIONER) == Some(provisioner) {
+        let message = format!(
+            "Waiting for a volume to be created by the external provisioner '{provisioner}'. Check that it runs."
+        );
+        return Plan::of([Action::event(
+            claim,
+            Normal,
+            "ExternalProvisioning",
+            message,
+        )]);
+    }
+    let mut annotations = json!({PROVISIONER: provisioner, PROVISIONER_BETA: provisioner});
+    if let Some(node) = view
+        .node
+        .as_ref()
+        .filter(|_| storage::waits_for_consumer(class))
+    {
+        annotations[SELECTED_NODE] = json!(node.metadata.name);
+    }
+    Plan::of([Action::merge(
+        claim,
+        if_unchanged(claim, json!({"metadata": {"annotations": annotations}})),
+    )])
+}

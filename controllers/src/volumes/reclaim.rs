@@ -1,0 +1,172 @@
+//! The phases of volumes that are not bound: Available, Released and Failed, and the reclaim policy. Watches volumes,
+//! claims and nodes; writes volumes. Invariant: a volume is released only after a live read of its claim.
+
+use std::sync::Arc;
+
+use corten_api::rules::storage::{
+    BOUND_BY_CONTROLLER, PROVISIONED_BY, annotation, claim, local, volume,
+};
+use corten_client::ObjectName;
+use corten_client::events::EventKind;
+use corten_client::runner::{Action, Controller, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use serde_json::json;
+
+use super::{BY_CLAIM, BY_NODE, Storage, claim_key, claim_of, if_unchanged, name_of};
+use crate::app::Starter;
+use crate::finalizer;
+
+pub(super) struct Reclaimer(pub(super) Storage);
+
+/// The inputs of one plan.
+pub(super) struct View {
+    volume: Arc<PersistentVolume>,
+    /// The claim that the volume refers to.
+    claim: Option<Arc<PersistentVolumeClaim>>,
+    /// Whether the node of a local volume exists.
+    has_node: bool,
+}
+
+pub(super) fn start(storage: &Storage, starter: &mut Starter) {
+    let runner = starter
+        .runner(Reclaimer(storage.clone()))
+        .watch(&storage.volumes, |_, change| vec![name_of(change)])
+        .watch(&storage.claims, |it, change| {
+            it.volumes(BY_CLAIM, &claim_key(&ObjectName::of(&**change.object())))
+        })
+        .watch(&storage.nodes, |it, change| {
+            if change.is_removed() {
+                it.volumes(BY_NODE, &name_of(change))
+            } else {
+                Vec::new()
+            }
+        });
+    starter.spawn(runner);
+}
+
+impl Reclaimer {
+    fn volumes(&self, index: &'static str, key: &str) -> Vec<String> {
+        self.0
+            .volumes
+            .by_index(index, key)
+            .iter()
+            .map(|it| volume::name(it).to_owned())
+            .collect()
+    }
+}
+
+impl Controller for Reclaimer {
+    type Key = String;
+    type View = Option<View>;
+
+    fn name(&self) -> &'static str {
+        "persistentvolume-reclaim-controller"
+    }
+
+    fn view(&self, key: &String) -> Option<View> {
+        let volume = self.0.volumes.get("", key)?;
+        let claim = claim_of(&volume).and_then(|name| self.0.claims.get_named(&name));
+        Some(View {
+            claim: claim.filter(|claim| volume::refers_to(&volume, claim)),
+            has_node: local::node_of(&volume)
+                .is_some_and(|node| self.0.nodes.get("", node).is_some()),
+            volume,
+        })
+    }
+
+    fn plan(&self, view: &Option<View>, _now: Timestamp) -> Plan {
+        let Some(view) = view else {
+            return Plan::nothing();
+        };
+        let volume = &*view.volume;
+        let phase = volume::phase(volume);
+        let (Some(uid), Some(name)) = (volume::claim_uid(volume), claim_of(volume)) else {
+            return match phase {
+                "Available" => keep_data(volume),
+                _ => Plan::of([set_phase(volume, "Available", None)]),
+            };
+        };
+        let released = matches!(phase, "Released" | "Failed");
+        match view.claim.as_deref().map(claim::volume_name) {
+            None if released => reclaim(view),
+            None => Plan::of([
+                Action::expect_gone_or_replaced::<PersistentVolumeClaim>(
+                    &name.namespace,
+                    &name.name,
+                    uid,
+                ),
+                set_phase(volume, "Released", None),
+            ]),
+            Some(Some(other)) if other != volume::name(volume) && released => reclaim(view),
+            Some(Some(other)) if other != volume::name(volume) => Plan::of([unbind(volume)]),
+            Some(_) => Plan::nothing(),
+        }
+    }
+}
+
+fn set_phase(volume: &PersistentVolume, phase: &str, message: Option<&str>) -> Action {
+    Action::merge_status(
+        volume,
+        if_unchanged(
+            volume,
+            json!({"status": {"phase": phase, "message": message}}),
+        ),
+    )
+}
+
+/// Frees a volume whose claim got another one. A reference that a user wrote stays, without its UID.
+fn unbind(volume: &PersistentVolume) -> Action {
+    let has = |key| annotation(&volume.metadata, key).is_some();
+    let patch = if has(BOUND_BY_CONTROLLER) {
+        json!({"metadata": {"annotations": {BOUND_BY_CONTROLLER: null}}, "spec": {"claimRef": null}})
+    } else if has(PROVISIONED_BY) && volume::reclaim_policy(volume) == "Delete" {
+        return set_phase(volume, "Released", None);
+    } else {
+        json!({"spec": {"claimRef": {"uid": null}}})
+    };
+    Action::merge(volume, if_unchanged(volume, patch))
+}
+
+/// Lets the object of a deleted local volume go without waiting for its node.
+fn keep_data(volume: &PersistentVolume) -> Plan {
+    let held = volume.metadata.deletion_timestamp.is_some()
+        && finalizer::contains(volume, local::FINALIZER);
+    Plan::of(held.then(|| finalizer::remove(volume, local::FINALIZER)))
+}
+
+fn reclaim(view: &View) -> Plan {
+    let volume = &*view.volume;
+    let deleted = volume.metadata.deletion_timestamp.is_some();
+    let fail = |reason, message| {
+        Plan::of([
+            set_phase(volume, "Failed", Some(message)),
+            Action::event(volume, EventKind::Warning, reason, message),
+        ])
+    };
+    if let Some(node) = local::node_of(volume).filter(|_| local::is_reclaimed(volume)) {
+        return match (deleted, view.has_node) {
+            (false, _) => Plan::of([Action::delete(volume)]),
+            (true, true) => Plan::nothing(),
+            (true, false) => Plan::of(
+                [Action::expect_gone::<Node>("", node)]
+                    .into_iter()
+                    .chain(keep_data(volume).actions),
+            ),
+        };
+    }
+    let has_provisioner =
+        volume::csi(volume).is_some() || annotation(&volume.metadata, PROVISIONED_BY).is_some();
+    match volume::reclaim_policy(volume) {
+        _ if deleted || volume::phase(volume) == "Failed" => keep_data(volume),
+        "Recycle" => fail(
+            "VolumeFailedRecycle",
+            "the reclaim policy Recycle is not supported: empty the volume, then remove its claimRef",
+        ),
+        "Delete" if !has_provisioner => fail(
+            "VolumeFailedDelete",
+            "no provisioner can delete this volume: delete its data and the object by hand",
+        ),
+        _ => Plan::nothing(),
+    }
+}

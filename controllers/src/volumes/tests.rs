@@ -1,0 +1,286 @@
+//! Plans of the storage controllers over fixed caches.
+
+use corten_api::rules::storage::local::{DRIVER, FINALIZER, NODE_LABEL, POOL, POOL_SIZE};
+use corten_api::rules::storage::{BIND_COMPLETED, SELECTED_NODE};
+use corten_client::cache::CacheOptions;
+use corten_client::runner::{Action, Controller};
+
+use super::*;
+
+const BINDING: [&str; 4] = [
+    "patch persistentvolumes v",
+    "patch persistentvolumes v (status)",
+    "patch persistentvolumeclaims n/c",
+    "patch persistentvolumeclaims n/c (status)",
+];
+const NOTHING: [&str; 0] = [];
+
+fn cache<K: Object>(objects: &[&Value]) -> Cache<K> {
+    let of_kind = objects.iter().filter(|it| it["kind"] == K::KIND);
+    Cache::fixed(
+        of_kind.map(|it| serde_json::from_value((*it).clone()).unwrap()),
+        CacheOptions::all(),
+    )
+}
+
+/// The plan for `key`, ten minutes after the epoch.
+fn plan<C: Controller>(controller: fn(Storage) -> C, key: &C::Key, all: &[&Value]) -> Vec<String> {
+    let storage = Storage {
+        claims: cache(all),
+        volumes: cache(all),
+        classes: cache(all),
+        drivers: cache(all),
+        attachments: cache(all),
+        csi_nodes: cache(all),
+        nodes: cache(all),
+        pods: cache(all),
+    };
+    let controller = controller(storage.indexed());
+    let plan = controller.plan(
+        &controller.view(key),
+        jiff::Timestamp::from_second(600).unwrap(),
+    );
+    plan.actions
+        .iter()
+        .map(Action::to_string)
+        .map(|it| it.replace(".storage.k8s.io", ""))
+        .collect()
+}
+
+fn bind(all: &[&Value]) -> Vec<String> {
+    plan(binder::Binder, &ObjectName::new("n", "c"), all)
+}
+
+fn reclaim(all: &[&Value]) -> Vec<String> {
+    plan(reclaim::Reclaimer, &"v".to_owned(), all)
+}
+
+fn claim() -> Value {
+    json!({"kind": "PersistentVolumeClaim", "metadata": {"namespace": "n", "name": "c", "uid": "u"},
+        "spec": {"storageClassName": "s", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}})
+}
+
+fn volume(name: &str, size: &str) -> Value {
+    json!({"kind": "PersistentVolume", "metadata": {"name": name}, "status": {"phase": "Available"},
+        "spec": {"storageClassName": "s", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": size}}})
+}
+
+/// A claim and a volume of this driver after the first `writes` of their binding.
+fn pair(driver: &str, writes: usize) -> (Value, Value) {
+    let (mut claim, mut volume) = (claim(), volume("v", "2Gi"));
+    volume["metadata"]["labels"] = json!({NODE_LABEL: "h"});
+    volume["spec"]["csi"] =
+        json!({"driver": driver, "volumeHandle": "x", "volumeAttributes": {POOL: "p"}});
+    if writes > 0 {
+        volume["spec"]["claimRef"] = claim["metadata"].clone();
+    }
+    if writes > 1 {
+        volume["status"]["phase"] = json!("Bound");
+    }
+    if writes > 2 {
+        claim["spec"]["volumeName"] = json!("v");
+        claim["metadata"]["annotations"] = json!({BIND_COMPLETED: "yes"});
+    }
+    if writes > 3 {
+        claim["status"] = json!({"phase": "Bound", "capacity": {"storage": "2Gi"}});
+    }
+    (claim, volume)
+}
+
+fn class() -> Value {
+    json!({"kind": "StorageClass", "metadata": {"name": "s", "annotations": {storage::DEFAULT_CLASS[0]: "true"}},
+        "provisioner": DRIVER, "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true})
+}
+
+fn node() -> Value {
+    json!({"kind": "Node", "metadata": {"name": "h", "labels": {}}})
+}
+
+fn pool(size: &str) -> Value {
+    json!({"kind": "CSINode", "metadata": {"name": "h", "annotations": {POOL: "p", POOL_SIZE: size}}})
+}
+
+fn pod(node: &str) -> Value {
+    json!({"kind": "Pod", "metadata": {"namespace": "n", "name": node, "uid": node},
+        "spec": {"nodeName": node, "volumes": [{"name": "d", "persistentVolumeClaim": {"claimName": "c"}}]}})
+}
+
+#[test]
+fn a_binding_is_completed_after_a_crash_at_any_write() {
+    for writes in 0..=4 {
+        let (claim, own) = pair("d", writes);
+        let other = volume("other", if writes == 0 { "3Gi" } else { "2Gi" });
+        let all = [&claim, &own, &other, &volume("small", "1Gi")];
+        assert_eq!(bind(&all), BINDING[writes..]);
+        assert_eq!(reclaim(&all), NOTHING);
+    }
+}
+
+#[test]
+fn a_volume_that_differs_from_the_request_is_not_bound() {
+    let mut claim = claim();
+    claim["spec"]["volumeName"] = json!("v");
+    for (field, value, event) in [
+        ("storageClassName", json!("t"), "event VolumeMismatch"),
+        ("volumeMode", json!("Block"), "event VolumeMismatch"),
+        (
+            "accessModes",
+            json!(["ReadOnlyMany"]),
+            "event VolumeMismatch",
+        ),
+        (
+            "claimRef",
+            json!({"namespace": "n", "name": "c", "uid": "earlier"}),
+            "event FailedBinding",
+        ),
+    ] {
+        let mut volume = volume("v", "2Gi");
+        volume["spec"][field] = value;
+        assert_eq!(bind(&[&claim, &volume]), [event], "{field}");
+    }
+}
+
+#[test]
+fn a_claim_is_lost_only_after_a_live_read() {
+    assert_eq!(
+        bind(&[&pair("d", 4).0]),
+        [
+            "expect no persistentvolumes v",
+            BINDING[3],
+            "event ClaimLost"
+        ]
+    );
+}
+
+#[test]
+fn a_later_default_class_applies_unless_the_claim_opted_out() {
+    let mut claim = claim();
+    for (name, action) in [
+        (Value::Null, BINDING[2]),
+        (json!(""), "event FailedBinding"),
+    ] {
+        claim["spec"]["storageClassName"] = name;
+        assert_eq!(bind(&[&claim, &class()]), [action]);
+    }
+}
+
+#[test]
+fn a_pod_that_bypasses_the_scheduler_gets_its_volume() {
+    let all = [
+        &claim(),
+        &class(),
+        &node(),
+        &pool("2Gi"),
+        &pod("h"),
+        &volume("v", "2Gi"),
+    ];
+    assert_eq!(bind(&all[..4]), ["event WaitForFirstConsumer"]);
+    assert_eq!(bind(&all[..5])[1], "event ProvisioningSucceeded");
+    assert_eq!(bind(&all), BINDING);
+}
+
+#[test]
+fn a_selected_node_that_is_gone_or_full_is_cleared() {
+    let mut claim = claim();
+    claim["metadata"]["annotations"] = json!({SELECTED_NODE: "h"});
+    assert_eq!(bind(&[&claim, &class()]), ["expect no nodes h", BINDING[2]]);
+    assert_eq!(
+        bind(&[&claim, &class(), &node(), &pool("1Gi")]),
+        ["event ProvisioningFailed", BINDING[2]]
+    );
+}
+
+#[test]
+fn a_failed_expansion_can_be_retried_with_a_smaller_request() {
+    let (mut claim, volume) = pair(DRIVER, 4);
+    for (size, action) in [("5Gi", "event VolumeResizeFailed"), ("4Gi", BINDING[0])] {
+        claim["spec"]["resources"]["requests"]["storage"] = json!(size);
+        assert_eq!(
+            bind(&[&claim, &volume, &class(), &node(), &pool("4Gi")]),
+            [action]
+        );
+    }
+}
+
+#[test]
+fn a_deleted_node_does_not_hold_back_its_released_volumes() {
+    let (_, mut volume) = pair(DRIVER, 4);
+    assert_eq!(
+        reclaim(&[&volume]),
+        [
+            "expect no persistentvolumeclaims n/c with uid u",
+            BINDING[1]
+        ]
+    );
+    volume["status"]["phase"] = json!("Released");
+    assert_eq!(reclaim(&[&volume]), NOTHING, "Retain");
+    volume["spec"]["persistentVolumeReclaimPolicy"] = json!("Delete");
+    assert_eq!(reclaim(&[&volume]), ["delete persistentvolumes v"]);
+    volume["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z");
+    volume["metadata"]["finalizers"] = json!([FINALIZER]);
+    assert_eq!(reclaim(&[&volume, &node()]), NOTHING);
+    assert_eq!(reclaim(&[&volume]), ["expect no nodes h", BINDING[0]]);
+}
+
+#[test]
+fn a_single_node_volume_is_detached_before_it_is_attached_elsewhere() {
+    let attach = |all: &[&Value]| plan(attach::Attacher, &"v".to_owned(), all);
+    let (claim, volume) = pair("d", 4);
+    let both = attach(&[&claim, &volume, &pod("h"), &pod("i")]);
+    assert!(both[0].starts_with("create volumeattachments"), "{both:?}");
+    assert_eq!(both[1..], ["event FailedAttachVolume"]);
+    let attachment = json!({"kind": "VolumeAttachment", "metadata": {"name": "csi-1"},
+        "spec": {"nodeName": "h", "source": {"persistentVolumeName": "v"}}});
+    let actions = ["delete volumeattachments csi-1", "event FailedAttachVolume"];
+    for (in_use, ready, since_minute, taint, waits) in [
+        ("x", "True", 0, "", true),
+        ("other", "True", 0, "", false),
+        ("x", "Unknown", 5, "", true),
+        ("x", "Unknown", 4, "", false),
+        (
+            "x",
+            "Unknown",
+            9,
+            "node.kubernetes.io/out-of-service",
+            false,
+        ),
+    ] {
+        let mut node = node();
+        let since = format!("1970-01-01T00:0{since_minute}:00Z");
+        node["spec"] = json!({"taints": [{"key": taint}]});
+        node["status"] = json!({"volumesInUse": [storage::unique_name("d", in_use)],
+            "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]});
+        assert_eq!(
+            attach(&[&claim, &volume, &attachment, &node, &pod("i")]),
+            actions[usize::from(waits)..],
+            "{node}"
+        );
+    }
+}
+
+#[test]
+fn an_ephemeral_volume_does_not_take_a_foreign_claim() {
+    let (mut pod, mut claim) = (pod("h"), claim());
+    pod["spec"]["volumes"] =
+        json!([{"name": "d", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}}]);
+    claim["metadata"]["name"] = json!("h-d");
+    let key = ObjectName::new("n", "h");
+    assert_eq!(
+        plan(ephemeral::Ephemeral, &key, &[&pod]),
+        ["create persistentvolumeclaims n/h-d"]
+    );
+    assert_eq!(
+        plan(ephemeral::Ephemeral, &key, &[&pod, &claim]),
+        ["event FailedBinding"]
+    );
+}
+
+#[test]
+fn a_deleted_local_class_stays_deleted() {
+    let driver = json!({"kind": "CSIDriver", "metadata": {"name": DRIVER}});
+    assert_eq!(plan(default_class::DefaultClass, &"local", &[]).len(), 2);
+    assert_eq!(
+        plan(default_class::DefaultClass, &"local", &[&driver]),
+        NOTHING
+    );
+}
