@@ -23,6 +23,7 @@ pub mod resources;
 pub mod score;
 pub mod statics;
 pub mod topology;
+pub mod volumes;
 
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// An unschedulable pod is retried after this long, in case an event was missed.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 /// The number of combinations of `explain::waits` flags.
-const WAIT_SETS: usize = 8;
+const WAIT_SETS: usize = 32;
 
 /// The order of ready pods: highest priority first, then FIFO.
 type Rank = (Reverse<i32>, u64);
@@ -140,6 +140,13 @@ impl Queue {
         entry.failed_at = Some(now);
         entry.stage = Stage::Waiting { bits, since: now };
         self.waiting[usize::from(bits) % WAIT_SETS].insert(uid.to_owned());
+    }
+
+    /// Lets a waiting pod be retried as soon as it is woken.
+    pub fn skip_backoff(&mut self, uid: &str) {
+        if let Some(entry) = self.entries.get_mut(uid) {
+            entry.failed_at = None;
+        }
     }
 
     /// A taken pod could not be bound: it comes again after its back-off.

@@ -6,6 +6,7 @@ mod attempt;
 mod bind;
 mod intake;
 mod report;
+mod volumes;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -17,6 +18,7 @@ use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions, Change, Changes};
 use corten_client::events::Recorder;
 use corten_client::leader::Leadership;
+use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -27,6 +29,7 @@ use tokio::sync::mpsc;
 use crate::config::Config;
 use crate::core::cluster::Cluster;
 use crate::core::disruption::Budget;
+use crate::core::explain::waits;
 use crate::core::place::Options;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
@@ -46,6 +49,7 @@ enum Event {
     Namespace(Change<Namespace>),
     Budget(Change<PodDisruptionBudget>),
     Service(Change<Service>),
+    Storage(crate::core::volumes::Update),
     BindResult(BindResult),
     /// A timer fired, or this replica became the leader.
     Look,
@@ -59,6 +63,7 @@ struct Sources {
     namespaces: Changes<Namespace>,
     budgets: Changes<PodDisruptionBudget>,
     services: Changes<Service>,
+    storage: volumes::Updates,
     bound: mpsc::Receiver<BindResult>,
 }
 
@@ -97,6 +102,7 @@ struct Caches {
     namespaces: Cache<Namespace>,
     budgets: Cache<PodDisruptionBudget>,
     services: Cache<Service>,
+    storage: volumes::Watches,
 }
 
 impl Caches {
@@ -111,6 +117,7 @@ impl Caches {
             namespaces: Cache::start(client, CacheOptions::all(), shutdown),
             budgets: Cache::start(client, CacheOptions::all(), shutdown),
             services: Cache::start(client, CacheOptions::all(), shutdown),
+            storage: volumes::Watches::new(client, shutdown),
         }
     }
 
@@ -120,6 +127,7 @@ impl Caches {
             && self.namespaces.is_synced()
             && self.budgets.is_synced()
             && self.services.is_synced()
+            && self.storage.is_synced()
     }
 
     async fn wait_synced(&self) {
@@ -128,6 +136,7 @@ impl Caches {
         self.namespaces.wait_synced().await;
         self.budgets.wait_synced().await;
         self.services.wait_synced().await;
+        self.storage.wait_synced().await;
     }
 }
 
@@ -161,6 +170,7 @@ impl Shell {
             namespaces: caches.namespaces.subscribe(),
             budgets: caches.budgets.subscribe(),
             services: caches.services.subscribe(),
+            storage: caches.storage.subscribe(),
             bound,
         };
         let state = State {
@@ -241,6 +251,7 @@ impl Shell {
                 Some(change) = sources.namespaces.next() => Event::Namespace(change),
                 Some(change) = sources.budgets.next() => Event::Budget(change),
                 Some(change) = sources.services.next() => Event::Service(change),
+                Some(update) = sources.storage.next() => Event::Storage(update),
                 Some(change) = sources.pods.next() => Event::Pod(change),
                 () = &mut synced => return,
             };
@@ -257,6 +268,8 @@ impl Shell {
                 Event::BindResult(bound)
             } else if let Some(change) = sources.nodes.try_next() {
                 Event::Node(change)
+            } else if let Some(Some(update)) = sources.storage.next().now_or_never() {
+                Event::Storage(update)
             } else if let Some(change) = sources.pods.try_next() {
                 Event::Pod(change)
             } else if let Some(change) = sources.namespaces.try_next() {
@@ -310,6 +323,7 @@ impl Shell {
             Some(change) = sources.namespaces.next() => Event::Namespace(change),
             Some(change) = sources.budgets.next() => Event::Budget(change),
             Some(change) = sources.services.next() => Event::Service(change),
+            Some(update) = sources.storage.next() => Event::Storage(update),
             () = leadership.wait_leading(), if !leading => Event::Look,
             () = tokio::time::sleep_until(due.into()) => Event::Look,
         }
@@ -325,8 +339,11 @@ impl Shell {
 
     /// Handles the result of a binding.
     fn bound(&mut self, bound: BindResult) {
-        self.binder.completed();
+        self.binder.completed(&bound);
         let uid = &bound.pod.uid;
+        if self.state.cluster.storage.finish(uid, bound.result.is_ok()) {
+            self.state.queue.wake(waits::STORAGE, Instant::now());
+        }
         match bound.result {
             Ok(()) => {
                 self.metrics.bound(bound.added.elapsed(), bound.took);

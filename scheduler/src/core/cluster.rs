@@ -12,6 +12,7 @@ use super::node::{NodeInfo, NodeSpec, NominatedUsage};
 use super::pod::PodInfo;
 use super::statics::Statics;
 use super::topology::Topologies;
+use super::volumes::Storage;
 
 /// What changed on a node; decides which unschedulable pods are retried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +45,8 @@ pub struct Cluster {
     pub(super) groups: Groups,
     pub(super) topologies: Topologies,
     pub(super) statics: Statics,
+    /// Claims, volumes and what drivers report.
+    pub storage: Storage,
     /// How many nodes have an image, by its name.
     pub(super) images: HashMap<String, usize>,
     existing: usize,

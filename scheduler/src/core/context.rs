@@ -9,6 +9,7 @@ use super::explain::Reason;
 use super::groups::{Kind, Namespaces};
 use super::pod::{PodInfo, PodSelector, Spread, Term};
 use super::topology::NONE;
+use super::volumes::filter::Verdicts;
 
 /// Counts per domain of one topology key.
 #[derive(Clone, Debug)]
@@ -88,7 +89,7 @@ impl HardSpread {
     }
 }
 
-/// The inter-pod constraints on one pod.
+/// The inter-pod and volume constraints on one pod.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
     affinity: Option<Affinity>,
@@ -97,6 +98,7 @@ pub struct Context {
     /// Anti-affinity terms of placed pods that match this pod.
     avoided: Vec<(Term, Domains)>,
     spread: Vec<HardSpread>,
+    volumes: Option<Verdicts>,
 }
 
 impl Context {
@@ -113,6 +115,7 @@ impl Context {
                 })
                 .collect(),
             avoided: avoided(cluster, pod),
+            volumes: Verdicts::of(cluster, pod),
             spread: pod
                 .spread_hard
                 .iter()
@@ -121,16 +124,20 @@ impl Context {
         }
     }
 
-    /// Whether there are no inter-pod constraints.
+    /// Whether there are no such constraints.
     pub fn is_empty(&self) -> bool {
         self.affinity.is_none()
             && self.avoid.is_empty()
             && self.avoided.is_empty()
             && self.spread.is_empty()
+            && self.volumes.is_none()
     }
 
     /// Why the pod cannot go to a node, if so.
     pub fn check(&self, slot: usize) -> Option<Reason> {
+        if let Some(conflict) = self.volumes.as_ref().and_then(|it| it.check(slot)) {
+            return Some(Reason::Volumes(conflict));
+        }
         if let Some(reason) = self.spread.iter().find_map(|spread| spread.check(slot)) {
             return Some(reason);
         }
@@ -182,6 +189,9 @@ impl Context {
             if other.anti_affinity.contains(term) && term.pods.selects(pod, namespaces) {
                 domains.change(slot, by);
             }
+        }
+        if let Some(volumes) = &mut self.volumes {
+            volumes.adjust(other, by);
         }
         for spread in &mut self.spread {
             let eligible = spread.eligible.get(slot).copied().unwrap_or(false);

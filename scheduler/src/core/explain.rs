@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 use super::cluster::Cluster;
+use super::volumes::filter::Conflict;
 
 /// Events and conditions are cut at this size, in bytes.
 pub const MESSAGE_LIMIT: usize = 1_024;
@@ -31,6 +32,7 @@ pub enum Reason {
     ExistingAntiAffinity,
     Spread,
     SpreadLabel,
+    Volumes(Conflict),
 }
 
 /// Bit flags for the events that could make a pod schedulable.
@@ -41,6 +43,8 @@ pub mod waits {
     pub const NODE: u8 = 2;
     /// Pods were added, removed or relabelled.
     pub const PODS: u8 = 4;
+    /// A claim, a volume or another storage object changed.
+    pub const STORAGE: u8 = 8;
 }
 
 impl Reason {
@@ -48,6 +52,7 @@ impl Reason {
     pub fn text(&self) -> String {
         match self {
             Self::Insufficient { resource, .. } => format!("Insufficient {resource}"),
+            Self::Volumes(conflict) => conflict.text().to_owned(),
             Self::TooManyPods => "Too many pods".to_owned(),
             Self::Ports => "node(s) didn't have free ports for the requested pod ports".to_owned(),
             Self::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
@@ -74,6 +79,7 @@ impl Reason {
             (Self::Insufficient { resource: a, .. }, Self::Insufficient { resource: b, .. }) => {
                 a == b
             }
+            (Self::Volumes(a), Self::Volumes(b)) => a.text() == b.text(),
             _ => self == other,
         }
     }
@@ -92,6 +98,7 @@ impl Reason {
                 quantity(resource, *free),
                 quantity(resource, *total)
             ),
+            Self::Volumes(conflict) => conflict.detail(),
             Self::TooManyPods => "too many pods".to_owned(),
             Self::Ports => "host port taken".to_owned(),
             Self::NodeAffinity => "node affinity/selector".to_owned(),
@@ -110,6 +117,7 @@ impl Reason {
     pub fn is_resolvable(&self) -> bool {
         match self {
             Self::Insufficient { wanted, total, .. } => wanted <= total,
+            Self::Volumes(conflict) => *conflict == Conflict::InUse,
             Self::TooManyPods
             | Self::Ports
             | Self::AntiAffinity
@@ -127,6 +135,8 @@ impl Reason {
     pub fn waits_for(&self) -> u8 {
         match self {
             Self::Insufficient { .. } | Self::TooManyPods | Self::Ports => waits::ROOM,
+            Self::Volumes(Conflict::InUse | Conflict::Limit) => waits::STORAGE | waits::ROOM,
+            Self::Volumes(_) => waits::STORAGE,
             Self::NodeAffinity | Self::Unschedulable | Self::Taint { .. } => waits::NODE,
             Self::Affinity
             | Self::AntiAffinity
@@ -193,11 +203,22 @@ impl NoFit {
             .map(|node| node.slot)
     }
 
+    /// Why a claim of the pod cannot be used on any node, if so.
+    pub fn unusable_claim(&self) -> Option<&str> {
+        self.nodes.iter().find_map(|node| match &node.first {
+            Reason::Volumes(Conflict::Claim(text)) => Some(&**text),
+            _ => None,
+        })
+    }
+
     /// The full message: summary, preemption result, then per-node details up to the size limit.
     pub fn message(&self, cluster: &Cluster, preemption: Option<&str>) -> String {
         let total = self.nodes.len();
         if total == 0 {
             return "no nodes available to schedule pods".to_owned();
+        }
+        if let Some(cause) = self.unusable_claim() {
+            return format!("0/{total} nodes are available: {cause}.");
         }
         let mut different: Vec<(&Reason, usize)> = Vec::new();
         for reason in self.nodes.iter().flat_map(NodeReasons::all) {

@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::resources::{Resources, pod_requests, pod_score_requests};
+use super::volumes::PodClaim;
 
 /// The constraints of a pod that depend only on a node's labels and taints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -141,6 +142,7 @@ pub struct PodInfo {
     pub score_requests: (i64, i64),
     pub ports: Vec<HostPort>,
     pub images: Vec<String>,
+    pub claims: Vec<PodClaim>,
     pub statics: Arc<StaticSpec>,
     /// Required pod affinity and anti-affinity.
     pub affinity: Vec<Term>,
@@ -195,6 +197,7 @@ impl PodInfo {
             requests: pod_requests(pod),
             score_requests: pod_score_requests(pod),
             ports: host_port::of_pod(pod),
+            claims: PodClaim::all_of(pod),
             images: spec
                 .containers
                 .iter()

@@ -27,14 +27,20 @@ impl Shell {
         self.metrics.algorithm(begin.elapsed());
         match placement {
             Ok(slot) => {
+                let pre_binds = Vec::from_iter(self.assume_volumes(&turn.pod, slot));
+                let state = &mut self.state;
                 let node = state.cluster.node(slot).name.clone();
                 state.cluster.add_pod(&turn.pod, &node);
                 state.assumed.insert(turn.pod.uid.clone());
                 self.metrics.attempt("scheduled", begin.elapsed());
-                self.binder.bind(&turn.pod, &node, turn.added);
+                self.binder.bind(&turn.pod, &node, turn.added, pre_binds);
             }
             Err(no_fit) => {
                 self.no_fit(&turn.pod, &no_fit);
+                if turn.attempt == 1 && no_fit.unusable_claim().is_some() {
+                    // A claim that is created together with its pod often arrives a moment later.
+                    self.state.queue.skip_backoff(&turn.pod.uid);
+                }
                 self.metrics.attempt("unschedulable", begin.elapsed());
             }
         }

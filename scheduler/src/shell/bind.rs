@@ -1,5 +1,6 @@
 //! Sends bindings concurrently and returns their results. Invariant: at most `limit` are in flight, which is also the
-//! capacity of the result channel, so sending a result never blocks.
+//! capacity of the result channel, so sending a result rarely blocks. Pods with pre-bind steps may wait for minutes,
+//! so they do not count; the room on the nodes bounds them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,6 +9,7 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_base::trace;
 use corten_client::events::{EventKind, Recorder};
 use corten_client::{Client, Error};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::mpsc;
@@ -15,11 +17,32 @@ use tracing::Instrument;
 
 use crate::core::pod::PodInfo;
 
+/// A step that must succeed before an assumed pod is bound. Its error is shown in an event.
+pub(super) type PreBind = BoxFuture<'static, Result<(), String>>;
+
+/// Why a pod was not bound.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BindError {
+    #[error("{0}")]
+    PreBind(String),
+    #[error(transparent)]
+    Api(Error),
+}
+
+impl BindError {
+    /// Whether the pod no longer exists.
+    pub(super) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Api(error) if error.is_not_found())
+    }
+}
+
 /// The result of a binding.
 pub(super) struct BindResult {
     pub(super) pod: Arc<PodInfo>,
     pub(super) node: String,
-    pub(super) result: Result<(), Error>,
+    pub(super) result: Result<(), BindError>,
+    /// Whether it counts as in flight.
+    counted: bool,
     /// When the pod entered the queue.
     pub(super) added: Instant,
     /// How long the call took.
@@ -62,12 +85,19 @@ impl Binder {
     }
 
     /// Records that a result was received.
-    pub(super) fn completed(&mut self) {
-        self.in_flight -= 1;
+    pub(super) fn completed(&mut self, result: &BindResult) {
+        self.in_flight -= usize::from(result.counted);
     }
 
-    pub(super) fn bind(&mut self, pod: &Arc<PodInfo>, node: &str, added: Instant) {
-        self.in_flight += 1;
+    pub(super) fn bind(
+        &mut self,
+        pod: &Arc<PodInfo>,
+        node: &str,
+        added: Instant,
+        pre_binds: Vec<PreBind>,
+    ) {
+        let counted = pre_binds.is_empty();
+        self.in_flight += usize::from(counted);
         let (client, recorder, results) = (
             self.client.clone(),
             self.recorder.clone(),
@@ -76,9 +106,17 @@ impl Binder {
         let (pod, node) = (Arc::clone(pod), node.to_owned());
         // One of thousands a second: no span of its own.
         spawn("bind", TaskKind::Connection, async move {
+            let prepared = futures::future::try_join_all(pre_binds).await;
             let begin = Instant::now();
             let span = trace::run("schedule", "bind", &pod.full_name());
-            let result = client.bind(&binding(&pod, &node)).instrument(span).await;
+            let result = match prepared {
+                Ok(_) => client
+                    .bind(&binding(&pod, &node))
+                    .instrument(span)
+                    .await
+                    .map_err(BindError::Api),
+                Err(cause) => Err(BindError::PreBind(cause)),
+            };
             match &result {
                 Ok(()) => {
                     let message = format!("Successfully assigned {} to {node}", pod.full_name());
@@ -99,6 +137,7 @@ impl Binder {
                 pod,
                 node,
                 result,
+                counted,
                 added,
                 took: begin.elapsed(),
             };

@@ -100,6 +100,10 @@ impl State {
             Event::Namespace(change) => self.namespace(&change),
             Event::Budget(change) => self.budget(&change),
             Event::Service(change) => self.service(&change),
+            Event::Storage(update) => {
+                self.cluster.storage.apply(update);
+                self.queue.wake(waits::STORAGE, Instant::now());
+            }
             Event::BindResult(_) | Event::Look | Event::Stop => {}
         }
     }

@@ -1,0 +1,192 @@
+//! Placements of pods with claims on the nodes `a` and `b`.
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::core::cluster::Cluster;
+use crate::core::place::{Options, place};
+use crate::core::pod::PodInfo;
+
+fn add<K: Object>(
+    cluster: &mut Cluster,
+    kind: fn(Change<K>) -> Update,
+    name: &str,
+    mut object: Value,
+) {
+    object["metadata"]["name"] = json!(name);
+    object["metadata"]["uid"] = json!(name);
+    object["metadata"]["namespace"] = json!("n");
+    cluster.storage.apply(kind(Change::Added(Arc::new(
+        serde_json::from_value(object).unwrap(),
+    ))));
+}
+
+/// Has the class `s` with delayed binding, and its claims `0` to `9` of 1 GiB.
+fn cluster(provisioner: &str, mode: &str) -> Cluster {
+    let mut cluster = Cluster::new();
+    for name in ["a", "b"] {
+        cluster.set_node(name, crate::core::tests::node(name, &[]));
+    }
+    add(
+        &mut cluster,
+        Update::Class,
+        "s",
+        json!({"provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"}),
+    );
+    for name in 0..10 {
+        let spec = json!({"storageClassName": "s", "accessModes": [mode], "resources": {"requests": {"storage": "1Gi"}}});
+        add(
+            &mut cluster,
+            Update::Claim,
+            &name.to_string(),
+            json!({"spec": spec}),
+        );
+    }
+    cluster
+}
+
+/// Assumes a pod that has a claim for each character of its name. Returns its node, or why it has none.
+fn schedule(cluster: &mut Cluster, name: &str) -> String {
+    let volumes: Vec<Value> = name
+        .chars()
+        .map(|claim| json!({"persistentVolumeClaim": {"claimName": claim}}))
+        .collect();
+    let pod = json!({"metadata": {"namespace": "n", "uid": name}, "spec": {"volumes": volumes}});
+    let pod = Arc::new(PodInfo::read(&serde_json::from_value(pod).unwrap()));
+    match place(
+        cluster,
+        &pod,
+        &Options::default(),
+        &mut StdRng::seed_from_u64(1),
+    ) {
+        Ok(slot) => {
+            let (node, bindings) = (
+                cluster.node(slot).name.clone(),
+                filter::bindings(cluster, &pod, slot),
+            );
+            cluster.storage.assume(name, &node, &bindings);
+            cluster.add_pod(&pod, &node);
+            node
+        }
+        Err(no_fit) => no_fit.message(cluster, None),
+    }
+}
+
+#[track_caller]
+fn refused(cluster: &mut Cluster, name: &str, cause: &str) {
+    let message = schedule(cluster, name);
+    assert!(message.contains(cause), "{message}");
+}
+
+#[test]
+fn the_last_free_space_is_promised_once() {
+    let cluster = &mut cluster(local::DRIVER, "ReadWriteOnce");
+    add(
+        cluster,
+        Update::Node,
+        "b",
+        json!({"metadata": {"annotations": {local::POOL: "p", local::POOL_SIZE: "1536Mi"}}}),
+    );
+    refused(cluster, "01", "storage wants 2Gi, free 1536Mi");
+    assert_eq!(
+        schedule(cluster, "00"),
+        "b",
+        "a claim that is named twice counts once"
+    );
+    for pod in 1..10 {
+        refused(
+            cluster,
+            &pod.to_string(),
+            "2 node(s) did not have enough free storage",
+        );
+    }
+    cluster.storage.finish("00", false);
+    assert_eq!(schedule(cluster, "1"), "b");
+    let spec = json!({"capacity": {"storage": "1Gi"}, "claimRef": {"namespace": "n", "name": "1"}, "csi": {"driver": local::DRIVER, "volumeAttributes": {local::POOL: "p"}}});
+    add(cluster, Update::Volume, "pvc-1", json!({"spec": spec}));
+    refused(cluster, "2", "storage wants 1Gi, free 512Mi");
+}
+
+#[test]
+fn a_free_volume_draws_one_claim_to_its_node() {
+    let cluster = &mut cluster(storage::NO_PROVISIONER, "ReadWriteOnce");
+    let on_b = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]});
+    let spec = json!({"storageClassName": "s", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [on_b]}}});
+    add(
+        cluster,
+        Update::Volume,
+        "v",
+        json!({"spec": spec, "status": {"phase": "Available"}}),
+    );
+    refused(cluster, "01", "didn't find available persistent volumes");
+    assert_eq!(schedule(cluster, "0"), "b");
+    refused(cluster, "1", "didn't find available persistent volumes");
+    assert_eq!(schedule(cluster, "00"), "b");
+}
+
+#[test]
+fn attach_limits_count_volumes_that_are_not_detached_yet() {
+    let cluster = &mut cluster("d", "ReadWriteOnce");
+    for node in ["a", "b"] {
+        add(
+            cluster,
+            Update::Node,
+            node,
+            json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 1}}]}}),
+        );
+    }
+    add(
+        cluster,
+        Update::Volume,
+        "v",
+        json!({"spec": {"csi": {"driver": "d", "volumeHandle": "h"}}}),
+    );
+    add(
+        cluster,
+        Update::Attachment,
+        "x",
+        json!({"spec": {"nodeName": "a", "source": {"persistentVolumeName": "v"}}}),
+    );
+    assert_eq!(schedule(cluster, "0"), "b");
+    assert_eq!(schedule(cluster, "00"), "b");
+    refused(cluster, "1", "2 node(s) exceed max volume count");
+}
+
+#[test]
+fn published_capacity_limits_provisioning() {
+    let cluster = &mut cluster("d", "ReadWriteOnce");
+    add(
+        cluster,
+        Update::Driver,
+        "d",
+        json!({"spec": {"storageCapacity": true}}),
+    );
+    let on = |node, size| json!({"storageClassName": "s", "capacity": size, "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}});
+    add(cluster, Update::Capacity, "a", on("a", "1Mi"));
+    refused(cluster, "0", "did not have enough free storage");
+    add(cluster, Update::Capacity, "b", on("b", "1Gi"));
+    assert_eq!(schedule(cluster, "0"), "b");
+}
+
+#[test]
+fn claims_that_are_missing_unbound_or_in_exclusive_use_hold_a_pod_back() {
+    let cluster = &mut cluster("d", "ReadWriteOncePod");
+    refused(
+        cluster,
+        "x",
+        "0/2 nodes are available: persistentvolumeclaim \"x\" not found.",
+    );
+    add(cluster, Update::Claim, "x", json!({}));
+    refused(
+        cluster,
+        "x",
+        "pod has unbound immediate PersistentVolumeClaims",
+    );
+    let node = schedule(cluster, "0");
+    refused(cluster, "00", "ReadWriteOncePod");
+    cluster.remove_pod("0");
+    assert_eq!(schedule(cluster, "00"), node);
+}

@@ -1,0 +1,210 @@
+//! The watches of storage objects, and the pre-bind step of volumes: write the choice, then wait for the binder.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corten_api::rules::selector::LabelMap;
+use corten_api::rules::storage::{BOUND_BY_CONTROLLER, SELECTED_NODE, claim, volume};
+use corten_base::shutdown::Shutdown;
+use corten_client::cache::{Cache, Caches, Change};
+use corten_client::client::Patch;
+use corten_client::object::{Object, reference};
+use corten_client::{Client, ObjectName, Revision};
+use futures::stream::{BoxStream, SelectAll, StreamExt};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use serde_json::json;
+
+use super::Shell;
+use super::bind::PreBind;
+use crate::core::pod::PodInfo;
+use crate::core::volumes::{Binding, Update, filter};
+
+/// How long a pod keeps its node while volumes are provisioned; upstream's value.
+const BIND_TIMEOUT: Duration = Duration::from_secs(600);
+/// How often a waiting pod is checked for deletion.
+const RECHECK: Duration = Duration::from_secs(1);
+const SYNC_POLL: Duration = Duration::from_millis(10);
+
+/// The events of all storage kinds.
+pub(super) type Updates = SelectAll<BoxStream<'static, Update>>;
+
+/// The caches of the storage kinds.
+#[derive(Clone)]
+pub(super) struct Watches {
+    client: Client,
+    caches: Arc<Caches>,
+}
+
+/// A pod that waits for its volumes.
+struct Waiter {
+    client: Client,
+    claims: Cache<PersistentVolumeClaim>,
+    volumes: Cache<PersistentVolume>,
+    pods: Cache<Pod>,
+    pod: Arc<PodInfo>,
+    node: String,
+    node_labels: LabelMap,
+}
+
+impl Watches {
+    pub(super) fn new(client: &Client, shutdown: &Shutdown) -> Self {
+        Self {
+            client: client.clone(),
+            caches: Arc::new(Caches::new(client, shutdown)),
+        }
+    }
+
+    /// Starts the watches.
+    pub(super) fn subscribe(&self) -> Updates {
+        futures::stream::select_all([
+            self.stream(Update::Claim),
+            self.stream(Update::Volume),
+            self.stream(Update::Class),
+            self.stream(Update::Driver),
+            self.stream(Update::Node),
+            self.stream(Update::Capacity),
+            self.stream(Update::Attachment),
+        ])
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.caches.check_synced().is_ok()
+    }
+
+    pub(super) async fn wait_synced(&self) {
+        while !self.is_synced() {
+            tokio::time::sleep(SYNC_POLL).await;
+        }
+    }
+
+    fn stream<K: Object>(&self, wrap: fn(Change<K>) -> Update) -> BoxStream<'static, Update> {
+        let changes = self.caches.of::<K>().subscribe();
+        futures::stream::unfold(changes, move |mut changes| async move {
+            Some((wrap(changes.next().await?), changes))
+        })
+        .boxed()
+    }
+}
+
+impl Shell {
+    /// Assumes the bindings of the pod's unbound claims. `None` if it has none.
+    pub(super) fn assume_volumes(&mut self, pod: &Arc<PodInfo>, slot: usize) -> Option<PreBind> {
+        let cluster = &mut self.state.cluster;
+        let bindings = Some(filter::bindings(cluster, pod, slot)).filter(|it| !it.is_empty())?;
+        let (node, watches) = (cluster.node(slot), &self.caches.storage);
+        let waiter = Waiter {
+            client: watches.client.clone(),
+            claims: watches.caches.of(),
+            volumes: watches.caches.of(),
+            pods: self.caches.pods.clone(),
+            pod: Arc::clone(pod),
+            node: node.name.clone(),
+            node_labels: node.spec.as_ref()?.labels.clone(),
+        };
+        cluster.storage.assume(&pod.uid, &waiter.node, &bindings);
+        Some(Box::pin(async move {
+            waiter
+                .run(&bindings)
+                .await
+                .map_err(|cause| format!("binding volumes: {cause}"))
+        }))
+    }
+}
+
+impl Waiter {
+    async fn run(&self, bindings: &[Binding]) -> Result<(), String> {
+        for binding in bindings {
+            match self.write(binding).await {
+                // Another pod of the claim may have written the same. The newer object tells.
+                Err(error) if !error.is_conflict() => return Err(error.to_string()),
+                _ => {}
+            }
+        }
+        let deadline = Instant::now() + BIND_TIMEOUT;
+        for binding in bindings {
+            let decided = || self.is_bound(binding) != Ok(false);
+            while !self.is_bound(binding)? {
+                if Instant::now() > deadline {
+                    return Err("timed out; see the events of the claim".to_owned());
+                }
+                tokio::select! {
+                    biased;
+                    // Both arms only wait, so they are cancel-safe.
+                    _ = self.claims.wait_until(RECHECK, |_| decided()) => {}
+                    _ = self.volumes.wait_until(RECHECK, |_| decided()) => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(&self, Binding { claim, volume }: &Binding) -> corten_client::Result<()> {
+        match volume {
+            Some(reserved)
+                if volume::claim_ref(reserved).is_some()
+                    && volume::claim_uid(reserved).is_none() =>
+            {
+                Ok(())
+            }
+            Some(free) => {
+                let metadata = json!({"resourceVersion": free.metadata.resource_version, "annotations": {BOUND_BY_CONTROLLER: "yes"}});
+                let patch = Patch::Merge(
+                    json!({"metadata": metadata, "spec": {"claimRef": reference(&**claim)}}),
+                );
+                self.client
+                    .patch::<PersistentVolume>("", volume::name(free), &patch)
+                    .await
+                    .map(drop)
+            }
+            None => {
+                let metadata = json!({"resourceVersion": claim.metadata.resource_version, "annotations": {SELECTED_NODE: self.node}});
+                let (name, patch) = (
+                    ObjectName::of(&**claim),
+                    Patch::Merge(json!({"metadata": metadata})),
+                );
+                self.client
+                    .patch::<PersistentVolumeClaim>(&name.namespace, &name.name, &patch)
+                    .await
+                    .map(drop)
+            }
+        }
+    }
+
+    /// Whether the claim has a volume that the node can use. Fails once that cannot happen any more.
+    fn is_bound(&self, binding: &Binding) -> Result<bool, &'static str> {
+        let pod = self.pods.get(&self.pod.namespace, &self.pod.name);
+        pod.filter(|it| it.metadata.uid.as_ref() == Some(&self.pod.uid))
+            .ok_or("the pod was deleted")?;
+        let claim = self
+            .claims
+            .get_named(&ObjectName::of(&*binding.claim))
+            .ok_or("the claim was deleted")?;
+        if let Some(name) = claim::bound_volume(&claim) {
+            let Some(bound) = self.volumes.get("", name) else {
+                return Ok(false);
+            };
+            let usable = volume::NodeAffinity::of(&bound).matches(&self.node, &self.node_labels);
+            return usable
+                .then_some(true)
+                .ok_or("the volume's node affinity excludes the node");
+        }
+        if let Some(chosen) = &binding.volume {
+            let current = self
+                .volumes
+                .get("", volume::name(chosen))
+                .ok_or("the volume was deleted")?;
+            if is_newer(&*current, &**chosen) && !volume::refers_to(&current, &claim) {
+                return Err("the volume was changed or taken by another claim");
+            }
+        } else if is_newer(&*claim, &*binding.claim)
+            && claim::selected_node(&claim) != Some(&self.node)
+        {
+            return Err("provisioning on the node failed; see the events of the claim");
+        }
+        Ok(false)
+    }
+}
+
+fn is_newer<K: Object>(current: &K, read: &K) -> bool {
+    Revision::of(current.metadata()) > Revision::of(read.metadata())
+}
