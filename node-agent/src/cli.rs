@@ -44,6 +44,12 @@ pub struct Args {
     /// Container logs [default: /var/log/pods]
     #[arg(long)]
     pod_log_dir: Option<PathBuf>,
+    /// Plugin sockets and CSI mounts [default: /var/lib/kubelet, or kubelet in another --data-dir]
+    #[arg(long)]
+    kubelet_dir: Option<PathBuf>,
+    /// The files of local volumes [default: /var/lib/corten/volumes]
+    #[arg(long)]
+    volume_dir: Option<PathBuf>,
     /// OCI runtime executable; crun, else runc, by default.
     #[arg(long)]
     runtime: Option<PathBuf>,
@@ -115,6 +121,8 @@ impl Args {
         put(&mut config.data_dir, self.data_dir);
         put(&mut config.run_dir, self.run_dir);
         put(&mut config.pod_log_dir, self.pod_log_dir);
+        put(&mut config.kubelet_dir, self.kubelet_dir.map(Some));
+        put(&mut config.volume_dir, self.volume_dir);
         put(&mut config.runtime, self.runtime);
         put(&mut config.cgroup_prefix, self.cgroup_prefix);
         put(&mut config.listen, self.listen);

@@ -26,6 +26,10 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// Container logs, in the layout that log collectors expect.
     pub pod_log_dir: PathBuf,
+    /// Plugin sockets and the mounts of CSI volumes; see [`Config::resolved_kubelet_dir`].
+    pub kubelet_dir: Option<PathBuf>,
+    /// The files of local volumes.
+    pub volume_dir: PathBuf,
     pub client: ClientConfig,
     /// OCI runtime executable; empty means crun, else runc.
     pub runtime: PathBuf,
@@ -91,6 +95,8 @@ impl Default for Config {
             data_dir: "/var/lib/corten/node".into(),
             run_dir: "/run/corten/node".into(),
             pod_log_dir: "/var/log/pods".into(),
+            kubelet_dir: None,
+            volume_dir: "/var/lib/corten/volumes".into(),
             client: ClientConfig::default(),
             runtime: PathBuf::new(),
             runtime_handlers: BTreeMap::new(),
@@ -136,6 +142,16 @@ impl Config {
         }
         let name = nix::unistd::gethostname().unwrap_or_default();
         name.to_string_lossy().to_lowercase()
+    }
+
+    /// As set, else `/var/lib/kubelet`, which the charts of drivers expect. An agent with its own data directory may
+    /// share the machine with others, and uses `kubelet` in there.
+    pub fn resolved_kubelet_dir(&self) -> PathBuf {
+        match &self.kubelet_dir {
+            Some(dir) => dir.clone(),
+            None if self.data_dir == Self::default().data_dir => "/var/lib/kubelet".into(),
+            None => self.data_dir.join("kubelet"),
+        }
     }
 
     /// The executables by RuntimeClass handler; "" is the default.

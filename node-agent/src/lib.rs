@@ -29,7 +29,9 @@ pub mod testing;
 
 pub mod images;
 pub mod network;
+pub mod plugins;
 pub mod server;
+pub mod storage;
 pub mod volumes;
 
 pub use agent::{Agent, BuildError, Services, link_name};

@@ -1,19 +1,92 @@
-//! What is mounted where, as this process sees it. Reads only.
+//! What is mounted where, as this process sees it, and how to remove directories without deleting through a mount.
 
+use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+use nix::mount::{MntFlags, umount2};
+
+/// Each pass uncovers the mounts that others hid. More are needed only if somebody keeps mounting.
+const UNMOUNT_PASSES: usize = 16;
+
 /// All mount points; a point appears once for each mount stacked on it.
 pub fn points() -> Vec<PathBuf> {
-    let text = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    text.lines()
-        .filter_map(|line| line.split(' ').nth(4))
+    try_points().unwrap_or_default()
+}
+
+/// Reads bytes: a path that is not UTF-8 must not hide the others.
+fn try_points() -> io::Result<Vec<PathBuf>> {
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    let lines = table.split(|byte| *byte == b'\n');
+    Ok(lines
+        .filter_map(|line| line.split(|byte| *byte == b' ').nth(4))
         .map(unescape)
-        .collect()
+        .collect())
+}
+
+/// The path as the kernel lists it. The last component is not touched, because a broken mount may block.
+fn resolved(path: &Path) -> io::Result<PathBuf> {
+    match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) => Ok(parent.canonicalize()?.join(name)),
+        _ => Err(io::ErrorKind::InvalidInput.into()),
+    }
+}
+
+/// Like [`is_point`], for a path whose parents may be symbolic links.
+pub fn is_mounted(path: &Path) -> bool {
+    resolved(path).is_ok_and(|path| is_point(&path))
+}
+
+/// Unmounts everything at and below `root`, deepest first. Succeeds only once the kernel lists nothing there.
+pub fn unmount_tree(root: &Path) -> io::Result<()> {
+    let root = match resolved(root) {
+        Ok(root) => root,
+        Err(error) => return ignore_absent(Err(error)),
+    };
+    for _ in 0..UNMOUNT_PASSES {
+        let mut mounted = try_points()?;
+        mounted.retain(|point| point.starts_with(&root));
+        if mounted.is_empty() {
+            return Ok(());
+        }
+        mounted.sort();
+        for point in mounted.iter().rev() {
+            // Fails for a hidden mount, and for one that propagation has removed already.
+            let _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+        }
+    }
+    Err(io::Error::other(format!(
+        "cannot unmount all that is below {}",
+        root.display()
+    )))
+}
+
+/// Deletes a directory tree, after unmounting everything in it. Nobody else may be mounting there.
+pub fn remove_tree(root: &Path) -> io::Result<()> {
+    unmount_tree(root)?;
+    ignore_absent(std::fs::remove_dir_all(root))
+}
+
+/// Unmounts a mount point, and removes the file or the empty directory that it was on.
+pub fn remove_point(point: &Path) -> io::Result<()> {
+    unmount_tree(point)?;
+    ignore_absent(match std::fs::remove_dir(point) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => std::fs::remove_file(point),
+        other => other,
+    })
+}
+
+/// Treats `NotFound` as success.
+pub(crate) fn ignore_absent(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
 }
 
 /// Mount points below a directory, deepest first, so that they can be unmounted in order.
 pub fn below(directory: &Path) -> Vec<PathBuf> {
+    let directory = &resolved(directory).unwrap_or_else(|_| directory.to_owned());
     let mut found: Vec<PathBuf> = points()
         .into_iter()
         .filter(|point| point.starts_with(directory) && point != directory)
@@ -41,8 +114,8 @@ pub struct MountPropagation {
 /// The propagation type of the mount that contains `path`.
 pub fn propagation_of(path: &Path) -> std::io::Result<MountPropagation> {
     let path = path.canonicalize()?;
-    let text = std::fs::read_to_string("/proc/self/mountinfo")?;
-    propagation_in(&text, &path)
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    propagation_in(&String::from_utf8_lossy(&table), &path)
         .ok_or_else(|| std::io::Error::other(format!("{} is on no mount", path.display())))
 }
 
@@ -65,9 +138,9 @@ fn propagation_in(mountinfo: &str, path: &Path) -> Option<MountPropagation> {
 }
 
 /// The kernel writes blanks, tabs, newlines and backslashes as three octal digits.
-fn unescape(text: &str) -> PathBuf {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
+fn unescape(text: impl AsRef<[u8]>) -> PathBuf {
+    let mut rest = text.as_ref();
+    let mut out = Vec::with_capacity(rest.len());
     while let [first, tail @ ..] = rest {
         let digits = tail
             .get(..3)
@@ -105,6 +178,24 @@ mod tests {
         assert_eq!(of("/data/x"), ("/data".to_owned(), true, false));
         assert_eq!(of("/data/a b/c"), ("/data/a b".to_owned(), true, true));
         assert_eq!(of("/database"), ("/".to_owned(), false, false));
+    }
+
+    /// Only mounts of other devices on the first level used to be unmounted before the recursive deletion.
+    #[test]
+    fn removing_a_tree_never_deletes_through_a_mount() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let at = |name| dir.path().join(name);
+        for point in ["pod/volumes/a", "pod/volumes/b/c d/e", "pod/volumes/b"] {
+            for path in [at("data"), at(point)] {
+                std::fs::create_dir_all(path).expect("directory");
+            }
+            rustix::mount::mount_bind(at("data"), at(point)).expect("tests run as root");
+        }
+        std::fs::write(at("data/kept"), "").expect("file");
+        std::os::unix::fs::symlink("pod", at("link")).expect("link");
+        assert!(below(&at("link/volumes")).len() >= 3);
+        remove_tree(&at("link/volumes")).expect("removed");
+        assert!(at("data/kept").exists() && !at("pod/volumes").exists());
     }
 
     #[test]

@@ -6,12 +6,13 @@
 //!     ..data -> ..<version>/          swapped by one rename; user-visible names are links through it
 //! ```
 //!
+//! Claims and CSI volumes are handed to `storage`, and image volumes left to the pod worker, which pulls images.
 //! Every step is idempotent. Unsupported volume types are rejected by name.
 
 mod atomic;
 mod content;
 mod empty_dir;
-mod host_path;
+pub(crate) mod host_path;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -20,9 +21,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 
 use crate::spec::containers;
+use crate::storage::Storage;
 use crate::traits::{
     ObjectSource, PodRef, PreparedVolume, VolumeError, VolumeRequest, VolumeService,
 };
@@ -34,6 +36,7 @@ use tokens::Tokens;
 pub struct Volumes {
     source: Arc<dyn ObjectSource>,
     tokens: Tokens,
+    storage: Option<Arc<Storage>>,
 }
 
 impl Volumes {
@@ -42,7 +45,15 @@ impl Volumes {
         Self {
             source,
             tokens: Tokens::default(),
+            storage: None,
         }
+    }
+
+    /// Adds claims and inline CSI volumes.
+    #[must_use]
+    pub fn with_storage(mut self, storage: Arc<Storage>) -> Self {
+        self.storage = Some(storage);
+        self
     }
 
     async fn prepare(
@@ -61,6 +72,11 @@ impl Volumes {
                 read_only: false,
                 is_file: false,
             });
+        }
+        if let Some(storage) = &self.storage
+            && let Some(prepared) = storage.prepare(request, volume).await?
+        {
+            return Ok(prepared);
         }
         let Some(payload) = self.content(request, volume).await? else {
             return Err(format!(
@@ -114,6 +130,9 @@ impl VolumeService for Volumes {
     ) -> Result<BTreeMap<String, PreparedVolume>, VolumeError> {
         let mut prepared = BTreeMap::new();
         for volume in volumes(&request.pod) {
+            if volume.image.is_some() {
+                continue;
+            }
             let made = self
                 .prepare(request, volume)
                 .await
@@ -147,6 +166,14 @@ impl VolumeService for Volumes {
                 failed.push((&volume.name, cause));
             }
         }
+        // Last, because a driver may hang.
+        for volume in volumes(&request.pod) {
+            if let Some(storage) = &self.storage
+                && let Err(cause) = Box::pin(storage.refresh(request, volume)).await
+            {
+                failed.push((&volume.name, cause));
+            }
+        }
         if failed.is_empty() {
             return Ok(());
         }
@@ -157,14 +184,26 @@ impl VolumeService for Volumes {
         })
     }
 
+    fn register_metrics(&self, registry: &mut prometheus_client::registry::Registry) {
+        if let Some(storage) = &self.storage {
+            storage.register_metrics(registry);
+        }
+    }
+
     async fn teardown(&self, pod: &PodRef, pod_dir: &Path) -> Result<(), VolumeError> {
         self.tokens.forget(&pod.uid);
         let root = pod_dir.join("volumes");
-        let work = tokio::task::spawn_blocking(move || remove_all(&root));
-        let done = work
+        let work = tokio::task::spawn_blocking(move || {
+            crate::mounts::remove_tree(&root)
+                .map_err(|error| format!("cannot remove {}: {error}", root.display()))
+        });
+        let mut done = work
             .await
             .map_err(|error| error.to_string())
             .and_then(|done| done);
+        if let Some(storage) = &self.storage {
+            done = done.and(storage.teardown(&pod.uid).await);
+        }
         done.map_err(|cause| VolumeError {
             volume: "*".to_owned(),
             cause,
@@ -172,17 +211,17 @@ impl VolumeService for Volumes {
     }
 }
 
-fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+pub(crate) fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     pod.spec
         .iter()
         .flat_map(|spec| spec.volumes.iter().flatten())
 }
 
-fn directory(pod_dir: &Path, volume: &str) -> PathBuf {
+pub(crate) fn directory(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("volumes").join(volume)
 }
 
-fn fs_group(pod: &Pod) -> Option<u32> {
+pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
     let context = pod.spec.as_ref()?.security_context.as_ref()?;
     context.fs_group.and_then(|group| u32::try_from(group).ok())
 }
@@ -294,24 +333,6 @@ fn is_mount_point(dir: &Path) -> bool {
         (Ok(own), Some(Ok(parent))) => own != parent,
         _ => false,
     }
-}
-
-/// Unmounts and deletes everything below; links are not followed, and other file systems are not entered.
-fn remove_all(root: &Path) -> Result<(), String> {
-    let entries = match std::fs::read_dir(root) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(format!("cannot read {}: {error}", root.display())),
-    };
-    for entry in entries.flatten() {
-        let path = entry.path();
-        while is_mount_point(&path) {
-            umount2(&path, MntFlags::MNT_DETACH)
-                .map_err(|error| format!("cannot unmount {}: {error}", path.display()))?;
-        }
-    }
-    std::fs::remove_dir_all(root)
-        .map_err(|error| format!("cannot remove {}: {error}", root.display()))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 mod adopt;
 mod effects;
 mod exit;
+mod image_volumes;
 mod inputs;
 mod layout;
 pub mod pause;
@@ -81,6 +82,8 @@ pub(crate) struct Shared {
     pub(crate) pod_ref: PodRef,
     pub(crate) sender: mpsc::Sender<Event>,
     pub(crate) volumes: Mutex<BTreeMap<String, PreparedVolume>>,
+    /// When and why an image volume last failed.
+    image_volume_failure: Mutex<Option<(std::time::Instant, crate::traits::VolumeError)>>,
 }
 
 pub(crate) struct Worker {
@@ -119,6 +122,7 @@ pub fn start(
         pod_ref,
         sender,
         volumes: Mutex::default(),
+        image_volume_failure: Mutex::default(),
     });
     let first = match refusal {
         Some((reason, message)) => Event::Rejected { reason, message },

@@ -37,6 +37,7 @@ use crate::runtime::{OciRuntime, OciSettings, binary};
 use crate::sandbox::{DnsSettings, share_mounts_of};
 use crate::server::{AgentServer, Scrapers};
 use crate::spec::sysctls::Allowed;
+use crate::storage::{Storage, spawn_until};
 use crate::traits::{ImageService, ObjectSource, PodNetwork, VolumeService};
 use crate::volumes::Volumes;
 
@@ -97,7 +98,7 @@ impl Agent {
         let real_network = services.is_none();
         let (services, collector) = match services {
             Some(services) => (services, None),
-            None => real_services(&config, &name, api.clone())?,
+            None => real_services(&config, &name, api.clone(), &client, &caches)?,
         };
         let (context, capacity) = context(&config, &name, &addresses, &services, api)?;
         let (seen, node) = watch::channel(None);
@@ -185,6 +186,7 @@ fn admin(client: &Client, access: &Arc<Access>) -> AdminServer {
     let context = &access.context;
     admin.with_registry(|registry| {
         client.register_metrics(registry);
+        context.volumes.register_metrics(registry);
         context
             .metrics
             .register(registry, &context.node_name, access.clone());
@@ -280,6 +282,8 @@ fn real_services(
     config: &Config,
     node: &str,
     objects: Arc<ClusterApi>,
+    client: &Client,
+    stop: &Shutdown,
 ) -> Result<(Services, Option<Arc<Collector>>), BuildError> {
     let root = config.data_dir.join("images");
     let images = Images::open(ImagesConfig {
@@ -310,10 +314,23 @@ fn real_services(
         table: "corten-hostports".to_owned(),
         mtu: config.pod_mtu,
     });
+    let storage = Storage::start(config, client, objects.clone(), stop).map_err(|source| {
+        BuildError::Path {
+            what: "preparing the kubelet directory",
+            path: config.resolved_kubelet_dir(),
+            source,
+        }
+    })?;
+    let registry = config.resolved_kubelet_dir().join("plugins_registry");
+    spawn_until(
+        "plugins",
+        stop,
+        crate::plugins::watch(registry, vec![storage.plugin_handler()]),
+    );
     let objects: Arc<dyn ObjectSource> = objects;
     let services = Services {
         images,
-        volumes: Arc::new(Volumes::new(objects)),
+        volumes: Arc::new(Volumes::new(objects).with_storage(storage)),
         network: Arc::new(network),
     };
     Ok((services, Some(collector)))

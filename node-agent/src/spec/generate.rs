@@ -52,7 +52,7 @@ pub enum PidNamespace {
     Path(PathBuf),
 }
 
-/// A device node of the host, for privileged containers.
+/// A device node of the host, for privileged containers and block volumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
     pub path: String,
@@ -362,6 +362,12 @@ fn limits(inputs: &ContainerInputs<'_>, privileged: bool) -> Value {
             {"allow": true, "type": "c", "major": 136, "access": "rwm"},
         ])
     };
+    if !privileged && let Some(rules) = all["devices"].as_array_mut() {
+        rules.extend(inputs.devices.iter().map(|it| {
+            let access = if it.mode & 0o222 == 0 { "rm" } else { "rwm" };
+            json!({"allow": true, "type": it.kind, "major": it.major, "minor": it.minor, "access": access})
+        }));
+    }
     all
 }
 

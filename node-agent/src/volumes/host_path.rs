@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::HostPathVolumeSource;
 
 use crate::traits::PreparedVolume;
 
-pub(super) fn prepare(source: &HostPathVolumeSource) -> Result<PreparedVolume, String> {
+pub(crate) fn prepare(source: &HostPathVolumeSource) -> Result<PreparedVolume, String> {
     let path = Path::new(&source.path);
     let wanted = source.type_.as_deref().unwrap_or_default();
     let failed = |error: std::io::Error| format!("cannot make {}: {error}", path.display());

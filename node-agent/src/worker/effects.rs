@@ -111,7 +111,13 @@ fn volume_request(shared: &Shared, pod: Arc<Pod>, pod_ips: PodIps) -> VolumeRequ
 async fn setup_volumes(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
     super::layout::write_record(&shared, &pod);
     let request = volume_request(&shared, pod, Vec::new());
-    match shared.context.volumes.setup(&request).await {
+    let prepared = async {
+        let mut volumes = shared.context.volumes.setup(&request).await?;
+        super::image_volumes::setup(&shared, &request.pod, &mut volumes)
+            .await
+            .map(|()| volumes)
+    };
+    match prepared.await {
         Ok(volumes) => {
             *shared.volumes.lock() = volumes;
             Event::VolumesReady
@@ -141,7 +147,7 @@ async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     subpath::unmount_all(&dir.join("subpaths"));
     let result = shared.context.volumes.teardown(&shared.pod_ref, &dir).await;
     Event::VolumesGone {
-        error: result.err().map(|error| error.to_string()),
+        error: result.err().map(|error| error.cause),
     }
 }
 
@@ -322,7 +328,7 @@ fn image_failed(container: String, error: &ImageError) -> Event {
 }
 
 /// Reads the pod's imagePullSecrets. A missing one is skipped with a warning event.
-async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> {
+pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> {
     let references = pod
         .spec
         .iter()

@@ -3,6 +3,7 @@
 //! The configuration itself is `spec::generate`'s.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -51,11 +52,12 @@ pub(super) async fn configuration(
         .as_ref()
         .and_then(|c| c.privileged)
         == Some(true);
-    let devices = if privileged {
+    let mut devices = if privileged {
         crate::host::devices()
     } else {
         Vec::new()
     };
+    add_block_volumes(shared, &request.spec, &mut devices)?;
     let first_id = (!sandbox.host_users)
         .then(|| users::first_id(&context.data_dir, &shared.pod_ref.uid))
         .transpose()
@@ -225,6 +227,33 @@ fn bind_mounts(
         });
     }
     Ok(mounts)
+}
+
+/// Adds the container's `volumeDevices`. Every user of the container may open them.
+fn add_block_volumes(
+    shared: &Shared,
+    container: &ContainerSpec,
+    devices: &mut Vec<generate::Device>,
+) -> Result<(), SpecError> {
+    for wanted in container.volume_devices.iter().flatten() {
+        let volume = shared.volumes.lock().get(&wanted.name).cloned();
+        let found = volume.and_then(|it| Some((it.host_path.metadata().ok()?, it.read_only)));
+        let (meta, read_only) = found
+            .filter(|(meta, _)| meta.file_type().is_block_device())
+            .ok_or_else(|| {
+                SpecError::Config(format!("volume {:?} is not a block device", wanted.name))
+            })?;
+        let path = absolute(&wanted.device_path);
+        devices.retain(|device| device.path != path);
+        devices.push(generate::Device {
+            path,
+            kind: 'b',
+            major: nix::sys::stat::major(meta.rdev()),
+            minor: nix::sys::stat::minor(meta.rdev()),
+            mode: if read_only { 0o444 } else { 0o666 },
+        });
+    }
+    Ok(())
 }
 
 /// Resolves `recursiveReadOnly`. Fails if it is required but unsupported.

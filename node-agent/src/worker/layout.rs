@@ -6,7 +6,7 @@
 //! <data>/pods/<uid>/sandbox.json                   boot, addresses
 //! <data>/pods/<uid>/waits.json                     back-offs: see `waits`
 //! <data>/pods/<uid>/containers/<name>/<attempt>/   one run: see supervisor::record
-//! <data>/pods/<uid>/{etc,volumes,subpaths}/
+//! <data>/pods/<uid>/{etc,volumes,image-volumes,subpaths}/
 //! ```
 
 use std::collections::HashSet;
@@ -147,6 +147,7 @@ pub fn stored_pods(data_dir: &Path) -> Vec<PathBuf> {
 pub fn images_in_use(data_dir: &Path) -> io::Result<HashSet<String>> {
     let mut found = HashSet::new();
     for pod in stored_pods(data_dir) {
+        found.extend(super::image_volumes::in_use(&pod)?);
         let containers = pod.join("containers");
         for (name, attempt) in attempts(&containers) {
             let record = containers

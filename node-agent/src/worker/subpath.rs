@@ -68,7 +68,16 @@ fn open_beneath(root: &Path, sub: &Path) -> io::Result<OwnedFd> {
             Err(rustix::io::Errno::NOENT) => {
                 let directory = parent.as_ref().map_or(base.as_fd(), AsFd::as_fd);
                 match rustix::fs::mkdirat(directory, name, Mode::from_raw_mode(0o755)) {
-                    Ok(()) | Err(rustix::io::Errno::EXIST) => open(&known)?,
+                    Ok(()) => {
+                        // The mode of the volume's root, so that whoever may write there may write here.
+                        let (made, mode) = (open(&known)?, rustix::fs::fstat(&base)?.st_mode);
+                        rustix::fs::chmod(
+                            format!("/proc/self/fd/{}", made.as_raw_fd()),
+                            Mode::from_raw_mode(mode),
+                        )?;
+                        made
+                    }
+                    Err(rustix::io::Errno::EXIST) => open(&known)?,
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -130,6 +139,18 @@ pub(super) fn read_in_layers(layers: &[std::path::PathBuf], name: &str) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// New directories used to get mode 755, so only root could write to them.
+    #[test]
+    fn a_sub_path_has_the_mode_of_its_volume_and_cannot_leave_it() {
+        use std::os::unix::fs::{MetadataExt, symlink};
+        let dir = tempfile::tempdir().expect("temp dir");
+        rustix::fs::chmod(dir.path(), Mode::from_raw_mode(0o2770)).expect("mode");
+        let made = File::from(open_beneath(dir.path(), Path::new("a/b")).expect("made"));
+        assert_eq!(made.metadata().expect("stat").mode() & 0o7777, 0o2770);
+        symlink("..", dir.path().join("up")).expect("link");
+        assert!(open_beneath(dir.path(), Path::new("up")).is_err());
+    }
 
     #[test]
     fn an_endless_passwd_of_an_image_is_not_read_whole() {

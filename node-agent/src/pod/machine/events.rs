@@ -59,7 +59,8 @@ impl PodMachine {
                 self.report(Severity::Warning, "FailedMount", message, None);
             }
             Event::VolumesGone { error: None } => self.volumes = SetupState::Gone,
-            Event::VolumesGone { error: Some(_) } => {
+            Event::VolumesGone { error: Some(cause) } => {
+                self.report(Severity::Warning, "FailedUnmount", cause, None);
                 self.volumes = SetupState::Absent {
                     retry_at: now.mono + PART_RETRY,
                 };

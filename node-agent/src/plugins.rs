@@ -1,0 +1,178 @@
+//! Plugin registration: finds the sockets in `<kubelet dir>/plugins_registry`, asks each what it is, and hands it to
+//! the handler of its kind. Invariant: a plugin is registered for as long as its socket file exists.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_proto::plugins::registration::registration_client::RegistrationClient;
+use corten_proto::plugins::registration::{InfoRequest, RegistrationStatus};
+use hyper_util::rt::TokioIo;
+use tokio::net::{UnixListener, UnixStream};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::transport::{Channel, Endpoint};
+
+/// The directory is polled: inotify instances are scarce, and shared with all containers that run as root.
+const POLL: Duration = Duration::from_millis(500);
+/// The longest pause between attempts to register one socket.
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The time limit of each call to a plugin; upstream's value.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A plugin, as it describes itself.
+#[derive(Clone, Debug)]
+pub struct Plugin {
+    pub name: String,
+    /// Its registration socket, which tells two instances of one plugin apart during a rolling update.
+    pub socket: PathBuf,
+    pub versions: Vec<String>,
+    /// Leads to its service endpoint, and reconnects on demand.
+    pub channel: Channel,
+}
+
+/// The user of one kind of plugin.
+#[async_trait]
+pub trait Handler: Send + Sync + 'static {
+    /// The plugin type, such as `CSIPlugin`.
+    fn kind(&self) -> &str;
+    /// Starts to use the plugin. An error is sent to the plugin, and registration is retried.
+    async fn register(&self, plugin: &Plugin) -> Result<(), String>;
+    /// The plugin's socket is gone or was replaced.
+    async fn deregister(&self, plugin: &Plugin);
+}
+
+/// Registers the plugins in `dir` until the future is dropped.
+pub async fn watch(dir: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
+    let mut tasks: HashMap<PathBuf, AbortOnDropHandle<()>> = HashMap::new();
+    loop {
+        tasks.retain(|_, task| !task.is_finished());
+        for socket in sockets(&dir) {
+            tasks.entry(socket.clone()).or_insert_with(|| {
+                AbortOnDropHandle::new(spawn(
+                    "plugin",
+                    TaskKind::Background,
+                    follow(socket, handlers.clone()),
+                ))
+            });
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// A gRPC channel to a Unix socket, with a time limit of two minutes per call.
+pub fn channel(socket: &Path) -> Channel {
+    let socket = socket.to_owned();
+    let connector = tower::service_fn(move |_| {
+        let socket = socket.clone();
+        async move {
+            let (_dir, path) = shortened(&socket)?;
+            UnixStream::connect(path).await.map(TokioIo::new)
+        }
+    });
+    Endpoint::from_static("http://localhost")
+        .timeout(CALL_TIMEOUT)
+        .connect_with_connector_lazy(connector)
+}
+
+/// Listens on a Unix socket, replacing the file of an earlier process.
+pub fn listen(socket: &Path) -> io::Result<UnixListener> {
+    socket.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    let (_dir, path) = shortened(socket)?;
+    let _ = std::fs::remove_file(&path);
+    UnixListener::bind(path)
+}
+
+/// A path to the socket that fits the 108 bytes of a socket address. It is valid while the directory is open.
+fn shortened(socket: &Path) -> io::Result<(File, PathBuf)> {
+    let dir = File::open(socket.parent().unwrap_or(socket))?;
+    let path = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
+    Ok((dir, path.join(socket.file_name().unwrap_or_default())))
+}
+
+fn sockets(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let visible = entries.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
+    visible
+        .flat_map(|entry| match entry.file_type() {
+            Ok(kind) if kind.is_socket() => vec![entry.path()],
+            Ok(kind) if kind.is_dir() => sockets(&entry.path()),
+            _ => Vec::new(),
+        })
+        .collect()
+}
+
+/// Registers one socket file, and returns once it is gone or replaced.
+async fn follow(socket: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
+    // File systems reuse inode numbers at once.
+    let identity = || {
+        socket
+            .metadata()
+            .ok()
+            .map(|it| (it.ino(), it.mtime(), it.mtime_nsec()))
+    };
+    let Some(first) = identity() else { return };
+    let gone = || async {
+        while identity() == Some(first) {
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    let mut pause = POLL;
+    let (handler, plugin) = loop {
+        match register(&socket, &handlers).await {
+            Ok(registered) => break registered,
+            Err(error) => {
+                tracing::warn!(socket = %socket.display(), error, "cannot register a plugin")
+            }
+        }
+        if tokio::time::timeout(pause, gone()).await.is_ok() {
+            return;
+        }
+        pause = (pause * 2).min(RETRY_MAX);
+    };
+    tracing::info!(plugin = plugin.name, "plugin registered");
+    gone().await;
+    handler.deregister(&plugin).await;
+}
+
+async fn register(
+    socket: &Path,
+    handlers: &[Arc<dyn Handler>],
+) -> Result<(Arc<dyn Handler>, Plugin), String> {
+    let mut client = RegistrationClient::new(channel(socket));
+    let info = client
+        .get_info(InfoRequest {})
+        .await
+        .map_err(|status| status.to_string())?
+        .into_inner();
+    let endpoint = match info.endpoint.trim_start_matches("unix://") {
+        "" => socket,
+        path => Path::new(path),
+    };
+    let plugin = Plugin {
+        name: info.name,
+        socket: socket.to_owned(),
+        versions: info.supported_versions,
+        channel: channel(endpoint),
+    };
+    let result = match handlers.iter().find(|it| it.kind() == info.r#type) {
+        Some(handler) => handler.register(&plugin).await.map(|()| handler.clone()),
+        None => Err(format!(
+            "plugins of type {:?} are not supported",
+            info.r#type
+        )),
+    };
+    let status = RegistrationStatus {
+        plugin_registered: result.is_ok(),
+        error: result.as_ref().err().cloned().unwrap_or_default(),
+    };
+    // A registrar exits without an answer when it hears of a failure.
+    let _ = client.notify_registration_status(status).await;
+    Ok((result?, plugin))
+}

@@ -1,0 +1,280 @@
+//! Persistent and inline CSI volumes of pods. `volumes` handles all other types and calls this module for these.
+//!
+//! ```text
+//! claim ─▶ volume ─┬─ csi ─▶ wait for attachment ─▶ stage ─▶ publish ─▶ fsGroup ─▶ expand
+//!                  └─ local, hostPath ─▶ the host's path
+//! ```
+//!
+//! The built-in driver `local` is called through its socket like any other. Errors are texts for the pod's events.
+//! Invariant: nothing below the kubelet directory is ever deleted recursively.
+
+mod drivers;
+mod expand;
+mod host_volume;
+pub mod local;
+mod mount;
+mod ownership;
+mod records;
+mod request;
+mod stats;
+mod unmount;
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use corten_api::rules::storage::{claim, claim_name, volume};
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_client::{Client, Error, Object};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Volume};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::api::ClusterApi;
+use crate::config::Config;
+use crate::plugins::Handler;
+use crate::traits::{PreparedVolume, VolumeRequest};
+use drivers::Drivers;
+use records::Layout;
+use request::Source;
+
+/// Pauses before a read is repeated. The node authorizer learns of a pod or binding at the same time as this node.
+const AUTHORIZER_LAG_MS: [u64; 4] = [10, 40, 150, 500];
+
+/// The persistent storage of this node.
+pub struct Storage {
+    client: Client,
+    api: Arc<ClusterApi>,
+    node: String,
+    layout: Layout,
+    /// The agent's own pod directories; a pod without one is gone.
+    pods_dir: PathBuf,
+    drivers: Arc<Drivers>,
+    /// CSI allows one call per volume at a time.
+    locks: parking_lot::Mutex<HashMap<PathBuf, Weak<Mutex<()>>>>,
+    /// The last `volumesInUse` that the API server accepted.
+    reported: Mutex<Option<BTreeSet<String>>>,
+    stats: stats::Stats,
+}
+
+impl Storage {
+    /// Prepares the kubelet directory, and runs the local driver and the background work until `stop`.
+    pub fn start(
+        config: &Config,
+        client: &Client,
+        api: Arc<ClusterApi>,
+        stop: &Shutdown,
+    ) -> io::Result<Arc<Self>> {
+        let node = config.resolved_node_name();
+        let storage = Arc::new(Self {
+            client: client.clone(),
+            api,
+            layout: Layout::create(config)?,
+            pods_dir: config.data_dir.join("pods"),
+            drivers: Arc::new(Drivers::new(client, &node)),
+            node,
+            locks: parking_lot::Mutex::default(),
+            reported: Mutex::default(),
+            stats: stats::Stats::default(),
+        });
+        local::start(config, &storage, stop)?;
+        spawn_until("csi-node", stop, storage.drivers.clone().keep_published());
+        spawn_until("volume-cleanup", stop, storage.clone().keep_clean());
+        Ok(storage)
+    }
+
+    /// The handler for the registration of CSI drivers.
+    pub fn plugin_handler(&self) -> Arc<dyn Handler> {
+        self.drivers.clone()
+    }
+
+    /// Mounts a pod's volume. `None` if it is neither a claim nor an inline CSI volume.
+    pub(crate) async fn prepare(
+        &self,
+        request: &VolumeRequest,
+        wanted: &Volume,
+    ) -> Result<Option<PreparedVolume>, String> {
+        if wanted.csi.is_none() && claim_name(&request.pod, wanted).is_none() {
+            return Ok(None);
+        }
+        // After a restart of the agent, neither the API server nor the driver is needed.
+        let mut prepared = match self.layout.published(request, wanted) {
+            Some((dir, record)) => record.prepared(&dir),
+            None => Box::pin(self.mount_any(request, wanted)).await?,
+        };
+        prepared.read_only |= request::is_read_only(wanted);
+        Ok(Some(prepared))
+    }
+
+    /// Keeps a mounted CSI volume current: publishes it again if its driver asks for that, expands and measures it.
+    pub(crate) async fn refresh(
+        &self,
+        request: &VolumeRequest,
+        wanted: &Volume,
+    ) -> Result<(), String> {
+        let Some((dir, record)) = self.layout.published(request, wanted) else {
+            return Ok(());
+        };
+        // A call that is still in flight must not pile up refreshes behind it.
+        let Ok(_lock) = self.mutex(self.layout.staging(&record)).try_lock_owned() else {
+            return Ok(());
+        };
+        if !dir.is_published() {
+            return Ok(());
+        }
+        self.measure(request, &dir, &record).await;
+        let claim = self.claim(request, wanted).await?;
+        if !record.republish && !claim.as_ref().is_some_and(expand::is_pending) {
+            return Ok(());
+        }
+        let source = match &claim {
+            Some(claim) => Source::persistent(request, claim, &self.volume(claim).await?),
+            None => Source::inline(request, wanted),
+        };
+        Box::pin(self.remount(request, source.ok_or("the volume has no CSI source")?)).await
+    }
+
+    async fn mount_any(
+        &self,
+        request: &VolumeRequest,
+        wanted: &Volume,
+    ) -> Result<PreparedVolume, String> {
+        let Some(claim) = self.claim(request, wanted).await? else {
+            return self
+                .mount(
+                    request,
+                    Source::inline(request, wanted).ok_or("the volume has no CSI source")?,
+                )
+                .await;
+        };
+        let volume = self.volume(&claim).await?;
+        request::check_mode(&request.pod, &wanted.name, volume::is_block(&volume))?;
+        let node = self
+            .get::<k8s_openapi::api::core::v1::Node>("", &self.node)
+            .await?;
+        if !volume::NodeAffinity::of(&volume).matches(&self.node, &node.metadata.labels) {
+            return Err(format!(
+                "the node affinity of volume {} excludes this node",
+                volume::name(&volume)
+            ));
+        }
+        match Source::persistent(request, &claim, &volume) {
+            Some(source) => self.mount(request, source).await,
+            None => {
+                let _lock = self.lock(volume::name(&volume).into()).await;
+                let (request, wanted) = (request.clone(), wanted.clone());
+                blocking(move || host_volume::prepare(&request, &wanted, &volume)).await
+            }
+        }
+    }
+
+    async fn claim(
+        &self,
+        request: &VolumeRequest,
+        wanted: &Volume,
+    ) -> Result<Option<PersistentVolumeClaim>, String> {
+        let Some(name) = claim_name(&request.pod, wanted) else {
+            return Ok(None);
+        };
+        let pod = &request.pod_ref;
+        let claim: PersistentVolumeClaim = self.get(&pod.namespace, &name).await?;
+        if wanted.ephemeral.is_some() {
+            claim::check_owner(&claim, &pod.name, &pod.uid)?;
+        }
+        // Pods from before the deletion are protected by the claim's finalizer, also across a reboot.
+        let deleted = &claim.metadata.deletion_timestamp;
+        if deleted.is_some() && *deleted <= request.pod.metadata.creation_timestamp {
+            return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
+        }
+        Ok(Some(claim))
+    }
+
+    async fn volume(&self, claim: &PersistentVolumeClaim) -> Result<PersistentVolume, String> {
+        let name = claim::bound_volume(claim).ok_or("the claim is not bound; see its events")?;
+        let volume = self.get("", name).await?;
+        if volume::claim_uid(&volume) != claim.metadata.uid.as_deref() {
+            return Err(format!("volume {name} is bound to another claim"));
+        }
+        Ok(volume)
+    }
+
+    async fn get<K: Object>(&self, namespace: &str, name: &str) -> Result<K, String> {
+        let mut pauses = AUTHORIZER_LAG_MS.into_iter().map(Duration::from_millis);
+        loop {
+            let pause = match (self.client.get(namespace, name).await, pauses.next()) {
+                (Err(Error::Forbidden(_)), Some(pause)) => pause,
+                (result, _) => return result.map_err(text),
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn lock(&self, volume: PathBuf) -> OwnedMutexGuard<()> {
+        self.mutex(volume).lock_owned().await
+    }
+
+    fn mutex(&self, volume: PathBuf) -> Arc<Mutex<()>> {
+        let mut locks = self.locks.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks
+            .get(&volume)
+            .and_then(Weak::upgrade)
+            .unwrap_or_default();
+        locks.insert(volume, Arc::downgrade(&lock));
+        lock
+    }
+}
+
+/// Runs `work` in the background, and drops it at `stop`.
+pub(crate) fn spawn_until(
+    name: &'static str,
+    stop: &Shutdown,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
+    let (stop, work) = (stop.clone(), Box::pin(work));
+    spawn(name, TaskKind::Critical, async move {
+        tokio::select! {
+            biased;
+            () = stop.wait() => {}
+            () = work => {}
+        }
+    });
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(text)?
+        .map_err(text)
+}
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+/// Describes a failed CSI call.
+fn failed(call: &'static str) -> impl Fn(tonic::Status) -> String {
+    move |status| format!("{call}: {:?}: {}", status.code(), status.message())
+}
+
+/// Runs a program to its end and returns its output. Unlike `corten_base::command::run` it cannot be cancelled, which
+/// would damage a file system that is being resized.
+fn run(command: &mut std::process::Command, success: &[i32]) -> io::Result<String> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let output = command
+        .output()
+        .map_err(|error| io::Error::other(format!("cannot run {program}: {error}")))?;
+    let [stdout, stderr] = [&output.stdout, &output.stderr]
+        .map(|bytes| String::from_utf8_lossy(bytes).trim().to_owned());
+    match output.status.code() {
+        Some(code) if success.contains(&code) => Ok(stdout),
+        _ => Err(io::Error::other(format!(
+            "{program} failed ({}): {stderr} {stdout}",
+            output.status
+        ))),
+    }
+}
