@@ -243,6 +243,7 @@ impl HostSettings {
             data_dir: self.data_dir.join("node"),
             run_dir: self.run_dir.join("node"),
             pod_log_dir: self.pod_log_dir.clone(),
+            volume_dir: self.data_dir.join("volumes"),
             client: self.client(&identity),
             cgroup_prefix: self.cgroup_prefix.clone(),
             listen: SocketAddr::from((self.wildcard(), ports::NODE_AGENT)),

@@ -160,6 +160,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
         ],
     );
     quiet("nft", &[&corten_proxy::policy::Tables::removal()]);
+    release_volumes(&paths.data_dir.join("node"))?;
     // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.
     unmount_below(&[&paths.run_dir.join("node"), &paths.data_dir.join("node")])?;
     for link in links(paths, node) {
@@ -172,6 +173,18 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
         remove_cgroups(&root.join(paths.cgroup_prefix().trim_start_matches('/')));
     }
     Ok(())
+}
+
+/// Unmounts CSI volumes and detaches the loop devices of local ones. The node agent leaves links to both directories.
+fn release_volumes(node_dir: &Path) -> Result<()> {
+    if let Ok(kubelet) = node_dir.join("kubelet-dir").canonicalize() {
+        // The directory itself may be an operator's mount.
+        for name in ["pods", "plugins"] {
+            corten_node_agent::mounts::unmount_tree(&kubelet.join(name))?;
+        }
+    }
+    corten_node_agent::storage::local::detach_below(&node_dir.join("volume-dir"))
+        .context("cannot detach loop devices")
 }
 
 /// Names of the node agent's bridge and VXLAN interfaces.

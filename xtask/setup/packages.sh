@@ -6,7 +6,7 @@ want=()
 for group in "$@"; do
     case "$group" in
         build) want+=(build-essential clang libclang-dev pkg-config git ca-certificates make) ;;
-        run) want+=(procps curl crun runc nftables conntrack iproute2 busybox-static) ;;
+        run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
         test) want+=(docker-registry skopeo jq etcd-client openssl prometheus zstd) ;;
         node) want+=(conmon) ;;
         python) want+=(python3 python3-venv) ;;

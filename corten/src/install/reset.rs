@@ -88,7 +88,10 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     Box::pin(steps)
         .await
         .context("reset is incomplete (run it again)")?;
-    progress("host", "reset; releases, logs and backups were kept");
+    progress(
+        "host",
+        "reset; releases, logs, volumes and backups were kept",
+    );
     Ok(())
 }
 
@@ -243,6 +246,8 @@ fn remove_state(layout: &Layout) -> Result<()> {
     let state = [layout.data_dir(), layout.run_dir(), layout.pod_log_dir()]
         .into_iter()
         .flat_map(entries);
+    let holds_volumes =
+        |dir: &Path| entries(dir.to_owned()).any(|it| it.extension() == Some("img".as_ref()));
     // host.toml goes last, as it marks the reset as unfinished.
     let settings = [
         layout.links_dir(),
@@ -250,7 +255,7 @@ fn remove_state(layout: &Layout) -> Result<()> {
         layout.host_file(),
     ];
     for path in state
-        .filter(|path| *path != layout.backup_dir())
+        .filter(|path| *path != layout.backup_dir() && !holds_volumes(path))
         .chain(settings)
     {
         remove_path(&path).with_context(|| format!("cannot remove {}", path.display()))?;

@@ -7,6 +7,8 @@ use nix::mount::{MntFlags, umount2};
 
 /// Unmounts everything below a directory, deepest first.
 pub(super) fn unmount_below(dir: &Path) -> Result<()> {
+    // First, while the files of loop devices still have their paths.
+    corten_node_agent::storage::local::detach_below(dir)?;
     let text = std::fs::read_to_string("/proc/self/mounts")?;
     let mut points: Vec<&str> = text
         .lines()

@@ -27,7 +27,7 @@ pub(crate) fn build(release: &Release, files: &[u8], glibc_minor: u32) -> Result
          Architecture: {arch}\n\
          Maintainer: The Corten Authors\n\
          Installed-Size: {kibibytes}\n\
-         Depends: libc6 (>= 2.{glibc_minor}), libgcc-s1, libstdc++6, ca-certificates, conntrack, iproute2, nftables, crun | runc\n\
+         Depends: libc6 (>= 2.{glibc_minor}), libgcc-s1, libstdc++6, ca-certificates, conntrack, e2fsprogs, iproute2, mount, nftables, crun | runc\n\
          Provides: corten\n\
          Section: admin\n\
          Priority: optional\n\
