@@ -135,7 +135,14 @@ pub(crate) const TABLE: &[Edges] = &[
     Edges {
         name: "corten-e2e",
         normal: &["corten"],
-        dev: &["corten", "corten-base", "corten-package", "corten-proto"],
+        // The storage tests serve the local CSI driver as an external one: decision 0023.
+        dev: &[
+            "corten",
+            "corten-base",
+            "corten-node-agent",
+            "corten-package",
+            "corten-proto",
+        ],
     },
     // Starts the servers as binaries instead of linking them: it builds fast and can measure any build.
     Edges {
