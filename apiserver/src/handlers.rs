@@ -27,5 +27,5 @@ fn list_for_audit(
             .collect::<Vec<_>>()
     });
     let kind = &target.descriptor;
-    serde_json::json!({"kind": kind.list_kind, "apiVersion": kind.api_version(), "items": items})
+    serde_json::json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "items": items})
 }

@@ -133,11 +133,8 @@ fn decide(client: &Client, head: &mut Parts) -> Result<Decision, StatusCode> {
     }
     let upgrade = headers::upgrade(head).filter(|_| !backend.protocol.http2);
     headers::forward_request(head, client, &authority);
-    let host = forward
-        .rewrite
-        .hostname
-        .as_ref()
-        .and_then(|name| name.try_into().ok());
+    let host = forward.rewrite.hostname.as_ref();
+    let host = host.and_then(|name| name.try_into().ok());
     head.headers.insert(HOST, host.unwrap_or(authority));
     headers::modify(&mut head.headers, &forward.request_headers);
     set_target(head, backend.protocol).ok_or(MALFORMED)?;
