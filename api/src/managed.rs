@@ -21,6 +21,7 @@ mod apply;
 mod compare;
 mod entries;
 mod merge;
+mod mutation;
 #[cfg(test)]
 mod properties;
 mod set;
@@ -31,6 +32,7 @@ mod walk;
 
 pub use apply::{Applied, Conflict, apply, conflicts_status, keep_parts};
 pub use entries::{Managers, Operation, Writer};
+pub use mutation::merge_mutation;
 pub use set::{Element, Set};
 use versions::VersionedChanges;
 

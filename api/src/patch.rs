@@ -26,6 +26,9 @@ pub enum PatchError {
     /// The patch does not fit the object.
     #[error("{0}")]
     DoesNotApply(String),
+    /// A `test` operation of a JSON patch failed.
+    #[error("{0}")]
+    TestFailed(String),
     /// The patch exceeds a size or operation limit.
     #[error("{0}")]
     TooLarge(String),
@@ -38,7 +41,7 @@ impl From<PatchError> for Status {
     fn from(error: PatchError) -> Self {
         match error {
             PatchError::Malformed(message) => Status::bad_request(message),
-            PatchError::DoesNotApply(message) => Status::failure(
+            PatchError::DoesNotApply(message) | PatchError::TestFailed(message) => Status::failure(
                 Reason::Invalid,
                 format!(
                     "the server rejected our request due to an error in our request: {message}"

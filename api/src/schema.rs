@@ -9,11 +9,13 @@ use std::sync::LazyLock;
 use crate::meta::GroupVersionKind;
 
 mod by_value;
+mod go_form;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use by_value::{ByStruct, by_struct};
+pub use go_form::{from_go_form, to_go_form};
 
 /// The package of the types every group shares.
 pub const META_V1: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";

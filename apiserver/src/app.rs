@@ -2,6 +2,7 @@
 //!
 //! Invariant: the server is ready only when the caches and authorization rules are loaded and the system objects exist.
 
+mod extensions;
 mod security;
 mod startup;
 mod tasks;
@@ -17,7 +18,7 @@ use corten_base::clock::SystemClock;
 use corten_base::config::ConfigError;
 use corten_base::jwt::{KeyError, Keys};
 use corten_base::shutdown::Shutdown;
-use corten_base::tls::{self, ClientAuth, TlsError};
+use corten_base::tls::TlsError;
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
@@ -75,8 +76,8 @@ pub struct Server {
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     advertised: Advertised,
-    /// CA file for client certificates.
-    client_ca: PathBuf,
+    /// The CAs that aggregated servers are told about.
+    client_ca: crate::bootstrap::client_ca::Trusted,
     /// Stops the server's background tasks.
     inner: Shutdown,
     audit_backends: Vec<tokio::task::JoinHandle<()>>,
@@ -144,10 +145,11 @@ impl Server {
                 authorizer: Arc::clone(&authorizer),
                 agents,
             },
+            extensions: extensions::build(config, &checked.serving, &registry, &admin)?,
             load: load(&checked, &caches),
         });
         tasks::readiness(&admin, &caches, &authorizer, &chain);
-        let tls = tls::server_config(&checked.serving, ClientAuth::Optional)?;
+        let tls = extensions::listener_tls(&checked.serving, &chain.extensions)?;
         let (listener, advertised) = listen(&checked).await?;
         Ok(Self {
             registry,
@@ -158,7 +160,7 @@ impl Server {
             listener,
             tls,
             advertised,
-            client_ca: checked.serving.ca.clone(),
+            client_ca: extensions::trusted(config, &checked.serving),
             inner,
             audit_backends,
             startup_wait: Duration::from_secs(config.startup_wait_seconds.unwrap_or(0).into()),

@@ -2,6 +2,7 @@
 //!
 //! Invariant: [`Config::check`] reports all errors together, and its result needs no further validation.
 
+mod front_proxy;
 mod security;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,6 +15,7 @@ use corten_base::tls::TlsFiles;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+pub use front_proxy::FrontProxy;
 pub use security::Security;
 
 use crate::fairness::max_in_flight::InFlight;
@@ -74,6 +76,9 @@ pub struct Config {
     /// CA that signed the node agents' certificates. Defaults to the client CA.
     #[arg(long)]
     pub kubelet_certificate_authority: Option<PathBuf>,
+    /// Aggregation and request-header authentication.
+    #[command(flatten)]
+    pub front_proxy: FrontProxy,
     /// Public keys that verify service-account tokens besides the signing key's own: PEM files of public keys, certificates or
     /// private keys.
     #[arg(long)]
@@ -198,6 +203,7 @@ impl Config {
             enable_priority_and_fairness: self
                 .enable_priority_and_fairness
                 .or(below.enable_priority_and_fairness),
+            front_proxy: self.front_proxy.over(below.front_proxy),
             watch_cache_budget: self.watch_cache_budget.or(below.watch_cache_budget),
             security: self.security.over(below.security),
             audit_log_path: self.audit_log_path.or(below.audit_log_path),

@@ -2,6 +2,7 @@
 //!
 //! Handlers translate between wire formats and the registry. The filter chain has authenticated the caller before.
 
+pub mod aggregation;
 pub mod custom;
 pub mod discovery;
 pub mod encryption;

@@ -75,6 +75,7 @@ pub struct Registry {
     pub(crate) store: Store,
     pub(crate) caches: Arc<Caches>,
     pub(crate) admission: Admission,
+    pub(crate) dynamic: admission::dynamic::DynamicAdmission,
     pub(crate) allocators: Allocators,
     /// The throttle for filtering and encoding lists.
     pub(crate) lists: Arc<Throttle>,
@@ -94,6 +95,7 @@ impl Registry {
         allocators: Allocators,
     ) -> Self {
         Self {
+            dynamic: admission::dynamic::DynamicAdmission::new(&caches),
             converter: custom::Converter::new(&caches),
             name_locks: custom::NameLocks::default(),
             store,

@@ -81,7 +81,7 @@ pub async fn serve(
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
             break;
         };
-        let peer = peer_of(&stream, address);
+        let peer = peer_of(&stream, address, &chain);
         shared.connect(stream, peer, Some(slot));
     }
     // GOAWAY and `connection: close` first, so that clients move to another server; then the deadline.
@@ -126,7 +126,7 @@ impl Local {
         let (client, server) = tokio::io::duplex(DUPLEX_BYTES);
         let peer = Peer {
             user: Some(Arc::clone(&self.user)),
-            address: None,
+            ..Peer::default()
         };
         if !self.shutdown.is_triggered() {
             self.shared.connect(server, peer, None);
@@ -153,17 +153,21 @@ fn builder() -> Builder<TokioExecutor> {
     builder
 }
 
-fn peer_of(stream: &TlsStream<TcpStream>, address: SocketAddr) -> Peer {
+fn peer_of(stream: &TlsStream<TcpStream>, address: SocketAddr, chain: &FilterChain) -> Peer {
     let nobody = Peer {
-        user: None,
         address: Some(address),
+        ..Peer::default()
     };
     let (_, session) = stream.get_ref();
-    let Some(leaf) = session.peer_certificates().and_then(<[_]>::first) else {
+    let certificates = session.peer_certificates().unwrap_or_default();
+    let Some(leaf) = certificates.first() else {
         return nobody;
     };
     match peer_identity(leaf) {
-        Ok(identity) => Peer::of_certificate(&identity, Some(address)),
+        Ok(identity) => match &chain.extensions.front_proxies {
+            Some(proxies) => proxies.peer(&identity, certificates, address),
+            None => Peer::of_certificate(&identity, Some(address)),
+        },
         Err(error) => {
             tracing::debug!(%address, %error, "client certificate has no usable identity");
             nobody

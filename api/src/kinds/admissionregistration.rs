@@ -1,15 +1,19 @@
 //! The kinds of admissionregistration.k8s.io: admission webhooks and policies.
 //!
-//! They are not registered yet, because storing them without enforcing them would give a false sense of security.
-//! Register them together with the admission plugins that enforce them.
+//! The API server enforces them in `registry/admission/dynamic`.
 
+pub mod expressions;
+pub mod mutating_admission_policy;
+pub mod mutating_admission_policy_binding;
 pub mod mutating_webhook_configuration;
+pub mod type_checking;
 pub mod validating_admission_policy;
 pub mod validating_admission_policy_binding;
 pub mod validating_webhook_configuration;
 
 mod match_conditions;
 mod match_resources;
+mod policy;
 mod rules;
 mod webhook;
 pub(crate) mod webhook_client;

@@ -6,9 +6,9 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use super::{
-    ResourceDescriptor, apiextensions, apps, authentication, authorization, autoscaling, batch,
-    certificates, coordination, core, discovery, events, flowcontrol, networking, node, policy,
-    rbac, resource, scheduling, storage,
+    ResourceDescriptor, admissionregistration, apiextensions, apiregistration, apps,
+    authentication, authorization, autoscaling, batch, certificates, coordination, core, discovery,
+    events, flowcontrol, networking, node, policy, rbac, resource, scheduling, storage,
 };
 
 /// All built-in resources, grouped in discovery's order.
@@ -32,6 +32,7 @@ static BUILT_IN: &[&ResourceDescriptor] = &[
     &core::service_account::DESCRIPTOR,
     &core::service::DESCRIPTOR,
     // Named groups, most important first.
+    &apiregistration::api_service::DESCRIPTOR,
     &apps::controller_revision::DESCRIPTOR,
     &apps::daemon_set::DESCRIPTOR,
     &apps::deployment::DESCRIPTOR,
@@ -65,6 +66,12 @@ static BUILT_IN: &[&ResourceDescriptor] = &[
     &storage::storage_class::DESCRIPTOR,
     &storage::volume_attachment::DESCRIPTOR,
     &storage::volume_attributes_class::DESCRIPTOR,
+    &admissionregistration::mutating_webhook_configuration::DESCRIPTOR,
+    &admissionregistration::validating_admission_policy::DESCRIPTOR,
+    &admissionregistration::validating_admission_policy_binding::DESCRIPTOR,
+    &admissionregistration::validating_webhook_configuration::DESCRIPTOR,
+    &admissionregistration::mutating_admission_policy::DESCRIPTOR,
+    &admissionregistration::mutating_admission_policy_binding::DESCRIPTOR,
     &apiextensions::custom_resource_definition::DESCRIPTOR,
     &scheduling::priority_class::DESCRIPTOR,
     &coordination::lease::DESCRIPTOR,
@@ -214,6 +221,7 @@ mod tests {
         let names: Vec<_> = registry().groups().into_iter().map(|g| g.name).collect();
         let expected = [
             "",
+            "apiregistration.k8s.io",
             "apps",
             "events.k8s.io",
             "authentication.k8s.io",
@@ -225,6 +233,7 @@ mod tests {
             "policy",
             "rbac.authorization.k8s.io",
             "storage.k8s.io",
+            "admissionregistration.k8s.io",
             "apiextensions.k8s.io",
             "scheduling.k8s.io",
             "coordination.k8s.io",

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-use super::{ResourceDescriptor, admissionregistration as admission, registry};
+use super::registry;
 
 /// Keys that strategies look at, so that random objects reach deep into them.
 const KEYS: &[&str] = &[
@@ -160,16 +160,6 @@ const KEYS: &[&str] = &[
     "scheduling",
 ];
 
-/// All registered kinds, and the admission kinds that are not registered yet.
-fn every_kind() -> impl Iterator<Item = &'static ResourceDescriptor> {
-    registry().all().chain([
-        &admission::mutating_webhook_configuration::DESCRIPTOR,
-        &admission::validating_admission_policy::DESCRIPTOR,
-        &admission::validating_admission_policy_binding::DESCRIPTOR,
-        &admission::validating_webhook_configuration::DESCRIPTOR,
-    ])
-}
-
 fn json() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -212,7 +202,7 @@ proptest! {
     #[test]
     fn no_input_panics(mut new in prop_oneof![object(), json()], mut old in prop_oneof![object(), json()]) {
         let now = jiff::Timestamp::UNIX_EPOCH;
-        for descriptor in every_kind() {
+        for descriptor in registry().all() {
             let strategy = descriptor.strategy;
             strategy.default(&mut old);
             strategy.default(&mut new);
@@ -251,7 +241,7 @@ proptest! {
     /// Defaulting twice gives the same result as defaulting once.
     #[test]
     fn defaults_are_idempotent(object in object()) {
-        for descriptor in every_kind() {
+        for descriptor in registry().all() {
             let mut once = object.clone();
             descriptor.strategy.default(&mut once);
             let mut twice = once.clone();

@@ -100,7 +100,7 @@ fn run(
             if *found == value {
                 return Ok(());
             }
-            Err(PatchError::DoesNotApply(format!(
+            Err(PatchError::TestFailed(format!(
                 "testing value {path} failed: test failed"
             )))
         }

@@ -74,6 +74,7 @@ LocalVolumeSource fsType\n\
 MatchResources matchPolicy\n\
 MetricTarget averageUtilization\n\
 MetricValueStatus averageUtilization\n\
+MutatingAdmissionPolicySpec failurePolicy\n\
 MutatingWebhook failurePolicy matchPolicy reinvocationPolicy sideEffects timeoutSeconds\n\
 NetworkPolicyPort endPort protocol\n\
 NodeFeatures supplementalGroupsPolicy\n\

@@ -1,10 +1,11 @@
 //! Authentication: determines the user of a request.
 //!
-//! An identity comes only from a client certificate, a verified token or an authorized impersonation. Invariant:
-//! invalid credentials are rejected and never fall back to the anonymous user.
+//! An identity comes only from a client certificate, a front proxy, a verified token or an authorized impersonation.
+//! Invariant: invalid credentials are rejected and never fall back to the anonymous user.
 
 pub mod bearer;
 pub mod bootstrap;
+pub mod front_proxy;
 pub mod impersonation;
 pub mod oidc;
 #[cfg(test)]
@@ -29,6 +30,8 @@ pub struct Peer {
     pub user: Option<Arc<User>>,
     /// Where the connection comes from; absent in process.
     pub address: Option<SocketAddr>,
+    /// Whether its `X-Remote-*` headers are trusted.
+    pub is_front_proxy: bool,
 }
 
 impl Peer {
@@ -42,7 +45,11 @@ impl Peer {
             user.extra.insert(CREDENTIAL_ID.to_owned(), vec![id]);
             Arc::new(user)
         });
-        Self { user, address }
+        Self {
+            user,
+            address,
+            is_front_proxy: false,
+        }
     }
 }
 
@@ -87,6 +94,11 @@ impl Authenticator {
     ) -> Result<Arc<User>, Unauthenticated> {
         if let Some(user) = &peer.user {
             return Ok(Arc::clone(user));
+        }
+        if peer.is_front_proxy
+            && let Some(user) = front_proxy::user(headers)
+        {
+            return Ok(Arc::new(user));
         }
         match bearer::find(headers) {
             bearer::Found::Token(token) => Ok(Arc::new(self.verify_token(&token, &[]).await?.user)),

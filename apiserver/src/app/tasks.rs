@@ -79,6 +79,7 @@ pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHa
     );
     let (advertised, authorizer) = (server.advertised.clone(), Arc::clone(&server.authorizer));
     let services = registry.allocators.service_cidr;
+    let aggregator = server.chain.extensions.aggregator.clone();
     let client_ca = server.client_ca.clone();
     let seats = server.chain.seats().map(Arc::clone);
     spawn("bootstrap", TaskKind::Critical, async move {
@@ -88,6 +89,7 @@ pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHa
         bootstrap::token_tracking::start(&objects, &stop);
         let living = Arc::new(registry.store.clone());
         let advertising = bootstrap::endpoints::start(&objects, living, advertised, &stopping);
+        super::extensions::start(&registry, aggregator, &stop).await;
         wait_for_defaults(&authorizer, seats.as_deref(), &stop).await;
         authorizer.loaded();
         admin.readiness().set(BOOTSTRAP, Ok(()));

@@ -1,9 +1,10 @@
-//! Publishes the client CAs for extension API servers in the ConfigMap
+//! Publishes the client and front-proxy CAs for extension API servers in the ConfigMap
 //! `kube-system/extension-apiserver-authentication`.
 //!
-//! During a CA rotation servers may trust different CAs: each adds its own, and only expired ones are removed.
+//! Servers may trust different CAs: each adds its own, and only expired ones are removed.
 //! Invariant: an up-to-date ConfigMap is not written.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +17,9 @@ use corten_base::tasks::{TaskKind, spawn};
 use jiff::Timestamp;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::create_if_missing;
+use crate::access::authn::front_proxy;
 use crate::objects::{Objects, Resource};
 
 const NAMESPACE: &str = "kube-system";
@@ -26,51 +27,89 @@ const NAME: &str = "extension-apiserver-authentication";
 const KEY: &str = "client-ca-file";
 /// Interval for comparing the CA file with the ConfigMap, as upstream.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay after a conflict with another server that is starting.
+const RETRY: Duration = Duration::from_secs(1);
 
-/// Keeps the file's CAs in the ConfigMap until shutdown.
-pub fn start(objects: &Arc<dyn Objects>, file: PathBuf, shutdown: &Shutdown) {
+/// What this server trusts.
+#[derive(Debug, Clone)]
+pub struct Trusted {
+    pub client_ca: PathBuf,
+    pub front_proxy_ca: Option<PathBuf>,
+    /// Common names of front proxies; empty allows all.
+    pub front_proxy_names: Vec<String>,
+}
+
+/// Keeps the files' CAs in the ConfigMap until shutdown.
+pub fn start(objects: &Arc<dyn Objects>, trusted: Trusted, shutdown: &Shutdown) {
     let (objects, shutdown) = (Arc::clone(objects), shutdown.clone());
     spawn("client-ca", TaskKind::Background, async move {
         loop {
-            let published = match std::fs::read_to_string(&file) {
-                Ok(pem) => publish(&*objects, &pem, Timestamp::now())
-                    .await
-                    .map_err(|error| error.to_string()),
-                Err(error) => Err(error.to_string()),
+            let published = async {
+                let read = |file| std::fs::read_to_string(file).map_err(Status::internal);
+                let proxy = trusted.front_proxy_ca.as_ref().map(read).transpose()?;
+                let proxy = proxy
+                    .as_deref()
+                    .map(|pem| (pem, &trusted.front_proxy_names[..]));
+                publish(
+                    &*objects,
+                    &read(&trusted.client_ca)?,
+                    proxy,
+                    Timestamp::now(),
+                )
+                .await
             };
-            if let Err(error) = published {
-                tracing::warn!(%error, "{NAMESPACE}/{NAME} is not up to date");
-            }
+            let delay = match published.await {
+                Ok(()) => POLL_INTERVAL,
+                Err(status) if status.code() == 409 => RETRY,
+                Err(error) => {
+                    tracing::warn!(%error, "{NAMESPACE}/{NAME} is not up to date");
+                    RETRY * 10
+                }
+            };
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     });
 }
 
-async fn publish(objects: &dyn Objects, pem: &str, now: Timestamp) -> Result<(), Status> {
+/// `proxy` is the front-proxy CA in PEM, with the allowed names.
+async fn publish(
+    objects: &dyn Objects,
+    pem: &str,
+    proxy: Option<(&str, &[String])>,
+    now: Timestamp,
+) -> Result<(), Status> {
     let resource = Resource::core("configmaps");
-    let Some(mut present) = objects.get(resource, NAMESPACE, NAME).await? else {
-        let object = json!({
-            "apiVersion": "v1",
-            "kind": "ConfigMap",
-            "metadata": {"namespace": NAMESPACE, "name": NAME},
-            "data": {KEY: merged("", pem, now)},
-        });
-        return create_if_missing(objects, resource, NAMESPACE, NAME, object).await;
-    };
-    let before = present["data"][KEY].as_str().unwrap_or("");
-    let after = merged(before, pem, now);
-    if before == after {
-        return Ok(());
+    let present = objects.get(resource, NAMESPACE, NAME).await?;
+    let new = || json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": NAME}});
+    let mut object = present.clone().unwrap_or_else(new);
+    let data = &mut object["data"];
+    let add_ca =
+        |bundle: &mut Value, pem| *bundle = merged(bundle.as_str().unwrap_or(""), pem, now).into();
+    add_ca(&mut data[KEY], pem);
+    if let Some((pem, names)) = proxy {
+        add_ca(&mut data["requestheader-client-ca-file"], pem);
+        let known = data["requestheader-allowed-names"].as_str().unwrap_or("");
+        let mut all: BTreeSet<String> = serde_json::from_str(known).unwrap_or_default();
+        all.extend(names.iter().cloned());
+        for (key, list) in [
+            ("allowed-names", json!(all)),
+            ("username-headers", json!([front_proxy::USER])),
+            ("uid-headers", json!([front_proxy::UID])),
+            ("group-headers", json!([front_proxy::GROUP])),
+            ("extra-headers-prefix", json!([front_proxy::EXTRA_PREFIX])),
+        ] {
+            data[format!("requestheader-{key}")] = list.to_string().into();
+        }
     }
-    if !present["data"].is_object() {
-        present["data"] = json!({});
+    match present {
+        None => objects.create(resource, NAMESPACE, object).await.map(drop),
+        Some(present) if present == object => Ok(()),
+        Some(_) => objects.update(resource, NAMESPACE, object).await.map(drop),
     }
-    present["data"][KEY] = after.into();
-    objects.update(resource, NAMESPACE, present).await.map(drop)
 }
 
 /// The union of both PEM bundles, without duplicates and expired certificates.
@@ -129,16 +168,18 @@ mod tests {
         let (one, two) = (ca("one"), ca("two"));
         let now = Timestamp::now();
         for pem in [&one, &two, &one] {
-            publish(&*objects, pem, now).await.expect("published");
+            publish(&*objects, pem, None, now).await.expect("published");
         }
         let count = |pem: &str| pem.matches("BEGIN CERTIFICATE").count();
         let both = published(&objects).await;
         assert_eq!(count(&both), 2, "{both}");
         let writes = objects.writes();
-        publish(&*objects, &two, now).await.expect("published");
+        publish(&*objects, &two, None, now)
+            .await
+            .expect("published");
         assert_eq!(objects.writes(), writes, "nothing is written for nothing");
         let later: Timestamp = "2100-01-01T00:00:00Z".parse().expect("a time");
-        publish(&*objects, "no certificate", later)
+        publish(&*objects, "no certificate", None, later)
             .await
             .expect("published");
         assert_eq!(published(&objects).await, "");

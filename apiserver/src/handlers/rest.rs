@@ -122,6 +122,9 @@ async fn respond_to(
         audit::response_object(|| status.to_json());
         respond::status(&status)
     });
+    call.warnings
+        .lock()
+        .extend(call.context.admission.take_warnings());
     for word in call.warnings.lock().iter() {
         encode::add_warning(&mut response, word);
     }

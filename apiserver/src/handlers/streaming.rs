@@ -3,6 +3,7 @@
 //! The agent implements WebSocket and SPDY; this module only copies bytes. An upgrade additionally requires the
 //! `create` permission. Invariant: the agent sees the server's client certificate and none of the caller's credentials.
 
+pub(crate) mod admission;
 mod agent;
 mod container;
 mod location;
@@ -24,7 +25,8 @@ use serde_json::Value;
 
 pub use agent::Agents;
 use location::Location;
-use pipe::pipe;
+pub(super) use pipe::pipe;
+pub(super) use proxy::forwarded_headers;
 
 use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;

@@ -82,7 +82,7 @@ impl Metrics {
                 "Time until the response headers, in seconds.",
                 all.durations.clone(),
             );
-            // Upstream's SLI leaves out webhooks, which are not called here, and queueing, which counts here.
+            // Upstream's SLI leaves out webhooks and queueing, which count here.
             registry.register(
                 "apiserver_request_sli_duration_seconds",
                 "Time until the response headers, including flow control, in seconds",

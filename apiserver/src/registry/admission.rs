@@ -1,16 +1,18 @@
-//! The built-in admission plugins.
+//! The built-in admission plugins. Webhooks and policies are in [`dynamic`].
 //!
 //! [`Admission::admit`] mutates, [`Admission::validate`] only rejects, and [`Admission::charge`] updates ResourceQuota
 //! usage last. Plugins read the watch cache, and make a consistent read before they report a namespace, ServiceAccount
 //! or RuntimeClass as missing.
 
 mod certificates;
+pub mod dynamic;
 mod ingress;
 mod limits;
 mod namespace;
 mod nodes;
 mod pod_security;
 mod pods;
+mod progress;
 mod quota;
 mod runtime_class;
 mod secrets;
@@ -21,6 +23,8 @@ use corten_api::kinds::scheduling::priority_class::SYSTEM_CLASSES;
 use corten_api::status::Status;
 use serde_json::Value;
 
+pub use progress::Progress;
+
 use crate::access::authz::{escalation, restriction};
 use crate::registry::{Context, Registry, Target};
 
@@ -30,6 +34,20 @@ pub enum Operation {
     Create,
     Update,
     Delete,
+    /// Exec, attach, port-forward or proxy. Only dynamic admission sees it.
+    Connect,
+}
+
+impl Operation {
+    /// The name in rules and AdmissionReviews.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Create => "CREATE",
+            Self::Update => "UPDATE",
+            Self::Delete => "DELETE",
+            Self::Connect => "CONNECT",
+        }
+    }
 }
 
 /// One write under review.
@@ -193,6 +211,7 @@ fn node_restriction(
         Operation::Create => restriction::Operation::Create,
         Operation::Update => restriction::Operation::Update,
         Operation::Delete => restriction::Operation::Delete,
+        Operation::Connect => return Ok(()),
     };
     restriction::check(&restriction::Write {
         user: &review.context.user,

@@ -8,6 +8,7 @@ pub use corten_api::decode::FieldValidation;
 use corten_api::kinds::Request;
 use jiff::Timestamp;
 
+use super::admission::Progress;
 use crate::access::user::User;
 
 /// The user, write options and time of one request.
@@ -22,6 +23,10 @@ pub struct Context {
     pub force: bool,
     pub validation: FieldValidation,
     pub now: Timestamp,
+    /// Shared by the clones of this context.
+    pub admission: Arc<Progress>,
+    /// Whether webhooks and policies are bypassed. The server's own writes must succeed while a webhook is down.
+    pub skip_dynamic_admission: bool,
 }
 
 impl Context {
@@ -34,6 +39,8 @@ impl Context {
             force: false,
             validation: FieldValidation::default(),
             now: Timestamp::now(),
+            admission: Arc::default(),
+            skip_dynamic_admission: false,
         }
     }
 
@@ -52,6 +59,7 @@ impl Context {
     pub fn internal() -> Self {
         Self {
             field_manager: "kube-apiserver".to_owned(),
+            skip_dynamic_admission: true,
             ..Self::new(Arc::new(User::apiserver()))
         }
     }

@@ -9,6 +9,8 @@ use corten_api::meta;
 use corten_api::status::Status;
 use serde_json::Value;
 
+use super::admission::Operation;
+use super::admission::dynamic::Attributes;
 use super::write::{Outcome, Ownership, Part, Write};
 use super::{Context, Registry, Reply, Target};
 use crate::storage::Stored;
@@ -25,15 +27,29 @@ impl Registry {
         object: Value,
     ) -> Result<Reply, Status> {
         target.require_verb("create")?;
+        let attributes = Attributes::new(context, target, Operation::Create);
         if let Some(virtual_resource) = self.virtual_resource(target) {
+            let object = self.admit_dynamic(attributes, object).await?;
             let reply = virtual_resource.create(context, target, object).await?;
             return Ok(Reply::value(reply).created());
         }
         match (target.descriptor.resource(), target.subresource.as_str()) {
             ("pods", "binding") | ("bindings", "") if !target.descriptor.is_custom() => {
-                self.bind(context, target, object).await
+                let binding = self
+                    .mutate_dynamic(attributes, &object)
+                    .await?
+                    .unwrap_or(object);
+                self.bind(context, target, binding).await
             }
-            ("pods", "eviction") => self.evict(context, target, &object).await,
+            ("pods", "eviction") => {
+                let eviction = self.admit_dynamic(attributes, object).await?;
+                // As upstream, the deletion that follows is not reviewed again.
+                let context = Context {
+                    skip_dynamic_admission: true,
+                    ..context.clone()
+                };
+                self.evict(&context, target, &eviction).await
+            }
             (_, "") if !target.descriptor.is_virtual() => {
                 self.create_object(context, target, object, Ownership::Compute)
                     .await

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use super::write::{encode, time_to_live};
 use super::{Context, List, ListOptions, Registry, Reply, Target};
+use crate::registry::admission::dynamic::Attributes;
 use crate::registry::admission::{Operation, Review};
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Txn};
@@ -143,11 +144,11 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Reply, Status> {
         target.require_verb("delete")?;
-        let (mut current, mut fresh) = self.current(target).await?;
+        let (mut current, mut fresh) = self.current(context, target, Operation::Delete).await?;
         for _ in 0..ATTEMPTS_MAX {
             let old = current.value();
             let checked = self.check_delete(context, target, options, &old, &current);
-            if let Err(status) = checked {
+            if let Err(status) = checked.await {
                 if fresh {
                     return Err(status);
                 }
@@ -235,7 +236,7 @@ impl Registry {
         Ok(found)
     }
 
-    fn check_delete(
+    async fn check_delete(
         &self,
         context: &Context,
         target: &Target,
@@ -268,7 +269,15 @@ impl Registry {
             target,
             operation: Operation::Delete,
         };
-        self.admission.validate(self, &review, None, Some(old))
+        let attributes = Attributes {
+            review,
+            old: Some(old),
+            managed_fields: None,
+            delete_options: Some(options),
+        };
+        self.mutate_dynamic(attributes, &Value::Null).await?;
+        self.admission.validate(self, &review, None, Some(old))?;
+        self.validate_dynamic(attributes, &Value::Null).await
     }
 }
 

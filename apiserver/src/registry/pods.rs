@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::write::Part;
 use super::{Context, DeleteOptions, Registry, Reply, Target};
+use crate::registry::admission::dynamic::Attributes;
 use crate::registry::admission::{Operation, Review};
 use crate::storage::cache::Item;
 
@@ -58,6 +59,11 @@ impl Registry {
         };
         self.admission
             .validate(self, &review, Some(&binding), None)?;
+        self.validate_dynamic(
+            Attributes::new(context, target, Operation::Create),
+            &binding,
+        )
+        .await?;
         let conflict = |why: String| {
             let resource = meta::GroupResource::new("", "pods/binding");
             Status::conflict(&resource, &pod.name, &why)

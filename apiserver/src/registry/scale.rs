@@ -53,18 +53,7 @@ impl Registry {
     ) -> Result<Reply, Status> {
         let mut on_object = |old: &Value| {
             let scale = compute(&scale_of(target, old))?;
-            let replicas = replicas_of(target, &scale)?;
-            let mut new = old.clone();
-            set_field_at(&mut new, replicas_path(target), replicas.into());
-            // The client's preconditions, if it names any.
-            let given = meta::resource_version(&scale);
-            if !given.is_empty() {
-                meta::metadata_mut(&mut new).insert("resourceVersion".to_owned(), given.into());
-            }
-            if !meta::uid(&scale).is_empty() {
-                meta::set_uid(&mut new, &meta::uid(&scale).to_owned().into());
-            }
-            Ok(new)
+            scaled(target, old, &scale)
         };
         let reply = self
             .modify(context, target, Part::Main, &mut on_object)
@@ -119,6 +108,22 @@ impl Registry {
     }
 }
 
+/// The parent object `old` with the replicas and preconditions of `scale`.
+pub(super) fn scaled(target: &Target, old: &Value, scale: &Value) -> Result<Value, Status> {
+    let replicas = replicas_of(target, scale)?;
+    let mut new = old.clone();
+    set_field_at(&mut new, replicas_path(target), replicas.into());
+    // The client's preconditions, if it names any.
+    let given = meta::resource_version(scale);
+    if !given.is_empty() {
+        meta::metadata_mut(&mut new).insert("resourceVersion".to_owned(), given.into());
+    }
+    if !meta::uid(scale).is_empty() {
+        meta::set_uid(&mut new, &meta::uid(scale).to_owned().into());
+    }
+    Ok(new)
+}
+
 fn replicas_of(target: &Target, scale: &Value) -> Result<i64, Status> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
     if replicas >= 0 {
@@ -141,7 +146,7 @@ fn replicas_path(target: &Target) -> &str {
     custom_paths(target).map_or(".spec.replicas", |paths| &paths.spec_replicas_path)
 }
 
-fn scale_of(target: &Target, object: &Value) -> Value {
+pub(super) fn scale_of(target: &Target, object: &Value) -> Value {
     let kept = [
         "name",
         "namespace",

@@ -11,6 +11,7 @@ use corten_api::meta;
 use corten_api::status::{Reason, Status};
 use serde_json::Value;
 
+use super::admission::{Operation, Review};
 use super::identity::{check_names, check_uid};
 use super::write::{Outcome, Ownership, Part, Write, part_of};
 use super::{Context, Registry, Reply, Target};
@@ -117,7 +118,7 @@ impl Registry {
         ownership: Ownership,
         compute: &mut Compute<'_>,
     ) -> Result<Reply, Status> {
-        let (mut current, mut fresh) = self.current(target).await?;
+        let (mut current, mut fresh) = self.current(context, target, Operation::Update).await?;
         for _ in 0..ATTEMPTS_MAX {
             let attempt = self.attempt(context, target, (part, ownership), &current, compute);
             let attempt = attempt.await;
@@ -157,9 +158,22 @@ impl Registry {
     }
 
     /// The object from the cache, or else from the store. The flag is true if it came from the store.
-    pub(super) async fn current(&self, target: &Target) -> Result<(Arc<Item>, bool), Status> {
+    pub(super) async fn current(
+        &self,
+        context: &Context,
+        target: &Target,
+        operation: Operation,
+    ) -> Result<(Arc<Item>, bool), Status> {
         let cached = self.cache(target)?.snapshot();
-        if let Some(item) = cached.get(&target.namespace, &target.name) {
+        if let Some(item) = cached.get(&target.namespace, &target.name)
+            && !self
+                .is_dynamically_admitted(&Review {
+                    context,
+                    target,
+                    operation,
+                })
+                .await?
+        {
             return Ok((Arc::clone(item), false));
         }
         let stored = self.store.get(&target.store_key()).await?;

@@ -14,6 +14,7 @@ use corten_api::meta;
 use corten_api::status::Status;
 use serde_json::Value;
 
+use super::admission::dynamic::Attributes;
 use super::admission::{Operation, Review};
 use super::allocators::{AddressPool, Plan};
 use super::custom::is_definition;
@@ -76,7 +77,7 @@ pub(super) enum Outcome {
 }
 
 impl Write<'_> {
-    /// Turns a decoded object into the object to store. Its only side effect is the quota charge.
+    /// Turns a decoded object into the object to store. Its side effects are webhook calls and the quota charge.
     ///
     /// Fails with 409 for a failed precondition, 422 for an invalid object, and the plugin's status if admission rejects it.
     pub(super) async fn prepare(&mut self, mut object: Value) -> Result<Prepared, Status> {
@@ -102,6 +103,16 @@ impl Write<'_> {
         admission
             .admit(registry, &self.review(), &mut object)
             .await?;
+        let owners = managers.as_ref().or(given.as_ref());
+        if let Some(mutated) = registry
+            .mutate_dynamic(self.attributes(owners), &object)
+            .await?
+        {
+            object = mutated;
+            // A mutation may name a new object, but cannot move one or rename an existing one.
+            self.identify(&mut object)?;
+            meta::name(&object).clone_into(&mut self.target.to_mut().name);
+        }
         self.apply_strategy(&mut object);
         self.generate_name(&mut object)?;
         self.assign_ip_families(&mut object)?;
@@ -109,6 +120,9 @@ impl Write<'_> {
         // The kind's validation precedes validating admission, so that plugins can rely on a valid object.
         let mut warnings = self.validate(&object)?;
         admission.validate(registry, &self.review(), Some(&object), old)?;
+        registry
+            .validate_dynamic(self.attributes(owners), &object)
+            .await?;
 
         // Quota is the last admission step because it writes to the store. A subresource can raise usage too.
         if self.charge_quota {
@@ -343,6 +357,15 @@ impl Write<'_> {
             context: self.context,
             target: &self.target,
             operation: self.old.map_or(Operation::Create, |_| Operation::Update),
+        }
+    }
+
+    fn attributes<'a>(&'a self, managed_fields: Option<&'a Value>) -> Attributes<'a> {
+        Attributes {
+            review: self.review(),
+            old: self.old.map(|(old, _)| old),
+            managed_fields,
+            delete_options: None,
         }
     }
 

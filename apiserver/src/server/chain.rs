@@ -26,18 +26,21 @@ use tower::Service;
 use tracing::Instrument;
 
 use crate::access::audit;
+use crate::access::authn::front_proxy::{self, FrontProxies};
 use crate::access::authn::{Authenticator, Peer, bearer, impersonation};
 use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::{Caller, GROUP_MASTERS, User};
 use crate::fairness::max_in_flight::{InFlight, Limits, Slot};
 use crate::fairness::seats::{ObjectCounter, RequestPermit, Seats, WorkEstimate};
+use crate::handlers::aggregation::Aggregator;
 use crate::handlers::custom::Publisher;
 use crate::handlers::streaming::Streaming;
 use crate::http::metrics::{Metrics, RequestLabels};
 use crate::http::request::{self, Body, RequestInfo};
 use crate::http::unread_body::UnreadBody;
 use crate::http::{REQUEST_TIMEOUT, respond};
+use crate::registry::Registry;
 
 /// Response header with the audit ID.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
@@ -78,8 +81,19 @@ pub struct Parts {
     pub publisher: Option<Publisher>,
     /// Logs, exec, attach, port-forward.
     pub streaming: Streaming,
+    /// Aggregation, and admission of streams.
+    pub extensions: Extensions,
     /// Limits concurrent requests.
     pub load: FlowControl,
+}
+
+/// The parts that connect to webhooks, aggregated servers and front proxies. The default has none.
+#[derive(Default)]
+pub struct Extensions {
+    pub aggregator: Option<Arc<Aggregator>>,
+    /// Admits exec, attach, port-forward and proxy requests.
+    pub stream_admission: Option<Arc<Registry>>,
+    pub front_proxies: Option<FrontProxies>,
 }
 
 /// The method of limiting concurrent requests.
@@ -110,6 +124,7 @@ pub struct FilterChain {
     grpc: Handler,
     publisher: Option<Publisher>,
     streaming: Streaming,
+    pub(crate) extensions: Extensions,
     gate: Gate,
     metrics: Metrics,
 }
@@ -191,6 +206,7 @@ impl FilterChain {
             grpc: parts.grpc,
             publisher: parts.publisher,
             streaming: parts.streaming,
+            extensions: parts.extensions,
             gate,
             metrics,
         })
@@ -289,6 +305,7 @@ impl FilterChain {
         // Strip the credentials, so that no handler or node agent sees them.
         request.headers_mut().remove(AUTHORIZATION);
         bearer::strip(request.headers_mut());
+        front_proxy::strip(request.headers_mut());
 
         // Impersonation precedes authorization, which must check the impersonated user.
         let acting = impersonation::resolve(request.headers(), &user, &self.authorizer)

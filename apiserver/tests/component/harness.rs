@@ -48,6 +48,7 @@ const USERS: [(&str, &str, &[&str]); 5] = [
 pub(crate) struct Api {
     pub(crate) address: SocketAddr,
     pub(crate) admin: AdminServer,
+    pub(crate) registry: Arc<corten_apiserver::registry::Registry>,
     channels: HashMap<&'static str, Channel>,
     dir: tempfile::TempDir,
     pub(crate) shutdown: Shutdown,
@@ -98,11 +99,13 @@ impl Api {
             (file, server.channel(user))
         });
         let (address, admin) = (server.address().expect("bound"), server.admin().clone());
+        let registry = Arc::clone(server.registry());
         let shutdown = Shutdown::new();
         spawn("server", TaskKind::Background, server.run(shutdown.clone()));
         Self {
             address,
             admin,
+            registry,
             channels: channels.into(),
             dir,
             shutdown,

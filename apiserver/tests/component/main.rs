@@ -2,6 +2,7 @@
 //!
 //! Each test has its own server, certificates and directory.
 
+mod admission;
 mod etcd;
 mod harness;
 mod history;

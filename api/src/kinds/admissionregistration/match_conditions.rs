@@ -1,8 +1,8 @@
-//! Validation of match conditions. The CEL expressions are not compiled here; that belongs to the admission plugin that
-//! will evaluate them.
+//! Validation of match conditions.
 
 use serde_json::Value;
 
+use super::expressions::{Compiler, Purpose};
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path, names};
 
@@ -11,6 +11,7 @@ const CONDITIONS_MAX: usize = 64;
 
 /// Checks the conditions of a webhook or a policy.
 pub(super) fn validate_match_conditions(
+    compiler: &Compiler,
     conditions: &[Value],
     path: &Path<'_>,
     errors: &mut Errors,
@@ -21,7 +22,14 @@ pub(super) fn validate_match_conditions(
     let mut seen: Vec<&str> = Vec::new();
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.index(i);
-        if condition.text("expression").trim().is_empty() {
+        let source = condition.text("expression").trim();
+        compiler.validate(
+            source,
+            Purpose::MatchCondition,
+            &at.child("expression"),
+            errors,
+        );
+        if source.is_empty() {
             errors.required(&at.child("expression"), "");
         }
         let name = condition.text("name");

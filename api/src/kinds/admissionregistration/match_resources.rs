@@ -40,6 +40,22 @@ pub(super) fn validate_match_resources(resources: &Value, path: &Path<'_>, error
     }
 }
 
+/// Rejects DELETE in `spec.<field>` of a mutating policy or binding: it has no object to mutate.
+pub(super) fn forbid_delete(spec: &Value, field: &str, errors: &mut Errors) {
+    let rules = spec.at(field).list("resourceRules").iter();
+    if rules
+        .flat_map(|rule| rule.list("operations"))
+        .any(|operation| operation == "DELETE")
+    {
+        let path = format!("spec.{field}.resourceRules.operations");
+        errors.not_supported(
+            &Path::new(&path),
+            "DELETE",
+            &["*", "CONNECT", "CREATE", "UPDATE"],
+        );
+    }
+}
+
 fn validate_named_rule(rule: &Value, path: &Path<'_>, errors: &mut Errors) {
     let at = path.child("resourceNames");
     let mut seen: Vec<&str> = Vec::new();

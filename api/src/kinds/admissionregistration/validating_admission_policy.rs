@@ -8,12 +8,11 @@ use serde_json::{Value, json};
 
 use self::status::validate_status;
 use self::validate::validate_spec;
-use super::match_resources::default_match_resources;
 use super::{CATEGORIES, GROUP};
 use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::strategy::{Generation, keep_client_metadata};
-use crate::kinds::value::{Get, default_to, object_at, set};
-use crate::kinds::{Column, Errors, ResourceDescriptor, Rules, Strategy, Subresource, duration};
+use crate::kinds::value::{Get, set};
+use crate::kinds::{Column, Errors, ResourceDescriptor, Rules, Strategy, Subresource};
 
 /// `validatingadmissionpolicies` of admissionregistration.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -53,13 +52,7 @@ impl Strategy for ValidatingAdmissionPolicy {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_at(object, "spec") else {
-            return;
-        };
-        default_to(spec, "failurePolicy", "Fail");
-        if let Some(constraints) = spec.get_mut("matchConstraints") {
-            default_match_resources(constraints);
-        }
+        super::policy::default(object);
     }
 
     fn init(&self, object: &mut Value) {
@@ -83,18 +76,7 @@ impl Strategy for ValidatingAdmissionPolicy {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let meta = object.at("metadata");
-        let spec = object.at("spec");
-        let kind = match spec.opt("paramKind") {
-            Some(kind) => format!("{}/{}", kind.text("apiVersion"), kind.text("kind")),
-            None => "<unset>".to_owned(),
-        };
-        vec![
-            meta.text("name").into(),
-            spec.list("validations").len().into(),
-            kind.into(),
-            duration::age(meta.at("creationTimestamp"), now).into(),
-        ]
+        super::policy::row(object, "validations", now)
     }
 }
 

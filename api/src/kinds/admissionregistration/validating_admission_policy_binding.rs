@@ -7,7 +7,6 @@ use super::match_resources::{default_match_resources, validate_match_resources};
 use super::{CATEGORIES, GROUP};
 use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::strategy::Generation;
 use crate::kinds::value::{Get, object_at};
 use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
 
@@ -39,15 +38,9 @@ const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 
 struct ValidatingAdmissionPolicyBinding;
 
-static RULES: Rules = Rules {
-    generation: Generation::Spec,
-    unconditional_update: false,
-    ..Rules::CLUSTER
-};
-
 impl Strategy for ValidatingAdmissionPolicyBinding {
     fn rules(&self) -> &Rules {
-        &RULES
+        &super::policy::RULES
     }
 
     fn default(&self, object: &mut Value) {
@@ -60,19 +53,8 @@ impl Strategy for ValidatingAdmissionPolicyBinding {
 
     fn validate(&self, object: &Value, errors: &mut Errors) {
         let spec = object.at("spec");
-        let path = Path::new("spec");
-        let at = path.child("policyName");
-        match spec.text("policyName") {
-            "" => errors.required(&at, ""),
-            name => errors.invalid_each(&at, name, names::subdomain(name, false)),
-        }
-        if let Some(param) = spec.opt("paramRef") {
-            validate_param(param, &path.child("paramRef"), errors);
-        }
-        if let Some(resources) = spec.opt("matchResources") {
-            validate_match_resources(resources, &path.child("matchResources"), errors);
-        }
-        validate_actions(spec, &path.child("validationActions"), errors);
+        validate_shared(spec, errors);
+        validate_actions(spec, &Path::new("spec.validationActions"), errors);
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -84,6 +66,22 @@ impl Strategy for ValidatingAdmissionPolicyBinding {
             param_text(spec.at("paramRef")).into(),
             duration::age(meta.at("creationTimestamp"), now).into(),
         ]
+    }
+}
+
+/// Checks the fields that mutating bindings have too.
+pub(super) fn validate_shared(spec: &Value, errors: &mut Errors) {
+    let path = Path::new("spec");
+    let at = path.child("policyName");
+    match spec.text("policyName") {
+        "" => errors.required(&at, ""),
+        name => errors.invalid_each(&at, name, names::subdomain(name, false)),
+    }
+    if let Some(param) = spec.opt("paramRef") {
+        validate_param(param, &path.child("paramRef"), errors);
+    }
+    if let Some(resources) = spec.opt("matchResources") {
+        validate_match_resources(resources, &path.child("matchResources"), errors);
     }
 }
 

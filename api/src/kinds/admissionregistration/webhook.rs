@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::expressions::Compiler;
 use super::match_conditions::validate_match_conditions;
 use super::rules::{default_rules, validate_rule};
 use super::webhook_client::{default_client, validate_client};
@@ -19,7 +20,7 @@ const HARMLESS: &[&str] = &["None", "NoneOnDryRun"];
 /// All side effects that were ever allowed.
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];
 /// Values of `reinvocationPolicy`.
-const REINVOCATION_POLICIES: &[&str] = &["IfNeeded", "Never"];
+pub(super) const REINVOCATION_POLICIES: &[&str] = &["IfNeeded", "Never"];
 
 pub(super) static RULES: Rules = Rules {
     generation: Generation::Content,
@@ -169,7 +170,12 @@ fn validate_webhook(hook: &Value, options: &Options, path: &Path<'_>, errors: &m
     validate_client(hook.at("clientConfig"), &path.child("clientConfig"), errors);
     if !options.ignore_conditions {
         let conditions = hook.list("matchConditions");
-        validate_match_conditions(conditions, &path.child("matchConditions"), errors);
+        validate_match_conditions(
+            &Compiler::of(hook),
+            conditions,
+            &path.child("matchConditions"),
+            errors,
+        );
     }
 }
 

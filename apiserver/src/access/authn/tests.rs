@@ -65,6 +65,7 @@ async fn credentials_determine_the_user() {
     };
     let nobody = Peer::default();
     let certificate = Peer {
+        is_front_proxy: false,
         user: Some(Arc::new(User::authenticated("cert", ["g"]))),
         address: None,
     };

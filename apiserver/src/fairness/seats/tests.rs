@@ -135,6 +135,7 @@ fn send(chain: &Arc<FilterChain>, user: User, path: &str) -> PendingResponse {
     let request = Request::get(path).body(empty()).expect("a request");
     Box::pin(async move {
         let peer = Peer {
+            is_front_proxy: false,
             user: Some(Arc::new(user)),
             address: None,
         };
@@ -378,6 +379,7 @@ async fn grpc_methods_acquire_their_own_seats() {
     });
     seats_of(&chain).configure(&[schema("all", "narrow")], &[level(0)]);
     let peer = Peer {
+        is_front_proxy: false,
         user: Some(Arc::new(user("jane"))),
         address: None,
     };

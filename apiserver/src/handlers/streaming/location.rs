@@ -158,30 +158,33 @@ fn command(subresource: &str, pod: &Value, query: &str) -> Result<Location, Stat
 }
 
 fn port_forward(pod: &Value, query: &str) -> Result<Location, Status> {
-    let mut parameters = Vec::new();
-    for (_, list) in query_pairs(query).filter(|(name, _)| matches!(&**name, "ports" | "port")) {
-        for port in list.split(',') {
-            match port.trim().parse::<u16>() {
-                Ok(number) if number > 0 => parameters.push(("port", number.to_string())),
-                _ => {
-                    return Err(Status::bad_request(format!(
-                        "unable to parse {port:?} as a port"
-                    )));
-                }
-            }
-        }
-    }
     Ok(Location {
         path: path("portForward", pod, None),
-        query: parameters,
+        query: ports(query)?
+            .iter()
+            .map(|port| ("port", port.to_string()))
+            .collect(),
     })
+}
+
+pub(super) fn ports(query: &str) -> Result<Vec<u16>, Status> {
+    let mut ports = Vec::new();
+    for (_, list) in query_pairs(query).filter(|(name, _)| matches!(&**name, "ports" | "port")) {
+        for port in list.split(',') {
+            let number = port.trim().parse::<u16>().ok().filter(|number| *number > 0);
+            ports.push(number.ok_or_else(|| {
+                Status::bad_request(format!("unable to parse {port:?} as a port"))
+            })?);
+        }
+    }
+    Ok(ports)
 }
 
 fn name_of(pod: &Value) -> &str {
     pod["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-fn is_true(value: &str) -> bool {
+pub(super) fn is_true(value: &str) -> bool {
     !matches!(value, "false" | "0" | "False" | "FALSE" | "f")
 }
 

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Joins the two once both are upgraded. The request's audit record stays open until they close.
-pub(super) fn pipe(client: OnUpgrade, far_side: OnUpgrade) -> impl Future<Output = ()> {
+pub(crate) fn pipe(client: OnUpgrade, far_side: OnUpgrade) -> impl Future<Output = ()> {
     let audit = crate::access::audit::current();
     async move {
         upgrade_and_join(client, far_side).await;

@@ -114,7 +114,7 @@ impl Streaming {
 }
 
 /// What follows `.../proxy`, as the client wrote it: empty, or from a slash on.
-fn path_suffix<'a>(raw: &'a str, info: &RequestInfo) -> &'a str {
+pub(super) fn path_suffix<'a>(raw: &'a str, info: &RequestInfo) -> &'a str {
     let all = raw.trim_matches('/').split('/').count();
     let before = all - info.parts.len().saturating_sub(3);
     let mut rest = raw;
@@ -183,7 +183,8 @@ where
     Ok(agent::Connection { sender, host })
 }
 
-fn headers_for(from: &HeaderMap, upgrade: bool) -> HeaderMap {
+/// The headers for the backend, without credentials and hop-by-hop headers.
+pub(crate) fn forwarded_headers(from: &HeaderMap, upgrade: bool) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in from {
         let hop = [CONNECTION, UPGRADE, TRANSFER_ENCODING, HOST].contains(name);
@@ -218,7 +219,7 @@ async fn pass_on(
     let mut outgoing = Request::new(body);
     *outgoing.method_mut() = head.method;
     *outgoing.uri_mut() = Uri::from(target);
-    *outgoing.headers_mut() = headers_for(&head.headers, upgrade);
+    *outgoing.headers_mut() = forwarded_headers(&head.headers, upgrade);
     let host = HeaderValue::from_str(&connection.host).map_err(Status::internal)?;
     outgoing.headers_mut().insert(HOST, host);
     let answered = connection.sender.send_request(outgoing).await;

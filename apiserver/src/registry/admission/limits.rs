@@ -36,7 +36,7 @@ pub(super) fn validate(
     let looked_at = match review.operation {
         Operation::Create => review.is("", "pods") || review.is("", "persistentvolumeclaims"),
         Operation::Update => review.is_resize() || review.is("", "persistentvolumeclaims"),
-        Operation::Delete => false,
+        Operation::Delete | Operation::Connect => false,
     };
     if !looked_at {
         return Ok(());

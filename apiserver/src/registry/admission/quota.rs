@@ -74,7 +74,7 @@ fn is_charged(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
             old.is_some_and(|old| has_deadline(old) != has_deadline(new))
         }
         Operation::Update => group.is_empty() && GROWING.contains(&resource),
-        Operation::Delete => false,
+        Operation::Delete | Operation::Connect => false,
     };
     // Events expire by themselves and are not charged.
     namespaced

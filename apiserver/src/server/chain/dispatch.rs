@@ -1,6 +1,7 @@
 //! Routes an authorized request to its handler.
 //!
-//! Resources go to `rest`, or to `streaming` for stream subresources. Other paths go to `discovery`, `openapi` or the
+//! Aggregated group versions go to their server.
+//! Other resources go to `rest`, or to `streaming` for stream subresources. Other paths go to `discovery`, `openapi` or the
 //! admin endpoints. An unknown path gets a 404 Status.
 
 use corten_api::status::Status;
@@ -10,7 +11,7 @@ use serde_json::json;
 
 use super::FilterChain;
 use crate::access::user::Caller;
-use crate::handlers::{discovery, openapi, version};
+use crate::handlers::{discovery, openapi, streaming, version};
 use crate::http::request::Body;
 use crate::http::{compress, respond, websocket};
 
@@ -32,13 +33,19 @@ impl FilterChain {
             return Ok((self.rest)(caller, request).await);
         }
         let info = std::sync::Arc::clone(&caller.info);
+        let aggregator = self.extensions.aggregator.as_deref();
+        if let Some(backend) = aggregator.and_then(|aggregator| aggregator.backend_of(&info)) {
+            return Box::pin(backend.proxy(&caller, request)).await;
+        }
         if !info.is_resource_request {
-            if let Some(publisher) = &self.publisher
-                && let Some(response) = Box::pin(publisher.serve(&request)).await?
-            {
-                return Ok(response);
-            }
-            return self.path(&request);
+            let merge = aggregator
+                .map(|aggregator| aggregator.intercept(&mut request))
+                .transpose()?;
+            let local = self.non_resource(request).await?;
+            return match merge.flatten() {
+                Some(merge) => Box::pin(merge.finish(local)).await,
+                None => Ok(local),
+            };
         }
         match websocket::take_upgrade(&info, &mut request)? {
             Some(upgrade) => Ok(upgrade.respond(self.resource(caller, request).await?)),
@@ -49,11 +56,18 @@ impl FilterChain {
     async fn resource(
         &self,
         caller: Caller,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
         let info = &caller.info;
         // The request was authorized for its group, and another group may have resources of the same names.
         if info.api_group.is_empty() && (info.resource == "pods" || info.subresource == "proxy") {
+            if matches!(
+                info.subresource.as_str(),
+                "exec" | "attach" | "portforward" | "proxy"
+            ) && let Some(registry) = &self.extensions.stream_admission
+            {
+                Box::pin(streaming::admission::admit(registry, &caller, &mut request)).await?;
+            }
             match info.subresource.as_str() {
                 "log" | "exec" | "attach" | "portforward" => {
                     let _gauge = Running::enter(self.metrics.long_running("stream"));
@@ -74,6 +88,15 @@ impl FilterChain {
         } else {
             response
         })
+    }
+
+    async fn non_resource(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        if let Some(publisher) = &self.publisher
+            && let Some(response) = Box::pin(publisher.serve(&request)).await?
+        {
+            return Ok(response);
+        }
+        self.path(&request)
     }
 
     fn path(&self, request: &Request<Body>) -> Result<Response<Body>, Status> {

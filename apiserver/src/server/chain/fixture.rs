@@ -32,6 +32,7 @@ pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Par
             authorizer,
             agents: None,
         },
+        extensions: Default::default(),
         load: FlowControl::Fair {
             seats: 600,
             objects: Arc::new(|_, _| 0),

@@ -192,6 +192,7 @@ async fn an_unread_body_is_drained_before_the_response() {
     for (user, code) in [(jane(), 200), (User::anonymous(), 403)] {
         let taken = Arc::new(AtomicUsize::new(0));
         let peer = Peer {
+            is_front_proxy: false,
             user: Some(Arc::new(user)),
             address: None,
         };
@@ -214,6 +215,7 @@ async fn an_endless_body_does_not_block_the_response() {
         Result<http_body::Frame<bytes::Bytes>, BoxError>,
     >());
     let peer = Peer {
+        is_front_proxy: false,
         user: Some(Arc::new(jane())),
         address: None,
     };
@@ -252,6 +254,7 @@ async fn grpc_calls_are_rejected_with_a_grpc_status() {
     assert_eq!(response.headers()["grpc-status"], "16");
     assert!(response.headers().contains_key("corten-status-bin"));
     let peer = Peer {
+        is_front_proxy: false,
         user: Some(Arc::new(jane())),
         address: None,
     };
@@ -284,6 +287,7 @@ async fn a_grpc_call_without_a_deadline_times_out() {
     let stuck: Handler = Arc::new(|_, _| Box::pin(std::future::pending()));
     let chain = chain_with(stuck);
     let peer = Peer {
+        is_front_proxy: false,
         user: Some(Arc::new(jane())),
         address: None,
     };

@@ -1,0 +1,42 @@
+//! MutatingAdmissionPolicyBinding: a ValidatingAdmissionPolicyBinding without `validationActions`.
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::match_resources::forbid_delete;
+use super::validating_admission_policy_binding::{DESCRIPTOR as VALIDATING, validate_shared};
+use crate::kinds::value::Get;
+use crate::kinds::{Errors, ResourceDescriptor, Rules, Strategy};
+
+/// `mutatingadmissionpolicybindings` of admissionregistration.k8s.io/v1beta1.
+pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
+    version: "v1beta1",
+    kind: "MutatingAdmissionPolicyBinding",
+    list_kind: "MutatingAdmissionPolicyBindingList",
+    resource: "mutatingadmissionpolicybindings",
+    singular: "mutatingadmissionpolicybinding",
+    storage_prefix: "mutatingadmissionpolicybindings",
+    strategy: &MutatingAdmissionPolicyBinding,
+    ..VALIDATING
+};
+
+struct MutatingAdmissionPolicyBinding;
+
+impl Strategy for MutatingAdmissionPolicyBinding {
+    fn rules(&self) -> &Rules {
+        VALIDATING.strategy.rules()
+    }
+
+    fn default(&self, object: &mut Value) {
+        VALIDATING.strategy.default(object);
+    }
+
+    fn validate(&self, object: &Value, errors: &mut Errors) {
+        validate_shared(object.at("spec"), errors);
+        forbid_delete(object.at("spec"), "matchResources", errors);
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        VALIDATING.strategy.row(object, now)
+    }
+}

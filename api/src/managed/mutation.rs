@@ -1,0 +1,40 @@
+//! Merges the apply configuration of a MutatingAdmissionPolicy into an object. No field changes its owner.
+//!
+//! Invariant: it replaces no atomic list, map or struct, which would silently drop what the client sent.
+
+use serde_json::Value;
+
+use super::ObjectType;
+use super::merge::merge;
+use super::walk::View;
+
+/// The merged object. Fails with the paths of the atomic values in `config`.
+pub fn merge_mutation(
+    ty: ObjectType<'_>,
+    live: Value,
+    config: &Value,
+) -> Result<Value, Vec<String>> {
+    let (view, mut atomic) = (View::of(ty), Vec::new());
+    find_atomic(view, config, "", &mut atomic);
+    match atomic.is_empty() {
+        true => Ok(merge(view, live, config)),
+        false => Err(atomic),
+    }
+}
+
+fn find_atomic(view: View<'_>, config: &Value, path: &str, found: &mut Vec<String>) {
+    match config {
+        Value::Array(items) if view.is_list() => {
+            for (index, item) in items.iter().enumerate() {
+                find_atomic(view.item(), item, &format!("{path}[{index}]"), found);
+            }
+        }
+        Value::Object(fields) if !matches!(view, View::Leaf) => {
+            for (name, value) in fields {
+                find_atomic(view.child(name), value, &format!("{path}.{name}"), found);
+            }
+        }
+        Value::Array(_) | Value::Object(_) => found.push(path.to_owned()),
+        _ => {}
+    }
+}

@@ -1,0 +1,85 @@
+//! Builds and starts aggregation, request-header authentication and the tasks of dynamic admission.
+
+use std::sync::Arc;
+
+use corten_base::admin::AdminServer;
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tls::{self, ClientAuth, TlsError, TlsFiles};
+
+use super::BuildError;
+use crate::access::authn::front_proxy::FrontProxies;
+use crate::bootstrap::client_ca::Trusted;
+use crate::config::Config;
+use crate::handlers::aggregation::{Aggregator, registration};
+use crate::registry::Registry;
+use crate::registry::admission::dynamic::type_checking;
+use crate::server::chain::Extensions;
+
+pub(super) fn build(
+    config: &Config,
+    serving: &TlsFiles,
+    registry: &Arc<Registry>,
+    admin: &AdminServer,
+) -> Result<Extensions, BuildError> {
+    let settings = &config.front_proxy;
+    let identity = settings.client()?;
+    // Unusable files fail the start, not the first APIService.
+    identity.as_ref().map(tls::client_config).transpose()?;
+    let load = |ca| FrontProxies::load(serving, ca, &settings.requestheader_allowed_names);
+    registry.dynamic.register(admin);
+    Ok(Extensions {
+        aggregator: Some(Aggregator::new(registry, identity, admin)),
+        stream_admission: Some(Arc::clone(registry)),
+        front_proxies: settings
+            .requestheader_client_ca_file
+            .as_deref()
+            .map(load)
+            .transpose()?,
+    })
+}
+
+pub(super) fn listener_tls(
+    serving: &TlsFiles,
+    extensions: &Extensions,
+) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    match &extensions.front_proxies {
+        Some(proxies) => tls::server_config_with_second_ca(serving, &proxies.ca),
+        None => tls::server_config(serving, ClientAuth::Optional),
+    }
+}
+
+pub(super) fn trusted(config: &Config, serving: &TlsFiles) -> Trusted {
+    Trusted {
+        client_ca: serving.ca.clone(),
+        front_proxy_ca: config.front_proxy.requestheader_client_ca_file.clone(),
+        front_proxy_names: config.front_proxy.requestheader_allowed_names.clone(),
+    }
+}
+
+/// Returns after a first attempt to create the local APIServices.
+pub(super) async fn start(
+    registry: &Arc<Registry>,
+    aggregator: Option<Arc<Aggregator>>,
+    shutdown: &Shutdown,
+) {
+    if let Some(aggregator) = aggregator {
+        spawn(
+            "aggregator",
+            TaskKind::Critical,
+            aggregator.run(shutdown.clone()),
+        );
+    }
+    spawn(
+        "policy-type-checking",
+        TaskKind::Background,
+        type_checking::run(Arc::clone(registry), shutdown.clone()),
+    );
+    // The task below repeats what fails here.
+    drop(registration::sync(registry).await);
+    spawn(
+        "local-apiservices",
+        TaskKind::Background,
+        registration::run(Arc::clone(registry), shutdown.clone()),
+    );
+}

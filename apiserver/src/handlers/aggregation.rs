@@ -1,0 +1,134 @@
+//! API aggregation: group versions that an APIService hands to another server.
+//!
+//! Authentication, authorization, flow control and audit happen here first; admission is the aggregated server's job.
+//! Invariant: an unavailable aggregated server affects only the requests for its own group version.
+
+mod availability;
+mod backend;
+mod discovery;
+mod documents;
+pub(crate) mod registration;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use corten_api::kinds::apiregistration::GROUP;
+use corten_base::admin::AdminServer;
+use corten_base::tls::TlsFiles;
+use parking_lot::Mutex;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
+use crate::http::request::RequestInfo;
+use crate::objects::Resource;
+use crate::registry::Registry;
+use crate::storage::Revision;
+use crate::storage::cache::ResourceCache;
+use backend::Backend;
+
+const API_SERVICES: Resource = Resource {
+    group: GROUP,
+    name: "apiservices",
+};
+
+/// Routes requests to aggregated servers, checks them, and adds them to discovery and OpenAPI.
+pub struct Aggregator {
+    registry: Arc<Registry>,
+    api_services: Arc<ResourceCache>,
+    /// The front-proxy client certificate.
+    identity: Option<TlsFiles>,
+    routes: ArcSwap<Routes>,
+    rebuilding: Mutex<()>,
+    /// Grows with each change that discovery or OpenAPI may show.
+    generation: AtomicU64,
+    merged: documents::Cache,
+    unavailable: Family<[(&'static str, String); 1], Gauge>,
+}
+
+/// The APIServices that name a Service.
+#[derive(Default)]
+struct Routes {
+    /// Of the snapshot that they were read from.
+    revision: Revision,
+    by_name: BTreeMap<String, Arc<Backend>>,
+}
+
+impl Aggregator {
+    /// Without an `identity`, every APIService with a Service is unavailable and its status says why.
+    pub fn new(
+        registry: &Arc<Registry>,
+        identity: Option<TlsFiles>,
+        admin: &AdminServer,
+    ) -> Arc<Self> {
+        let unavailable = Family::default();
+        admin.with_registry(|metrics| {
+            let help = "Whether the last check of an aggregated APIService failed";
+            metrics.register(
+                "aggregator_unavailable_apiservice",
+                help,
+                unavailable.clone(),
+            );
+        });
+        let api_services = registry.caches.named(GROUP, API_SERVICES.name);
+        Arc::new(Self {
+            registry: Arc::clone(registry),
+            api_services: Arc::clone(api_services.expect("it is built in")),
+            identity,
+            routes: ArcSwap::default(),
+            rebuilding: Mutex::default(),
+            generation: AtomicU64::default(),
+            merged: documents::Cache::default(),
+            unavailable,
+        })
+    }
+
+    /// The server for a resource request, a group version's discovery, or its OpenAPI v3 document.
+    pub(crate) fn backend_of(&self, info: &RequestInfo) -> Option<Arc<Backend>> {
+        let routes = self.routes();
+        let (group, version) = match info.is_resource_request {
+            true => (info.api_group.as_str(), info.api_version.as_str()),
+            false => {
+                let path = info.path.strip_prefix("/openapi/v3").unwrap_or(&info.path);
+                path.strip_prefix("/apis/")?
+                    .trim_end_matches('/')
+                    .split_once('/')?
+            }
+        };
+        let mut backends = routes.by_name.values();
+        backends
+            .find(|backend| backend.group == group && backend.version == version)
+            .cloned()
+    }
+
+    /// As new as the cache. A backend, with its connections, lasts while its spec does.
+    fn routes(&self) -> Arc<Routes> {
+        let known = self.routes.load_full();
+        if known.revision == self.api_services.snapshot().revision {
+            return known;
+        }
+        let _rebuilding = self.rebuilding.lock();
+        let (known, snapshot) = (self.routes.load_full(), self.api_services.snapshot());
+        let mut by_name = BTreeMap::new();
+        for item in snapshot
+            .iter()
+            .filter(|item| !registration::is_managed(item))
+        {
+            let spec = item.value()["spec"].take();
+            let backend = match known.by_name.get(&*item.name) {
+                _ if spec["service"].is_null() => continue,
+                Some(backend) if backend.spec == spec => Arc::clone(backend),
+                previous => Arc::new(Backend::new(self, spec, previous)),
+            };
+            by_name.insert(item.name.to_string(), backend);
+        }
+        let routes = Arc::new(Routes {
+            revision: snapshot.revision,
+            by_name,
+        });
+        self.routes.store(Arc::clone(&routes));
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        routes
+    }
+}

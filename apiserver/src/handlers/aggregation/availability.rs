@@ -1,0 +1,182 @@
+//! Checks each aggregated server and writes its APIService's `Available` condition.
+//!
+//! Invariant: an API server routes by its own checks, so one that is cut off does not take the API from the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use corten_api::kinds::apiregistration::api_service::set_available;
+use corten_api::status::Status;
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use futures::FutureExt;
+use jiff::Timestamp;
+use serde_json::Value;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::backend::{Backend, Observed};
+use super::{API_SERVICES, Aggregator};
+use crate::objects::Objects;
+use crate::outbound::{Client, Unresolved};
+
+/// Time between checks, as upstream, and after a failure.
+const INTERVAL: Duration = Duration::from_secs(30);
+const INTERVAL_FAILING: Duration = Duration::from_secs(3);
+/// How often the cached endpoints are compared; a change starts a check.
+const ENDPOINTS_INTERVAL: Duration = Duration::from_millis(500);
+/// Endpoints that one check asks concurrently. One good answer is enough.
+const PROBES_MAX: usize = 5;
+
+/// The condition's reason and message.
+type Failure = (&'static str, String);
+
+impl Aggregator {
+    /// Keeps one task per aggregated APIService running until shutdown.
+    pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        let mut changes = self.api_services.changes();
+        let mut monitors: BTreeMap<String, (Arc<Backend>, AbortOnDropHandle<()>)> = BTreeMap::new();
+        loop {
+            let routes = self.routes();
+            monitors.retain(|name, (monitored, _)| {
+                let current = routes.by_name.get(name);
+                if current.is_none() {
+                    self.unavailable.remove(&[("name", name.clone())]);
+                }
+                current.is_some_and(|backend| Arc::ptr_eq(backend, monitored))
+            });
+            for (name, backend) in &routes.by_name {
+                monitors.entry(name.clone()).or_insert_with(|| {
+                    let monitor = Arc::clone(&self).monitor(name.clone(), Arc::clone(backend));
+                    let task = spawn("apiservice-check", TaskKind::Background, monitor);
+                    (Arc::clone(backend), AbortOnDropHandle::new(task))
+                });
+            }
+            // Both arms are cancel-safe.
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => return,
+                _ = changes.changed() => {}
+            }
+        }
+    }
+
+    async fn monitor(self: Arc<Self>, name: String, backend: Arc<Backend>) {
+        let endpoints = || backend.client.as_ref().ok().map(Client::addresses);
+        loop {
+            let (checked, before) = (endpoints(), backend.observed.load_full());
+            let (observed, failure) = match check(&backend).await {
+                Ok(observed) => (observed, None),
+                Err(failure) => (
+                    Observed {
+                        unavailable: true,
+                        ..Observed::clone(&before)
+                    },
+                    Some(failure),
+                ),
+            };
+            self.unavailable
+                .get_or_create(&[("name", name.clone())])
+                .set(observed.unavailable.into());
+            if observed != *before {
+                backend.observed.store(Arc::new(observed));
+                self.generation.fetch_add(1, Ordering::SeqCst);
+            }
+            let reported = self.report(&name, failure.as_ref()).await;
+            let reported = reported.inspect_err(
+                |status| tracing::debug!(name, %status, "APIService status not written"),
+            );
+            let due = Instant::now()
+                + if failure.is_none() && reported.is_ok() {
+                    INTERVAL
+                } else {
+                    INTERVAL_FAILING
+                };
+            while Instant::now() < due && endpoints() == checked {
+                tokio::time::sleep(ENDPOINTS_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn report(&self, name: &str, failure: Option<&Failure>) -> Result<(), Status> {
+        let Some(mut object) = Objects::get(&*self.registry, API_SERVICES, "", name).await? else {
+            return Ok(());
+        };
+        let (reason, message) = failure
+            .map_or(("Passed", "all checks passed"), |(reason, message)| {
+                (reason, message)
+            });
+        if set_available(
+            &mut object,
+            failure.is_none(),
+            reason,
+            message,
+            Timestamp::now(),
+        ) {
+            self.registry
+                .update_status(API_SERVICES, "", object)
+                .await?;
+            tracing::info!(
+                name,
+                reason,
+                detail = message,
+                "APIService availability changed"
+            );
+        }
+        Ok(())
+    }
+}
+
+async fn check(backend: &Backend) -> Result<Observed, Failure> {
+    const FAILED: &str = "FailedDiscoveryCheck";
+    let client = backend
+        .client
+        .as_ref()
+        .map_err(|error| (FAILED, error.to_string()))?;
+    let addresses = client
+        .addresses()
+        .map_err(|why| unresolved(&backend.spec["service"], &why))?;
+    let path = format!("/{}", backend.path());
+    // At least two, so that one broken pooled connection does not fail the check.
+    let probes = (0..addresses.len().clamp(2, PROBES_MAX)).map(|_| backend.get(&path).boxed());
+    let (resources, _) = futures::future::select_ok(probes).await.map_err(|error| {
+        // A connection may lead to a pod whose address now belongs to another server.
+        client.close_idle_connections();
+        (FAILED, format!("failing or missing response: {error}"))
+    })?;
+    let index = backend.get("/openapi/v3").await.unwrap_or_default();
+    let index: Value = serde_json::from_slice(&index).unwrap_or_default();
+    let url = index["paths"][backend.path()]["serverRelativeURL"].as_str();
+    let hash = url.map(|url| url.split_once("hash=").unwrap_or_default().1);
+    Ok(Observed {
+        unavailable: false,
+        resources: Some(resources),
+        openapi_hash: hash.map(|hash| {
+            hash.chars()
+                .take_while(char::is_ascii_alphanumeric)
+                .collect()
+        }),
+    })
+}
+
+fn unresolved(reference: &Value, why: &Unresolved) -> Failure {
+    let name = reference["name"].as_str().unwrap_or_default();
+    let service = format!("service/{name} in {}", reference["namespace"]);
+    match why {
+        Unresolved::NoService(_) => ("ServiceNotFound", format!("{service} is not present")),
+        Unresolved::NoPort(_, port) => (
+            "ServicePortError",
+            format!("{service} is not listening on port {port}"),
+        ),
+        Unresolved::NoEndpointSlices(_) => (
+            "EndpointsNotFound",
+            format!("cannot find endpointslices for {service}"),
+        ),
+        Unresolved::NoReadyEndpoints(_) => (
+            "MissingEndpoints",
+            format!("endpointslices for {service} have no addresses"),
+        ),
+    }
+}

@@ -1,0 +1,196 @@
+//! One aggregated group version: its client, what the last check found, and the proxy to it.
+//!
+//! Invariant: the aggregated server gets the authenticated user and none of the caller's credentials, and its redirects
+//! never reach the caller, who would follow them with those credentials.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use corten_api::status::{Reason, Status};
+use corten_base::tasks::{TaskKind, spawn};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, LOCATION, TRANSFER_ENCODING, UPGRADE};
+use http::{HeaderValue, Request, Response, StatusCode};
+use http_body_util::BodyExt;
+use serde_json::Value;
+
+use super::Aggregator;
+use crate::access::authn::front_proxy;
+use crate::access::user::{Caller, GROUP_MASTERS, User};
+use crate::handlers::streaming::{forwarded_headers, pipe};
+use crate::http::request::{Body, BoxError, decode, empty};
+use crate::http::respond::JSON;
+use crate::outbound::{self, Client, Destination, Identity, Options, Trust};
+
+/// Timeout of this server's own requests, as upstream.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Limit on a discovery or OpenAPI document. Metrics adapters list thousands of resources.
+const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+
+pub(crate) struct Backend {
+    pub(super) group: String,
+    pub(super) version: String,
+    pub(super) spec: Value,
+    pub(super) client: Result<Client, outbound::Error>,
+    pub(super) observed: ArcSwap<Observed>,
+}
+
+/// What this API server last saw of a backend.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Observed {
+    /// False before the first check, so that a restart refuses no request.
+    pub(super) unavailable: bool,
+    /// The last APIResourceList, in JSON. It outlasts an outage.
+    pub(super) resources: Option<Bytes>,
+    /// The hash of its OpenAPI v3 document, if it has one.
+    pub(super) openapi_hash: Option<String>,
+}
+
+impl Backend {
+    /// `previous` is the backend of the same APIService before its spec changed.
+    pub(super) fn new(aggregator: &Aggregator, spec: Value, previous: Option<&Arc<Self>>) -> Self {
+        let client = || {
+            let missing = || {
+                outbound::Error::Config(
+                    "this API server has no --proxy-client-cert-file".to_owned(),
+                )
+            };
+            let options = Options {
+                trust: match spec["insecureSkipTLSVerify"].as_bool() {
+                    Some(true) => Trust::Any,
+                    _ => Trust::of_ca_bundle(&spec["caBundle"])?,
+                },
+                identity: Some(Identity::Files(
+                    aggregator.identity.clone().ok_or_else(missing)?,
+                )),
+                resolver: Some(aggregator.registry.caches.clone()),
+                ..Options::default()
+            };
+            Client::new(Destination::of_reference(&spec["service"]), options)
+        };
+        Self {
+            group: spec["group"].as_str().unwrap_or_default().to_owned(),
+            version: spec["version"].as_str().unwrap_or_default().to_owned(),
+            client: client(),
+            observed: ArcSwap::new(
+                previous
+                    .map(|it| it.observed.load_full())
+                    .unwrap_or_default(),
+            ),
+            spec,
+        }
+    }
+
+    /// `apis/<group>/<version>`.
+    pub(super) fn path(&self) -> String {
+        format!("apis/{}/{}", self.group, self.version)
+    }
+
+    /// Reads a JSON document with the aggregator's own identity.
+    pub(super) async fn get(&self, path: &str) -> Result<Bytes, String> {
+        let client = self.client.as_ref().map_err(ToString::to_string)?;
+        let request = Request::get(path).header(ACCEPT, JSON).body(empty());
+        let mut request = request.map_err(|error| error.to_string())?;
+        let user = User::authenticated("system:kube-aggregator", [GROUP_MASTERS]);
+        front_proxy::name_user(request.headers_mut(), &user);
+        match client.fetch(request, TIMEOUT, DOCUMENT_BYTES_MAX).await {
+            Ok(response) if response.status().is_success() => Ok(response.into_body()),
+            Ok(response) => Err(format!(
+                "bad status from {path}: {}",
+                response.status().as_u16()
+            )),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Forwards an authorized request and streams the response. Fails with 503 if the server cannot be reached.
+    pub(crate) async fn proxy(
+        &self,
+        caller: &Caller,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let client = self
+            .client
+            .as_ref()
+            .ok()
+            .filter(|_| !self.observed.load().unavailable);
+        let client = client.ok_or_else(|| {
+            Status::service_unavailable(format!(
+                "the server is currently unable to handle the request: APIService {}.{} is not available",
+                self.version, self.group
+            ))
+        })?;
+        let upgrade = request
+            .headers()
+            .contains_key(UPGRADE)
+            .then(|| hyper::upgrade::on(&mut request));
+        let response = client
+            .send(outgoing(caller, request, upgrade.is_some())?)
+            .await;
+        let mut response = response.map_err(|error| {
+            Status::service_unavailable(format!("error trying to reach service: {error}"))
+        })?;
+        let bad_gateway = |why: &str| Err(Status::with_code(502, Reason::Unknown, why));
+        match (response.status(), upgrade) {
+            (StatusCode::SWITCHING_PROTOCOLS, Some(upgrade)) => {
+                spawn(
+                    "stream",
+                    TaskKind::Connection,
+                    pipe(upgrade, hyper::upgrade::on(&mut response)),
+                );
+                Ok(response.map(|_| empty()))
+            }
+            (StatusCode::SWITCHING_PROTOCOLS, None) => {
+                bad_gateway("the backend switched protocols unasked")
+            }
+            (code, _) if code.is_redirection() && response.headers().contains_key(LOCATION) => {
+                bad_gateway(
+                    "the backend attempted to redirect this request, which is not permitted",
+                )
+            }
+            _ => {
+                response.headers_mut().remove(CONNECTION);
+                response.headers_mut().remove(TRANSFER_ENCODING);
+                Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()))
+            }
+        }
+    }
+}
+
+fn outgoing(
+    caller: &Caller,
+    request: Request<Body>,
+    upgrade: bool,
+) -> Result<Request<Body>, Status> {
+    let (head, body) = request.into_parts();
+    let path = head.uri.path();
+    // The other server must split the path into the segments that were authorized here.
+    let mut segments = path.trim_end_matches('/').split('/').skip(1).map(decode);
+    if segments.any(|segment| matches!(&*segment, "" | "." | "..") || segment.contains('/')) {
+        return Err(Status::bad_request("the path is not in normal form"));
+    }
+    let uri = match head.uri.query() {
+        // An outdated `hash` would be answered with a redirect.
+        Some(query) if !path.starts_with("/openapi/") => format!("{path}?{query}"),
+        _ => path.to_owned(),
+    };
+    let mut headers = forwarded_headers(&head.headers, upgrade);
+    if upgrade {
+        headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    }
+    if let Some(encodings) = head.headers.get(ACCEPT_ENCODING) {
+        headers.insert(ACCEPT_ENCODING, encodings.clone());
+    }
+    headers.insert(
+        "audit-id",
+        HeaderValue::from_str(&caller.request_id).map_err(Status::internal)?,
+    );
+    front_proxy::name_user(&mut headers, &caller.user).ok_or_else(|| {
+        Status::bad_request("the user's name or attributes cannot be sent in HTTP headers")
+    })?;
+    let request = Request::builder().method(head.method).uri(uri).body(body);
+    let mut request = request.map_err(Status::internal)?;
+    *request.headers_mut() = headers;
+    Ok(request)
+}

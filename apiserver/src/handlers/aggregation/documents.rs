@@ -1,0 +1,255 @@
+//! Serves the documents that span local and aggregated groups: `/apis`, `/apis/<group>`, `/openapi/v2` and the v3 index.
+//!
+//! The local handler answers first, and its document is extended. Invariant: an aggregated server replaces no local
+//! definition or path, and without APIServices nothing is decoded.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use corten_api::openapi::{self, V2_PROTOBUF};
+use corten_api::status::Status;
+use http::header::{ACCEPT, CONTENT_TYPE, ETAG, VARY};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use tokio::sync::Mutex;
+
+use super::{Aggregator, Routes, discovery};
+use crate::handlers::discovery::matches_etag;
+use crate::handlers::openapi::{Form, V2_FORMS, accepted};
+use crate::http::request::Body;
+use crate::http::{compress, respond};
+
+/// The last merged document for each media type. The locks make concurrent requests share one merge.
+#[derive(Default)]
+pub(super) struct Cache {
+    groups: Mutex<HashMap<HeaderValue, Merged>>,
+    v2: Mutex<HashMap<HeaderValue, Merged>>,
+    v3_index: Mutex<HashMap<HeaderValue, Merged>>,
+}
+
+#[derive(Clone)]
+struct Merged {
+    /// The local document's ETag and the aggregator's generation.
+    sources: (Option<HeaderValue>, u64),
+    bytes: Bytes,
+    etag: HeaderValue,
+}
+
+/// A request that waits for the local document.
+pub(crate) struct Merge<'a> {
+    aggregator: &'a Aggregator,
+    document: Document,
+    /// The client's.
+    headers: HeaderMap,
+}
+
+#[derive(Clone, PartialEq)]
+enum Document {
+    Groups,
+    Group(String),
+    V2 { protobuf: bool },
+    V3Index,
+}
+
+impl Aggregator {
+    /// If the request is for such a document, changes it to ask for the local one in plain JSON.
+    pub(crate) fn intercept(
+        &self,
+        request: &mut Request<Body>,
+    ) -> Result<Option<Merge<'_>>, Status> {
+        let routes = self.routes();
+        let is_aggregated = |group: &&str| {
+            routes
+                .by_name
+                .values()
+                .any(|backend| backend.group == *group)
+        };
+        let document = match request.uri().path().trim_end_matches('/') {
+            _ if routes.by_name.is_empty() => return Ok(None),
+            "/apis" => Document::Groups,
+            "/openapi/v2" => Document::V2 {
+                protobuf: accepted(request, &V2_FORMS)? == Form::Protobuf,
+            },
+            "/openapi/v3" => Document::V3Index,
+            path => match path.strip_prefix("/apis/").filter(is_aggregated) {
+                Some(group) => Document::Group(group.to_owned()),
+                None => return Ok(None),
+            },
+        };
+        let headers = std::mem::take(request.headers_mut());
+        match document {
+            Document::Groups => request.headers_mut().extend(
+                headers
+                    .get_all(ACCEPT)
+                    .iter()
+                    .map(|value| (ACCEPT, value.clone())),
+            ),
+            Document::Group(_) => *request.uri_mut() = Uri::from_static("/apis"),
+            _ => {}
+        }
+        Ok(Some(Merge {
+            aggregator: self,
+            document,
+            headers,
+        }))
+    }
+}
+
+impl Merge<'_> {
+    /// The response for the client.
+    pub(crate) async fn finish(self, local: Response<Body>) -> Result<Response<Body>, Status> {
+        let media_type = match self.document {
+            Document::V2 { protobuf: true } => HeaderValue::from_static(V2_PROTOBUF),
+            _ => local
+                .headers()
+                .get(CONTENT_TYPE)
+                .cloned()
+                .unwrap_or(respond::JSON),
+        };
+        let merged = self.merged(local, &media_type).await?;
+        if let Document::Group(name) = &self.document {
+            let list = serde_json::from_slice(&merged.bytes).map_err(Status::internal)?;
+            return Ok(respond::json(
+                &discovery::group(&list, name).ok_or_else(Status::no_such_path)?,
+            ));
+        }
+        if matches_etag(&self.headers, &merged.etag) {
+            return Ok(respond::not_modified(&merged.etag));
+        }
+        let mut response = respond::json_bytes(merged.bytes);
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, media_type);
+        headers.insert(ETAG, merged.etag);
+        if compress::accepts_gzip(&self.headers) {
+            response = compress::apply(response);
+        }
+        response
+            .headers_mut()
+            .insert(VARY, HeaderValue::from_static("Accept-Encoding, Accept"));
+        Ok(response)
+    }
+
+    async fn merged(
+        &self,
+        local: Response<Body>,
+        media_type: &HeaderValue,
+    ) -> Result<Merged, Status> {
+        let (aggregator, document) = (self.aggregator, self.document.clone());
+        let mut cache = match document {
+            Document::Groups | Document::Group(_) => aggregator.merged.groups.lock().await,
+            Document::V2 { .. } => aggregator.merged.v2.lock().await,
+            Document::V3Index => aggregator.merged.v3_index.lock().await,
+        };
+        // The generation is read before what it stands for, so that a concurrent change outdates the result.
+        let sources = (
+            local.headers().get(ETAG).cloned(),
+            aggregator.generation.load(Ordering::SeqCst),
+        );
+        if let Some(known) = cache
+            .get(media_type)
+            .filter(|known| known.sources == sources)
+        {
+            return Ok(known.clone());
+        }
+        let routes = aggregator.routes();
+        let local = local
+            .into_body()
+            .collect()
+            .await
+            .map_err(Status::internal)?
+            .to_bytes();
+        let remote = match document {
+            Document::V2 { .. } => fetch_v2(&routes).await,
+            _ => Vec::new(),
+        };
+        let bytes = tokio::task::spawn_blocking(move || merge(&document, &local, &routes, &remote));
+        let bytes = Bytes::from(
+            bytes
+                .await
+                .map_err(Status::internal)?
+                .map_err(Status::internal)?,
+        );
+        let etag = format!("\"{}\"", hex::encode_upper(Sha256::digest(&bytes)));
+        let merged = Merged {
+            sources,
+            bytes,
+            etag: etag.try_into().map_err(Status::internal)?,
+        };
+        cache.insert(media_type.clone(), merged.clone());
+        Ok(merged)
+    }
+}
+
+/// The path prefix and OpenAPI v2 document of each available backend; empty where it has none.
+async fn fetch_v2(routes: &Routes) -> Vec<(String, Bytes)> {
+    let mut fetches = Vec::new();
+    for backend in routes.by_name.values() {
+        if !backend.observed.load().unavailable {
+            fetches.push(async move {
+                (
+                    format!("/{}/", backend.path()),
+                    backend.get("/openapi/v2").await.unwrap_or_default(),
+                )
+            });
+        }
+    }
+    futures::future::join_all(fetches).await
+}
+
+fn merge(
+    kind: &Document,
+    local: &[u8],
+    routes: &Routes,
+    remote: &[(String, Bytes)],
+) -> serde_json::Result<Vec<u8>> {
+    let mut document: Value = serde_json::from_slice(local)?;
+    match kind {
+        Document::Groups | Document::Group(_) => discovery::merge(&mut document, routes),
+        Document::V3Index => {
+            for backend in routes.by_name.values() {
+                let (path, observed) = (backend.path(), backend.observed.load());
+                if let Some(hash) = observed
+                    .openapi_hash
+                    .as_ref()
+                    .filter(|_| !observed.unavailable)
+                {
+                    document["paths"][&path] =
+                        json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={hash}")});
+                }
+            }
+        }
+        Document::V2 { protobuf } => {
+            for (prefix, json) in remote {
+                merge_v2(
+                    &mut document,
+                    prefix,
+                    &serde_json::from_slice(json).unwrap_or_default(),
+                );
+            }
+            if *protobuf {
+                return Ok(openapi::v2_protobuf(&document));
+            }
+        }
+    }
+    serde_json::to_vec(&document)
+}
+
+fn merge_v2(document: &mut Value, path_prefix: &str, remote: &Value) {
+    for (section, prefix) in [
+        ("paths", path_prefix),
+        ("definitions", ""),
+        ("parameters", ""),
+    ] {
+        for (name, value) in remote[section].as_object().into_iter().flatten() {
+            if name.starts_with(prefix)
+                && value.is_object()
+                && document[section].get(name).is_none()
+            {
+                document[section][name] = value.clone();
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Keeps a local APIService for each built-in and custom group version, as tools expect to find one.
+//!
+//! Routing does not read them. Invariant: an APIService without the `automanaged` label is never touched.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::kinds;
+use corten_api::status::Status;
+use corten_base::shutdown::Shutdown;
+use serde_json::json;
+
+use super::API_SERVICES;
+use crate::objects::Objects;
+use crate::registry::{Context, DeleteOptions, Registry, Target};
+use crate::storage::cache::Item;
+
+const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+/// The label's value for built-in group versions. They are never deleted, since a newer server may serve them.
+const BUILT_IN: &str = "onstart";
+const CUSTOM: &str = "true";
+/// Delay before a pass, so that a burst of definitions or a failed write does not make it spin.
+const DELAY: Duration = Duration::from_millis(500);
+
+pub(super) fn is_managed(api_service: &Item) -> bool {
+    matches!(api_service.label(MANAGED), Some(BUILT_IN | CUSTOM))
+}
+
+/// `groupPriorityMinimum` and `versionPriority` of a group that this server serves. Built-in groups descend from 18,000
+/// in discovery's order; custom ones have upstream's values.
+pub(super) fn local_priorities(group: &str) -> (i64, i64) {
+    let mut built_in = kinds::registry().groups().into_iter().zip(0..);
+    let found = built_in.find(|(known, _)| known.name == group);
+    found.map_or((1000, 100), |(_, rank)| (18_000 - 100 * rank, 15))
+}
+
+/// Repeats [`sync`] after each change of definitions or APIServices.
+pub(crate) async fn run(registry: Arc<Registry>, shutdown: Shutdown) {
+    let mut definitions = registry.caches.catalog_changes();
+    let mut api_services = registry
+        .caches
+        .builtin(API_SERVICES.group, API_SERVICES.name)
+        .changes();
+    loop {
+        tokio::time::sleep(DELAY).await;
+        let synced = sync(&registry).await;
+        let synced = synced
+            .inspect_err(|status| tracing::debug!(%status, "local APIServices are not up to date"));
+        // Every arm is cancel-safe.
+        tokio::select! {
+            biased;
+            () = shutdown.wait() => return,
+            () = std::future::ready(()), if synced.is_err() => {}
+            _ = definitions.changed() => {}
+            _ = api_services.changed() => {}
+        }
+    }
+}
+
+/// Creates the missing APIServices, and deletes those of custom group versions that are no longer served.
+pub(crate) async fn sync(registry: &Registry) -> Result<(), Status> {
+    // Read first: the definitions are then at least as new as the APIServices.
+    let present = registry
+        .caches
+        .builtin(API_SERVICES.group, API_SERVICES.name)
+        .snapshot();
+    let mut wanted = BTreeMap::new();
+    for definition in registry
+        .caches
+        .catalog()
+        .definitions()
+        .filter(|it| it.is_served())
+    {
+        wanted.extend(definition.served().map(|kind| {
+            (
+                format!("{}.{}", kind.version().name, definition.group),
+                CUSTOM,
+            )
+        }));
+    }
+    for kind in kinds::registry().all() {
+        wanted.insert(format!("{}.{}", kind.version, kind.group), BUILT_IN);
+    }
+    for item in Vec::from_iter(present.iter()) {
+        if wanted.remove(&*item.name).is_none() && item.label(MANAGED) == Some(CUSTOM) {
+            let target = Target::of(API_SERVICES.group, API_SERVICES.name, "", &item.name)?;
+            let options = DeleteOptions {
+                resource_version: Some(item.revision.to_string()),
+                ..DeleteOptions::default()
+            };
+            Box::pin(registry.delete(&Context::internal(), &target, &options)).await?;
+        }
+    }
+    for (name, label) in wanted {
+        let (version, group) = name.split_once('.').expect("it was joined with a dot");
+        let (group_priority, version_priority) = local_priorities(group);
+        let object = json!({
+            "metadata": {"name": name, "labels": {MANAGED: label}},
+            "spec": {"group": group, "version": version, "groupPriorityMinimum": group_priority, "versionPriority": version_priority},
+        });
+        match Objects::create(registry, API_SERVICES, "", object).await {
+            Err(status) if status.code() != 409 => return Err(status),
+            _ => {}
+        }
+    }
+    Ok(())
+}

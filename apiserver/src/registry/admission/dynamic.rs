@@ -1,0 +1,193 @@
+//! Dynamic admission: the webhooks and policies that admissionregistration.k8s.io configures.
+//!
+//! ```text
+//! built-in mutators ─▶ mutating policies ─▶ mutating webhooks ─▶ (all three once more, if the object changed)
+//!   ─▶ validation ─▶ built-in checks ─▶ validating policies ─▶ validating webhooks, concurrently ─▶ quota
+//! ```
+//!
+//! A request that no rule names costs one index lookup. Invariant: neither webhooks nor policies see the kinds that
+//! configure them, so a broken one can always be deleted.
+
+mod configuration;
+mod evaluation;
+mod matching;
+mod metrics;
+mod mutating;
+mod parameters;
+mod policy;
+mod request;
+mod response;
+pub(crate) mod type_checking;
+mod validating;
+mod webhook;
+
+use std::sync::Arc;
+
+use corten_api::kinds::admissionregistration::GROUP;
+use corten_api::status::Status;
+use corten_base::admin::AdminServer;
+use serde_json::Value;
+
+use super::{Operation, Review};
+use crate::access::reviews;
+use crate::registry::{Context, DeleteOptions, Registry, Target};
+use crate::storage::Revision;
+use crate::storage::cache::Caches;
+use configuration::{Configuration, Source};
+use metrics::Metrics;
+use request::Request;
+
+/// The state of dynamic admission in one API server.
+pub struct DynamicAdmission {
+    source: Source,
+    metrics: Metrics,
+}
+
+/// What webhooks and policies are told about a request, besides the new object.
+#[derive(Clone, Copy)]
+pub(crate) struct Attributes<'a> {
+    pub(crate) review: Review<'a>,
+    /// In the request's version for an update, and as stored for a delete.
+    pub(crate) old: Option<&'a Value>,
+    /// The write path keeps them apart from the object. Mutations of them are ignored.
+    pub(crate) managed_fields: Option<&'a Value>,
+    pub(crate) delete_options: Option<&'a DeleteOptions>,
+}
+
+impl<'a> Attributes<'a> {
+    pub(crate) fn new(context: &'a Context, target: &'a Target, operation: Operation) -> Self {
+        Self {
+            review: Review {
+                context,
+                target,
+                operation,
+            },
+            old: None,
+            managed_fields: None,
+            delete_options: None,
+        }
+    }
+}
+
+impl DynamicAdmission {
+    pub(crate) fn new(caches: &Caches) -> Self {
+        Self {
+            source: Source::new(caches),
+            metrics: Metrics::default(),
+        }
+    }
+
+    /// Registers the metrics.
+    pub fn register(&self, admin: &AdminServer) {
+        self.metrics.register(admin);
+    }
+}
+
+impl Registry {
+    /// Runs mutating policies and webhooks. Returns the changed object, or `None` if nothing changed it. `object` is
+    /// null for a delete.
+    pub(crate) async fn mutate_dynamic(
+        &self,
+        attributes: Attributes<'_>,
+        object: &Value,
+    ) -> Result<Option<Value>, Status> {
+        let Some(configuration) = self.admission_configuration(&attributes.review).await? else {
+            return Ok(None);
+        };
+        let Some(candidates) = configuration
+            .mutating
+            .candidates(&self.caches, &attributes.review)
+        else {
+            return Ok(None);
+        };
+        let request = Request::new(self, attributes, &candidates.versions, object);
+        Box::pin(mutating::run(request, &candidates, object)).await
+    }
+
+    /// Runs validating policies and webhooks. `object` is null for a delete.
+    pub(crate) async fn validate_dynamic(
+        &self,
+        attributes: Attributes<'_>,
+        object: &Value,
+    ) -> Result<(), Status> {
+        let Some(configuration) = self.admission_configuration(&attributes.review).await? else {
+            return parameters::authorize(self, &attributes, object).await;
+        };
+        let Some(candidates) = configuration
+            .validating
+            .candidates(&self.caches, &attributes.review)
+        else {
+            return Ok(());
+        };
+        Box::pin(validating::run(
+            Request::new(self, attributes, &candidates.versions, object),
+            &candidates,
+        ))
+        .await
+    }
+
+    /// Runs both phases, for a request with no step between them. Returns the object to go on with.
+    pub(crate) async fn admit_dynamic(
+        &self,
+        attributes: Attributes<'_>,
+        object: Value,
+    ) -> Result<Value, Status> {
+        let object = self
+            .mutate_dynamic(attributes, &object)
+            .await?
+            .unwrap_or(object);
+        self.validate_dynamic(attributes, &object).await?;
+        Ok(object)
+    }
+
+    /// Whether a rule names the request's resource. Its old object is then read from the store, as the cache may lag.
+    pub(crate) async fn is_dynamically_admitted(
+        &self,
+        review: &Review<'_>,
+    ) -> Result<bool, Status> {
+        let configuration = self.admission_configuration(review).await?;
+        Ok(configuration.is_some_and(|configuration| {
+            configuration
+                .mutating
+                .candidates(&self.caches, review)
+                .is_some()
+                || configuration
+                    .validating
+                    .candidates(&self.caches, review)
+                    .is_some()
+        }))
+    }
+
+    /// `None` if the request is exempt.
+    async fn admission_configuration(
+        &self,
+        review: &Review<'_>,
+    ) -> Result<Option<Arc<Configuration>>, Status> {
+        let (group, resource) = (
+            review.target.descriptor.group(),
+            review.target.descriptor.resource(),
+        );
+        // Webhook servers authenticate their callers with the reviews.
+        let exempt = group == GROUP || reviews::kind_of(group, resource).is_some();
+        if exempt || review.context.skip_dynamic_admission {
+            return Ok(None);
+        }
+        // Before the first load the caches are empty, which must not be taken for "no webhooks".
+        if self.caches.observed() == Revision::ZERO {
+            Box::pin(self.caches.wait_for(Revision::ZERO)).await?;
+        }
+        Ok(Some(
+            self.dynamic.source.current(&self.dynamic.metrics).await,
+        ))
+    }
+}
+
+/// The items of a JSON list; none if it is absent.
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A JSON string; empty if it is absent.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

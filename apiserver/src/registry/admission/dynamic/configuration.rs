@@ -1,0 +1,217 @@
+//! The parsed and indexed webhooks, policies and bindings, derived from the watch cache.
+//!
+//! The first request after a change rebuilds the index and parses only the changed objects. Invariant: a request is
+//! admitted by a configuration at least as new as the cache was when admission began.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use corten_api::kinds::admissionregistration::GROUP;
+use corten_api::kinds::{self, Descriptor};
+use tokio::sync::Mutex;
+
+use super::Review;
+use super::matching::{Index, Matcher};
+use super::metrics::Metrics;
+use super::policy::{Binding, BoundPolicy, Policy};
+use super::webhook::Webhook;
+use crate::storage::Revision;
+use crate::storage::cache::{Caches, Item, ResourceCache, Snapshot};
+
+/// For each phase: webhook configurations, policies, bindings.
+const RESOURCES: [[&str; 3]; 2] = [
+    [
+        "mutatingwebhookconfigurations",
+        "mutatingadmissionpolicies",
+        "mutatingadmissionpolicybindings",
+    ],
+    [
+        "validatingwebhookconfigurations",
+        "validatingadmissionpolicies",
+        "validatingadmissionpolicybindings",
+    ],
+];
+
+/// Keeps the [`Configuration`] in step with the cache.
+pub(super) struct Source {
+    caches: [[Arc<ResourceCache>; 3]; 2],
+    current: ArcSwapOption<Configuration>,
+    parsed: Mutex<[ParsedPhase; 2]>,
+}
+
+pub(super) struct Configuration {
+    /// Of the snapshots that it was built from.
+    revisions: [[Revision; 3]; 2],
+    pub(super) mutating: Phase,
+    pub(super) validating: Phase,
+}
+
+/// The mutating or the validating half. Configurations, policies and bindings are in name order.
+pub(super) struct Phase {
+    policies: Index<BoundPolicy>,
+    webhooks: Index<Arc<Webhook>>,
+}
+
+/// The policies and webhooks whose rules match a request. Selectors and match conditions are still to be checked.
+pub(super) struct Candidates<'a> {
+    pub(super) policies: Vec<&'a BoundPolicy>,
+    pub(super) webhooks: Vec<&'a Arc<Webhook>>,
+    /// The versions of the request's resource, its own first.
+    pub(super) versions: Vec<Descriptor>,
+}
+
+#[derive(Default)]
+struct ParsedPhase {
+    webhooks: Parsed<Vec<Arc<Webhook>>>,
+    policies: Parsed<Arc<Policy>>,
+    bindings: Parsed<Arc<Binding>>,
+}
+
+/// Objects in name order, each with what was parsed from it.
+type Parsed<T> = Vec<(Arc<Item>, T)>;
+
+impl Source {
+    pub(super) fn new(caches: &Caches) -> Self {
+        let cache = |resource| Arc::clone(caches.named(GROUP, resource).expect("it is built in"));
+        Self {
+            caches: RESOURCES.map(|phase| phase.map(cache)),
+            current: ArcSwapOption::empty(),
+            parsed: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn current(&self, metrics: &Metrics) -> Arc<Configuration> {
+        let wanted = self.each(|cache| cache.snapshot().revision);
+        if let Some(current) = self.built_at(&wanted) {
+            return current;
+        }
+        let mut parsed = self.parsed.lock().await;
+        let snapshots = self.each(ResourceCache::snapshot);
+        let revisions = snapshots
+            .each_ref()
+            .map(|phase| phase.each_ref().map(|it| it.revision));
+        if let Some(current) = self.built_at(&revisions) {
+            return current;
+        }
+        let built = Arc::new(Configuration {
+            revisions,
+            mutating: parsed[0].update(&snapshots[0], metrics),
+            validating: parsed[1].update(&snapshots[1], metrics),
+        });
+        self.current.store(Some(Arc::clone(&built)));
+        built
+    }
+
+    fn built_at(&self, revisions: &[[Revision; 3]; 2]) -> Option<Arc<Configuration>> {
+        self.current
+            .load_full()
+            .filter(|built| built.revisions == *revisions)
+    }
+
+    fn each<T>(&self, read: impl Fn(&ResourceCache) -> T) -> [[T; 3]; 2] {
+        self.caches
+            .each_ref()
+            .map(|phase| phase.each_ref().map(|cache| read(cache)))
+    }
+}
+
+impl ParsedPhase {
+    fn update(
+        &mut self,
+        [webhooks, policies, bindings]: &[Arc<Snapshot>; 3],
+        metrics: &Metrics,
+    ) -> Phase {
+        let deleted = [
+            reparse(&mut self.webhooks, webhooks, |item| {
+                Webhook::all_of(&item.value())
+            }),
+            reparse(&mut self.policies, policies, |item| {
+                Arc::new(Policy::new(item))
+            }),
+            reparse(&mut self.bindings, bindings, |item| {
+                Arc::new(Binding::new(&item.value()))
+            }),
+        ];
+        if deleted.contains(&true) {
+            metrics.clear();
+        }
+        let mut by_policy: HashMap<&str, Vec<Arc<Binding>>> = HashMap::new();
+        for (_, binding) in &self.bindings {
+            by_policy
+                .entry(&binding.policy)
+                .or_default()
+                .push(Arc::clone(binding));
+        }
+        let bound = self.policies.iter().filter_map(|(_, policy)| {
+            Some(BoundPolicy {
+                bindings: by_policy.remove(policy.name())?,
+                policy: Arc::clone(policy),
+            })
+        });
+        let webhooks = self.webhooks.iter().flat_map(|(_, all)| all).cloned();
+        Phase {
+            policies: Index::new(bound.collect(), |bound| &bound.policy.matcher),
+            webhooks: Index::new(webhooks.collect(), |webhook| &webhook.matcher),
+        }
+    }
+}
+
+/// Brings `parsed` up to the snapshot, and returns whether an object was deleted.
+fn reparse<T>(
+    parsed: &mut Parsed<T>,
+    snapshot: &Snapshot,
+    parse: impl Fn(&Arc<Item>) -> T,
+) -> bool {
+    let mut before = std::mem::take(parsed).into_iter().peekable();
+    let mut deleted = false;
+    for item in snapshot.iter() {
+        while before.next_if(|(known, _)| known.key < item.key).is_some() {
+            deleted = true;
+        }
+        let known = before.next_if(|(known, _)| known.key == item.key);
+        let unchanged = known.filter(|(known, _)| Arc::ptr_eq(known, item));
+        parsed.push(unchanged.unwrap_or_else(|| (Arc::clone(item), parse(item))));
+    }
+    deleted || before.next().is_some()
+}
+
+impl Phase {
+    /// `None` if no rule matches.
+    pub(super) fn candidates(
+        &self,
+        caches: &Caches,
+        review: &Review<'_>,
+    ) -> Option<Candidates<'_>> {
+        let (mut policies, mut webhooks) = (self.policies.find(review), self.webhooks.find(review));
+        if policies.is_empty() && webhooks.is_empty() {
+            return None;
+        }
+        let versions = equivalent_versions(caches, &review.target.descriptor);
+        let matches = |matcher: &Matcher| matcher.version(review, &versions).is_some();
+        policies.retain(|bound| matches(&bound.policy.matcher));
+        webhooks.retain(|webhook| matches(&webhook.matcher));
+        (policies.len() + webhooks.len() > 0).then_some(Candidates {
+            policies,
+            webhooks,
+            versions,
+        })
+    }
+}
+
+/// `own`, then the other versions and groups that serve the same stored objects.
+fn equivalent_versions(caches: &Caches, own: &Descriptor) -> Vec<Descriptor> {
+    let mut versions = match own.built_in() {
+        Some(own) => kinds::registry()
+            .all()
+            .filter(|other| {
+                other.resource == own.resource && other.storage_prefix == own.storage_prefix
+            })
+            .map(Descriptor::from)
+            .collect(),
+        None => caches.versions(own.group(), own.resource()),
+    };
+    versions.retain(|other| (other.group(), other.version()) != (own.group(), own.version()));
+    versions.insert(0, own.clone());
+    versions
+}

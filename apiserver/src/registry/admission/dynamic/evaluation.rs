@@ -1,0 +1,140 @@
+//! Evaluates the CEL expressions of webhooks and policies against a request.
+//!
+//! Invariant: every evaluation draws on a cost budget, and a stored expression that no longer compiles is an error
+//! that the failure policy decides.
+
+use corten_api::account_token::USER_PREFIX;
+use corten_api::kinds::admissionregistration::expressions::{Compiler, Purpose};
+use corten_cel::{
+    AccessCheck, Bindings, Budget, Decision, EvalError, MATCH_CONDITIONS_BUDGET, Program,
+};
+use serde_json::Value;
+
+use super::request::{Request, View};
+use super::{items, text};
+use crate::access::authz::{Attributes, Authorizer};
+use crate::access::tokens::GROUP_ALL;
+use crate::access::user::User;
+
+/// A compiled expression, or the compiler's error.
+pub(super) struct Expression(Result<Program, String>);
+
+/// The `matchConditions` of a webhook or policy.
+pub(super) struct MatchConditions(Vec<Expression>);
+
+impl Expression {
+    pub(super) fn new(compiler: &Compiler, source: &Value, purpose: Purpose) -> Self {
+        Self(compiler.compile(text(source), purpose))
+    }
+
+    /// Fails with upstream's message for the client.
+    pub(super) fn eval<'a>(
+        &'a self,
+        bindings: &Bindings<'a>,
+        budget: &mut Budget,
+    ) -> Result<corten_cel::Value<'a>, String> {
+        let program = self
+            .0
+            .as_ref()
+            .map_err(|error| format!("compilation error: {error}"))?;
+        program.eval(bindings, budget).map_err(|error| match error {
+            EvalError::OutOfBudget => error.to_string(),
+            _ => format!(
+                "expression '{}' resulted in error: {error}",
+                program.source()
+            ),
+        })
+    }
+}
+
+impl MatchConditions {
+    pub(super) fn new(compiler: &Compiler, spec: &Value) -> Self {
+        let compile = |condition: &Value| {
+            Expression::new(compiler, &condition["expression"], Purpose::MatchCondition)
+        };
+        Self(
+            items(&spec["matchConditions"])
+                .iter()
+                .map(compile)
+                .collect(),
+        )
+    }
+
+    /// False if one condition is, even if another fails.
+    pub(super) fn hold(
+        &self,
+        request: &Request<'_>,
+        view: &View,
+        params: &Value,
+    ) -> Result<bool, String> {
+        if self.0.is_empty() {
+            return Ok(true);
+        }
+        // As upstream, match conditions do not see the namespace.
+        let no_namespace = Value::Null;
+        let bindings = bindings(request, view, params, &no_namespace);
+        let (mut budget, mut outcome) = (Budget::new(MATCH_CONDITIONS_BUDGET), Ok(true));
+        for condition in &self.0 {
+            match condition.eval(&bindings, &mut budget) {
+                Ok(value) if value.as_bool() == Some(false) => return Ok(false),
+                Ok(_) => {}
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+        outcome
+    }
+}
+
+/// All variables but a policy's own.
+pub(super) fn bindings<'a>(
+    request: &'a Request<'_>,
+    view: &'a View,
+    params: &'a Value,
+    namespace: &'a Value,
+) -> Bindings<'a> {
+    let target = request.review.target;
+    let request_resource = AccessCheck {
+        group: target.descriptor.group().to_owned(),
+        resource: target.descriptor.resource().to_owned(),
+        subresource: target.subresource.clone(),
+        namespace: target.namespace.clone(),
+        name: target.name.clone(),
+        ..AccessCheck::default()
+    };
+    Bindings::new()
+        .json("object", &view.object)
+        .json("oldObject", &view.old)
+        .json("request", &view.request)
+        .json("params", params)
+        .json("namespaceObject", namespace)
+        .authorizer(request, request_resource)
+}
+
+impl corten_cel::Authorizer for Request<'_> {
+    fn check(&self, check: &AccessCheck) -> Decision {
+        let account = check
+            .service_account
+            .as_ref()
+            .map(|(namespace, name)| User {
+                name: format!("{USER_PREFIX}{namespace}:{name}"),
+                groups: vec![GROUP_ALL.to_owned(), format!("{GROUP_ALL}:{namespace}")],
+                ..User::default()
+            });
+        let user = account.as_ref().unwrap_or(&self.review.context.user);
+        let decision = self.registry.authorizer().authorize(&Attributes {
+            subresource: &check.subresource,
+            namespace: &check.namespace,
+            name: &check.name,
+            path: check.path.as_deref().unwrap_or_default(),
+            is_resource_request: check.path.is_none(),
+            field_selector: Some(check.field_selector.as_str()).filter(|it| !it.is_empty()),
+            label_selector: Some(check.label_selector.as_str()).filter(|it| !it.is_empty()),
+            ..Attributes::resource(user, &check.verb, &check.group, &check.resource)
+        });
+        Decision {
+            allowed: decision.is_allowed(),
+            reason: decision.reason().to_owned(),
+            error: None,
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The mutating phase: policies, then webhooks, one after another.
+//!
+//! If they change the object, the built-in mutators run again, and so does each policy and webhook with
+//! `reinvocationPolicy: IfNeeded` that has not seen the result. Invariant: none runs more than twice.
+
+use std::collections::HashMap;
+
+use corten_api::kinds::admissionregistration::expressions::Purpose;
+use corten_api::patch::{self, PatchError};
+use corten_api::status::{Reason, Status};
+use corten_api::{decode, managed, meta, schema};
+use corten_cel::{Budget, RUNTIME_BUDGET};
+use serde_json::{Value, json};
+
+use super::Operation;
+use super::configuration::Candidates;
+use super::policy::{BoundPolicy, Compiled};
+use super::request::{Request, View};
+use super::webhook::Webhook;
+use crate::access::audit;
+use crate::registry::scale;
+
+/// Returns the changed object, or `None`. `original` is what the request was made from.
+pub(super) async fn run(
+    mut request: Request<'_>,
+    candidates: &Candidates<'_>,
+    original: &Value,
+) -> Result<Option<Value>, Status> {
+    let (registry, review) = (request.registry, request.review);
+    let is_object = review.target.subresource.is_empty() && !review.is("", "bindings");
+    if is_object && review.operation == Operation::Create {
+        // Upstream assigns these later, and webhooks tell a new object by their absence.
+        let metadata = meta::metadata_mut(request.object.to_mut());
+        metadata.retain(|field, _| !matches!(field.as_str(), "uid" | "creationTimestamp"));
+    }
+    let mut rounds = Rounds {
+        request,
+        round: 0,
+        reinvocable: HashMap::new(),
+    };
+    rounds.run(candidates).await?;
+    if rounds.request.changes == 0 {
+        return Ok(None);
+    }
+    if is_object || review.is_resize() {
+        let mut object = Value::clone(&rounds.request.object);
+        registry
+            .admission
+            .admit(registry, &review, &mut object)
+            .await?;
+        rounds.request.replace(object);
+    }
+    rounds.round = 1;
+    rounds.run(candidates).await?;
+    let object = rounds.request.object.into_owned();
+    match review.target.subresource.as_str() {
+        "scale" => scale::scaled(review.target, original, &object).map(Some),
+        _ => Ok(Some(object)),
+    }
+}
+
+struct Rounds<'a> {
+    request: Request<'a>,
+    /// 0 or 1.
+    round: usize,
+    /// For those that want reinvocation: the number of changes after their first run.
+    reinvocable: HashMap<Mutator, usize>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+enum Mutator {
+    /// By the binding's name and the UID of the parameters.
+    Policy(String, String),
+    /// By position among the candidates.
+    Webhook(usize),
+}
+
+impl Rounds<'_> {
+    async fn run(&mut self, candidates: &Candidates<'_>) -> Result<(), Status> {
+        if self.request.review.operation != Operation::Delete {
+            for policy in &candidates.policies {
+                self.policy(policy).await?;
+            }
+        }
+        for (index, webhook) in candidates.webhooks.iter().enumerate() {
+            if self.is_due(&Mutator::Webhook(index)) {
+                self.webhook(index, webhook).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_due(&self, mutator: &Mutator) -> bool {
+        self.round == 0
+            || self
+                .reinvocable
+                .get(mutator)
+                .is_some_and(|seen| *seen < self.request.changes)
+    }
+
+    async fn webhook(&mut self, index: usize, webhook: &Webhook) -> Result<(), Status> {
+        let Some(view) = webhook.select(&mut self.request).await? else {
+            return Ok(());
+        };
+        let (name, before) = (&webhook.name, self.request.changes);
+        let position = format!("round_{}_index_{index}", self.round);
+        if let Some(operations) = webhook.admit(&self.request, &view, &position).await? {
+            let failed = |why: &str| Status::internal(format!("admission webhook {name:?} {why}"));
+            if view.object.is_null() {
+                return Err(failed(
+                    "attempted to modify the object, which is not supported for this operation",
+                ));
+            }
+            let patched = patch::json_patch(&view.object, &operations).map_err(|error| {
+                failed(&format!("returned a patch that does not apply: {error}"))
+            })?;
+            let mutated = self.request.mutate(&view, patched).await;
+            mutated.map_err(|status| failed(&format!("made the object invalid: {status}")))?;
+        }
+        let mutated = self.request.changes > before;
+        let summary =
+            json!({"configuration": webhook.configuration, "webhook": name, "mutated": mutated});
+        audit::annotate(
+            &format!("mutation.webhook.admission.k8s.io/{position}"),
+            &summary.to_string(),
+        );
+        if webhook.wants_reinvocation() {
+            self.reinvocable
+                .insert(Mutator::Webhook(index), self.request.changes);
+        }
+        Ok(())
+    }
+
+    async fn policy(&mut self, bound: &BoundPolicy) -> Result<(), Status> {
+        let policy = &bound.policy;
+        for invocation in bound.invocations(&mut self.request).await? {
+            let binding = &invocation.binding.name;
+            let uid = invocation.params.as_deref().map_or("", meta::uid);
+            let mutator = Mutator::Policy(binding.clone(), uid.to_owned());
+            if !self.is_due(&mutator) {
+                continue;
+            }
+            self.request.review.context.admission.checkpoint().await?;
+            let (errors, reason) = match invocation.params {
+                Ok(params) => match self
+                    .mutations(policy.compiled(), invocation.version, &params)
+                    .await?
+                {
+                    Some(errors) => (errors, Reason::Invalid),
+                    None => continue,
+                },
+                Err(error) => (vec![error], Reason::Forbidden),
+            };
+            if let Some(error) = errors.first().filter(|_| !policy.fails_open) {
+                let why = format!(
+                    "policy '{}' with binding '{binding}' denied request: {error}",
+                    policy.name()
+                );
+                let mut status = self.request.forbidden("").cause("", "", &why);
+                (status.reason, status.message) = (Some(reason), why);
+                return Err(status);
+            }
+            if policy.wants_reinvocation {
+                self.reinvocable.insert(mutator, self.request.changes);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies each mutation to the result of the one before. Returns their errors, or `None` if a match condition is
+    /// false.
+    async fn mutations(
+        &mut self,
+        compiled: &Compiled,
+        version: usize,
+        params: &Value,
+    ) -> Result<Option<Vec<String>>, Status> {
+        let view = self.request.view(version).await?;
+        match compiled.conditions.hold(&self.request, &view, params) {
+            Ok(true) => {}
+            Ok(false) => return Ok(None),
+            Err(error) => return Ok(Some(vec![error])),
+        }
+        let mut errors = Vec::new();
+        for (purpose, expression) in &compiled.mutations {
+            let view = self.request.view(version).await?;
+            let mutated = expression
+                .eval(
+                    &compiled.bindings(&self.request, &view, params),
+                    &mut Budget::new(RUNTIME_BUDGET),
+                )
+                .and_then(|value| value.to_json().map_err(|error| error.to_string()))
+                .and_then(|mutation| apply(&view, *purpose, &mutation));
+            match mutated {
+                Ok(object) => errors.extend(
+                    self.request
+                        .mutate(&view, object)
+                        .await
+                        .err()
+                        .map(|status| status.message),
+                ),
+                Err(error) => errors.push(error),
+            }
+        }
+        Ok(Some(errors))
+    }
+}
+
+fn apply(view: &View, purpose: Purpose, mutation: &Value) -> Result<Value, String> {
+    let is_main_kind = view.gvk == view.descriptor.gvk();
+    let mutated = if purpose == Purpose::JsonPatch {
+        match patch::json_patch(&view.object, mutation) {
+            // A `test` operation is how a policy makes its patch conditional.
+            Err(PatchError::TestFailed(_)) => return Ok(view.object.clone()),
+            patched => patched.map_err(|error| format!("JSON Patch: {error}"))?,
+        }
+    } else {
+        let ty = match is_main_kind {
+            true => view.descriptor.object_type(),
+            false => schema::lookup(&view.gvk).map(Into::into),
+        };
+        let ty =
+            ty.ok_or_else(|| format!("a {} can only be changed by a JSON patch", view.gvk.kind))?;
+        managed::merge_mutation(ty, view.object.clone(), mutation).map_err(|atomic| {
+            let why = "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs";
+            format!("error applying patch: {why}: {}", atomic.join(", "))
+        })?
+    };
+    if !is_main_kind {
+        return Ok(mutated);
+    }
+    // Strict, so that a misspelled field is an error and not a policy without effect.
+    let checked = view
+        .descriptor
+        .check(mutated, decode::FieldValidation::Strict);
+    checked
+        .map(|checked| checked.object)
+        .map_err(|status| status.message)
+}

@@ -1,0 +1,230 @@
+//! Admission policies and their bindings, and which of them a request is evaluated against.
+//!
+//! Invariant: a policy is compiled when a request first matches it, once for all its bindings.
+
+use std::sync::{Arc, OnceLock};
+
+use corten_api::kinds::admissionregistration::expressions::{Compiler, Purpose};
+use corten_api::kinds::admissionregistration::mutating_admission_policy::PATCH_TYPES;
+use corten_api::meta::{self, GroupVersionKind};
+use corten_api::status::{Reason, Status};
+use corten_cel::{Bindings, Program};
+use serde_json::Value;
+
+use super::evaluation::{self, Expression, MatchConditions};
+use super::matching::Matcher;
+use super::parameters::{ParamRef, ParamSource};
+use super::request::{Request, View};
+use super::{items, text};
+use crate::storage::cache::Item;
+
+/// A policy with at least one binding.
+pub(super) struct BoundPolicy {
+    pub(super) policy: Arc<Policy>,
+    pub(super) bindings: Vec<Arc<Binding>>,
+}
+
+/// A validating or mutating policy.
+pub(super) struct Policy {
+    item: Arc<Item>,
+    pub(super) matcher: Matcher,
+    pub(super) fails_open: bool,
+    pub(super) wants_reinvocation: bool,
+    param_kind: Option<GroupVersionKind>,
+    compiled: OnceLock<Compiled>,
+}
+
+pub(super) struct Compiled {
+    pub(super) conditions: MatchConditions,
+    variables: Vec<(String, Program)>,
+    pub(super) validations: Vec<Validation>,
+    /// By key, without the policy's name.
+    pub(super) audit_annotations: Vec<(String, Expression)>,
+    pub(super) mutations: Vec<(Purpose, Expression)>,
+}
+
+pub(super) struct Validation {
+    pub(super) expression: Expression,
+    pub(super) message_expression: Option<Expression>,
+    /// Used if the message expression gives none.
+    pub(super) message: String,
+    pub(super) reason: Reason,
+}
+
+pub(super) struct Binding {
+    pub(super) name: String,
+    pub(super) policy: String,
+    /// `validationActions`.
+    pub(super) actions: Vec<&'static str>,
+    matcher: Option<Box<Matcher>>,
+    param_ref: Option<Box<ParamRef>>,
+}
+
+/// One evaluation of a policy.
+pub(super) struct Invocation<'a> {
+    pub(super) binding: &'a Binding,
+    /// For [`Request::view`].
+    pub(super) version: usize,
+    /// Null without parameters. The error says why they are missing.
+    pub(super) params: Result<Arc<Value>, String>,
+}
+
+impl BoundPolicy {
+    /// One for each matching binding and each of its parameter objects.
+    pub(super) async fn invocations(
+        &self,
+        request: &mut Request<'_>,
+    ) -> Result<Vec<Invocation<'_>>, Status> {
+        let mut found = Vec::new();
+        let Some(version) = request.matches(&self.policy.matcher).await? else {
+            return Ok(found);
+        };
+        request.load_namespace().await?;
+        let mut source = match &self.policy.param_kind {
+            Some(kind) => Some(Box::pin(ParamSource::open(request.registry, kind)).await),
+            None => None,
+        };
+        let no_params = Arc::new(Value::Null);
+        for binding in &self.bindings {
+            if let Some(matcher) = &binding.matcher
+                && request.matches(matcher).await?.is_none()
+            {
+                continue;
+            }
+            let invocation = |params| Invocation {
+                binding,
+                version,
+                params,
+            };
+            match (&mut source, &binding.param_ref) {
+                (Some(Err(error)), _) => found.push(invocation(Err(format!(
+                    "failed to configure policy: {error}"
+                )))),
+                (Some(Ok(source)), Some(reference)) => {
+                    match source.find(request, reference).await {
+                        Ok(params) => found.extend(params.into_iter().map(Ok).map(invocation)),
+                        Err(error) => found.push(invocation(Err(format!(
+                            "failed to configure binding: {error}"
+                        )))),
+                    }
+                }
+                _ => found.push(invocation(Ok(Arc::clone(&no_params)))),
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Policy {
+    pub(super) fn new(item: &Arc<Item>) -> Self {
+        let spec = &item.value()["spec"];
+        Self {
+            item: Arc::clone(item),
+            matcher: Matcher::new(&spec["matchConstraints"]),
+            fails_open: spec["failurePolicy"] == "Ignore",
+            wants_reinvocation: spec["reinvocationPolicy"] == "IfNeeded",
+            param_kind: spec.get("paramKind").and_then(meta::gvk),
+            compiled: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.item.name
+    }
+
+    pub(super) fn compiled(&self) -> &Compiled {
+        self.compiled
+            .get_or_init(|| Compiled::new(&self.item.value()["spec"]))
+    }
+}
+
+impl Compiled {
+    fn new(spec: &Value) -> Self {
+        let mut compiler = Compiler::of(spec);
+        // One that does not compile stays unbound, so the expressions that use it fail.
+        let variable = |it: &Value| {
+            Some((
+                text(&it["name"]).to_owned(),
+                compiler.add_variable(it).ok()?,
+            ))
+        };
+        let variables = items(&spec["variables"])
+            .iter()
+            .filter_map(variable)
+            .collect();
+        let compile = |source: &Value, purpose| Expression::new(&compiler, source, purpose);
+        let validation = |it: &Value| Validation {
+            expression: compile(&it["expression"], Purpose::Validation),
+            message_expression: it
+                .get("messageExpression")
+                .map(|source| compile(source, Purpose::Message)),
+            message: match text(&it["message"]).trim() {
+                "" => format!("failed expression: {}", text(&it["expression"]).trim()),
+                message => message.to_owned(),
+            },
+            reason: it["reason"]
+                .as_str()
+                .map_or(Reason::Invalid, Reason::from_name),
+        };
+        let annotation = |it: &Value| {
+            (
+                text(&it["key"]).to_owned(),
+                compile(&it["valueExpression"], Purpose::AuditAnnotation),
+            )
+        };
+        let mutation = |it: &Value| {
+            let (_, field, purpose) = PATCH_TYPES
+                .into_iter()
+                .find(|(name, ..)| it["patchType"] == *name)?;
+            Some((purpose, compile(&it[field]["expression"], purpose)))
+        };
+        Self {
+            conditions: MatchConditions::new(&compiler, spec),
+            variables,
+            validations: items(&spec["validations"]).iter().map(validation).collect(),
+            audit_annotations: items(&spec["auditAnnotations"])
+                .iter()
+                .map(annotation)
+                .collect(),
+            mutations: items(&spec["mutations"])
+                .iter()
+                .filter_map(mutation)
+                .collect(),
+        }
+    }
+
+    pub(super) fn bindings<'a>(
+        &'a self,
+        request: &'a Request<'_>,
+        view: &'a View,
+        params: &'a Value,
+    ) -> Bindings<'a> {
+        let bindings = evaluation::bindings(request, view, params, &request.namespace);
+        self.variables
+            .iter()
+            .fold(bindings, |all, (name, program)| {
+                all.lazy_variable(name, program)
+            })
+    }
+}
+
+impl Binding {
+    pub(super) fn new(binding: &Value) -> Self {
+        let spec = &binding["spec"];
+        let action = |given: &Value| {
+            ["Deny", "Warn", "Audit"]
+                .into_iter()
+                .find(|known| given == known)
+        };
+        Self {
+            name: meta::name(binding).to_owned(),
+            policy: text(&spec["policyName"]).to_owned(),
+            actions: items(&spec["validationActions"])
+                .iter()
+                .filter_map(action)
+                .collect(),
+            matcher: spec.get("matchResources").map(Matcher::new).map(Box::new),
+            param_ref: spec.get("paramRef").map(ParamRef::new).map(Box::new),
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The validating phase: policies one after another, then all webhooks concurrently.
+//!
+//! Invariant: a denial by one policy does not hide the warnings and audit annotations of the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corten_api::status::{Reason, Status};
+use corten_cel::{Bindings, Budget, RUNTIME_BUDGET};
+use serde_json::{Value, json};
+
+use super::configuration::Candidates;
+use super::policy::{Binding, Policy, Validation};
+use super::request::{Request, View};
+use crate::access::audit;
+
+/// Limits on the results of a `messageExpression` and a `valueExpression`, as upstream.
+const MESSAGE_BYTES_MAX: usize = 5 * 1024;
+const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
+/// Failures that the audit annotation of one request lists.
+const AUDITED_MAX: usize = 50;
+
+pub(super) async fn run(
+    mut request: Request<'_>,
+    candidates: &Candidates<'_>,
+) -> Result<(), Status> {
+    let mut verdict = Verdict::default();
+    for bound in &candidates.policies {
+        for invocation in bound.invocations(&mut request).await? {
+            request.review.context.admission.checkpoint().await?;
+            let view = request.view(invocation.version).await;
+            let mut evaluation = Evaluation {
+                request: &request,
+                policy: &bound.policy,
+                binding: invocation.binding,
+                verdict: &mut verdict,
+            };
+            match (view.map_err(|status| status.message), invocation.params) {
+                (Ok(view), Ok(params)) => evaluation.run(&view, &params),
+                (Err(error), _) | (_, Err(error)) => evaluation.misconfigured(&error),
+            }
+        }
+    }
+    verdict.finish()?;
+
+    let mut selected = Vec::new();
+    for webhook in &candidates.webhooks {
+        if let Some(view) = webhook.select(&mut request).await? {
+            selected.push((webhook, view, format!("round_0_index_{}", selected.len())));
+        }
+    }
+    let mut calls = Vec::new();
+    for (webhook, view, position) in &selected {
+        calls.push(webhook.admit(&request, view, position));
+    }
+    let outcomes = futures::future::join_all(calls).await;
+    outcomes
+        .into_iter()
+        .try_for_each(|outcome| outcome.map(drop))
+}
+
+/// What the policies have found so far.
+#[derive(Default)]
+struct Verdict {
+    /// The first one.
+    denial: Option<Status>,
+    /// Failures under the action `Audit`.
+    audited: Vec<Value>,
+    annotations: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Verdict {
+    fn finish(self) -> Result<(), Status> {
+        for (key, values) in self.annotations {
+            audit::annotate(&key, &Vec::from_iter(values).join(", "));
+        }
+        if !self.audited.is_empty() {
+            let failures = Value::Array(self.audited).to_string();
+            audit::annotate(
+                "validation.policy.admission.k8s.io/validation_failure",
+                &failures,
+            );
+        }
+        self.denial.map_or(Ok(()), Err)
+    }
+}
+
+/// One policy with one binding.
+struct Evaluation<'a> {
+    request: &'a Request<'a>,
+    policy: &'a Policy,
+    binding: &'a Binding,
+    verdict: &'a mut Verdict,
+}
+
+impl Evaluation<'_> {
+    fn run(&mut self, view: &View, params: &Value) {
+        let (request, policy) = (self.request, self.policy);
+        let compiled = policy.compiled();
+        match compiled.conditions.hold(request, view, params) {
+            Ok(true) => {}
+            Err(error) if !policy.fails_open => return self.violated(0, &error, &Reason::Invalid),
+            _ => return,
+        }
+        let bindings = compiled.bindings(request, view, params);
+        let mut budget = Budget::new(RUNTIME_BUDGET);
+        for (index, validation) in compiled.validations.iter().enumerate() {
+            match validation.expression.eval(&bindings, &mut budget) {
+                Ok(value) if value.as_bool() == Some(true) => {}
+                Ok(_) => self.violated(
+                    index,
+                    &message(validation, &bindings, &mut budget),
+                    &validation.reason,
+                ),
+                Err(_) if policy.fails_open => {}
+                Err(error) => self.violated(index, &error, &Reason::Invalid),
+            }
+        }
+        let mut budget = Budget::new(RUNTIME_BUDGET);
+        for (key, expression) in &compiled.audit_annotations {
+            match expression.eval(&bindings, &mut budget) {
+                Ok(value) => self.annotate(key, value.as_str().unwrap_or_default().trim()),
+                Err(error) => self.misconfigured(&error),
+            }
+        }
+    }
+
+    fn annotate(&mut self, key: &str, value: &str) {
+        if !value.is_empty() {
+            let values = self
+                .verdict
+                .annotations
+                .entry(format!("{}/{key}", self.policy.name()));
+            values
+                .or_default()
+                .insert(value[..value.floor_char_boundary(ANNOTATION_BYTES_MAX)].to_owned());
+        }
+    }
+
+    /// Takes the binding's actions for the validation at `index`.
+    fn violated(&mut self, index: usize, message: &str, reason: &Reason) {
+        let binding = self.binding;
+        for action in &binding.actions {
+            self.request
+                .registry
+                .dynamic
+                .metrics
+                .policy_violated(binding, action);
+            match *action {
+                "Deny" => self.deny(message, reason),
+                "Warn" => {
+                    let warning = format!("Validation failed for {}: {message}", self.subject());
+                    self.request.review.context.admission.warn(&warning);
+                }
+                _ if self.verdict.audited.len() == AUDITED_MAX => {}
+                _ => self.verdict.audited.push(json!({
+                    "message": message,
+                    "policy": binding.policy,
+                    "binding": binding.name,
+                    "expressionIndex": index,
+                    "validationActions": binding.actions,
+                })),
+            }
+        }
+    }
+
+    /// As upstream, such an error denies whatever the binding's actions are.
+    fn misconfigured(&mut self, error: &str) {
+        if !self.policy.fails_open {
+            self.deny(error, &Reason::Invalid);
+        }
+    }
+
+    fn deny(&mut self, message: &str, reason: &Reason) {
+        if self.verdict.denial.is_none() {
+            let why = format!("{} denied request: {message}", self.subject());
+            let forbidden = self.request.forbidden(&why).cause("", "", why);
+            let mut status = Status::failure(reason.clone(), forbidden.message);
+            status.details = forbidden.details;
+            self.verdict.denial = Some(status);
+        }
+    }
+
+    fn subject(&self) -> String {
+        let Binding { policy, name, .. } = self.binding;
+        format!("ValidatingAdmissionPolicy '{policy}' with binding '{name}'")
+    }
+}
+
+/// The result of the message expression if it is one usable line, and else the static message.
+fn message<'a>(validation: &'a Validation, bindings: &Bindings<'a>, budget: &mut Budget) -> String {
+    let expression = validation.message_expression.as_ref();
+    let value = expression.and_then(|expression| expression.eval(bindings, budget).ok());
+    let computed = value
+        .as_ref()
+        .and_then(|value| value.as_str())
+        .map(str::trim);
+    let usable =
+        |line: &&str| (1..=MESSAGE_BYTES_MAX).contains(&line.len()) && !line.contains('\n');
+    computed
+        .filter(usable)
+        .unwrap_or(&validation.message)
+        .to_owned()
+}

@@ -1,0 +1,206 @@
+//! One admission webhook: whether it is asked, the call, and its failure policy.
+//!
+//! Invariant: a call ends at the webhook's timeout or the request's deadline, whichever is first.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use corten_api::kinds::admissionregistration::expressions::Compiler;
+use corten_api::meta;
+use corten_api::status::Status;
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::evaluation::MatchConditions;
+use super::matching::Matcher;
+use super::request::{Request, View};
+use super::response::{Response, V1};
+use super::{items, text};
+use crate::access::audit;
+use crate::outbound::{self, Client};
+
+/// Enough for a patch that replaces an object of the largest size, in base64.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+
+pub(super) struct Webhook {
+    pub(super) name: String,
+    pub(super) configuration: String,
+    pub(super) mutating: bool,
+    pub(super) matcher: Matcher,
+    spec: Value,
+    conditions: MatchConditions,
+    /// Made at the first call.
+    client: OnceLock<Result<Client, outbound::Error>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct AdmissionReview<'a> {
+    kind: &'a str,
+    api_version: &'a str,
+    request: AdmissionRequest<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct AdmissionRequest<'a> {
+    uid: &'a str,
+    #[serde(flatten)]
+    attributes: &'a Value,
+    object: &'a Value,
+    old_object: &'a Value,
+}
+
+impl Webhook {
+    /// The webhooks of a mutating or validating configuration.
+    pub(super) fn all_of(configuration: &Value) -> Vec<Arc<Self>> {
+        let parse = |spec: &Value| Self {
+            name: text(&spec["name"]).to_owned(),
+            configuration: meta::name(configuration).to_owned(),
+            mutating: configuration["kind"] == "MutatingWebhookConfiguration",
+            matcher: Matcher::new(spec),
+            conditions: MatchConditions::new(&Compiler::of(spec), spec),
+            client: OnceLock::new(),
+            spec: spec.clone(),
+        };
+        items(&configuration["webhooks"])
+            .iter()
+            .map(parse)
+            .map(Arc::new)
+            .collect()
+    }
+
+    pub(super) fn wants_reinvocation(&self) -> bool {
+        self.spec["reinvocationPolicy"] == "IfNeeded"
+    }
+
+    fn fails_open(&self) -> bool {
+        self.spec["failurePolicy"] == "Ignore"
+    }
+
+    /// What to send, if the selectors and match conditions hold.
+    pub(super) async fn select(
+        &self,
+        request: &mut Request<'_>,
+    ) -> Result<Option<Arc<View>>, Status> {
+        let Some(version) = request.matches(&self.matcher).await? else {
+            return Ok(None);
+        };
+        let view = request.view(version).await?;
+        match self.conditions.hold(request, &view, &Value::Null) {
+            Ok(hold) => Ok(hold.then_some(view)),
+            Err(_) if self.fails_open() => Ok(None),
+            Err(error) => Err(request.forbidden(&error)),
+        }
+    }
+
+    /// Asks the webhook and returns its patch. `position` is `round_N_index_M`, for audit annotations.
+    pub(super) async fn admit(
+        &self,
+        request: &Request<'_>,
+        view: &View,
+        position: &str,
+    ) -> Result<Option<Value>, Status> {
+        let (name, context) = (&self.name, request.review.context);
+        if request.is_dry_run()
+            && !matches!(text(&self.spec["sideEffects"]), "None" | "NoneOnDryRun")
+        {
+            return Err(Status::bad_request(format!(
+                "admission webhook {name:?} does not support dry run"
+            )));
+        }
+        let started = Instant::now();
+        let response = self.call(request, view).await;
+        context.admission.note_call(name, started.elapsed());
+        let (code, outcome) = match response {
+            Ok(response) => {
+                response
+                    .warnings()
+                    .for_each(|warning| context.admission.warn(warning));
+                for (key, value) in response.audit_annotations() {
+                    audit::annotate(&format!("{name}/{key}"), value);
+                }
+                match response.denial(name) {
+                    Some(status) => (status.code(), Err(status)),
+                    None => (200, Ok(response.patch)),
+                }
+            }
+            Err(error) => (503, self.failed(request, &error, position).map(|()| None)),
+        };
+        let metrics = &request.registry.dynamic.metrics;
+        metrics.webhook_called(
+            self,
+            request.review.operation,
+            code,
+            outcome.is_err(),
+            started.elapsed(),
+        );
+        outcome
+    }
+
+    async fn call(&self, request: &Request<'_>, view: &View) -> Result<Response, String> {
+        let timeout = Duration::from_secs(self.spec["timeoutSeconds"].as_u64().unwrap_or(10));
+        let client = self.client.get_or_init(|| {
+            let client =
+                Client::for_webhook(&self.spec["clientConfig"], request.registry.caches.clone());
+            client.map(|client| client.with_timeout_parameter(timeout))
+        });
+        let client = client
+            .as_ref()
+            .map_err(|error| format!("could not get REST client: {error}"))?;
+        let mut versions = items(&self.spec["admissionReviewVersions"])
+            .iter()
+            .map(text);
+        let api_version = match versions.find(|version| matches!(*version, "v1" | "v1beta1")) {
+            Some("v1beta1") => "admission.k8s.io/v1beta1",
+            _ => V1,
+        };
+        let uid = uuid::Uuid::new_v4().to_string();
+        let review = serde_json::to_vec(&AdmissionReview {
+            kind: "AdmissionReview",
+            api_version,
+            request: AdmissionRequest {
+                uid: &uid,
+                attributes: &view.request,
+                object: &view.object,
+                old_object: &view.old,
+            },
+        });
+        let review = review.expect("a tree of JSON values always encodes");
+        let timeout = timeout.min(request.review.context.admission.remaining());
+        let body = client
+            .post_json(review.into(), timeout, RESPONSE_BYTES_MAX)
+            .await;
+        let body = body.map_err(|error| format!("failed to call webhook: {error}"))?;
+        Response::parse(&body, api_version, &uid, self.mutating)
+    }
+
+    /// Applies the failure policy. The error names the configuration, which an administrator may have to delete.
+    fn failed(&self, request: &Request<'_>, error: &str, position: &str) -> Result<(), Status> {
+        let (webhook, configuration, ignored) =
+            (&self.name, &self.configuration, self.fails_open());
+        tracing::warn!(
+            webhook,
+            configuration,
+            ignored,
+            error,
+            "failed calling webhook"
+        );
+        request.review.context.admission.check_deadline()?;
+        let (kind, annotation) = match self.mutating {
+            true => ("mutating", "mutation"),
+            false => ("validating", "validating"),
+        };
+        if ignored {
+            audit::annotate(
+                &format!("failed-open.{annotation}.webhook.admission.k8s.io/{position}"),
+                webhook,
+            );
+            return Ok(());
+        }
+        Err(Status::internal(format!(
+            "failed calling webhook {webhook:?}: {error} (from {kind}webhookconfiguration/{configuration})"
+        )))
+    }
+}

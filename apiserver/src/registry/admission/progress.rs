@@ -1,0 +1,81 @@
+//! What dynamic admission keeps across the phases and retries of one request: its deadline and its warnings.
+//!
+//! Invariant: a request that runs out of time is refused, also if every webhook has `failurePolicy: Ignore`.
+
+use std::time::Duration;
+
+use corten_api::status::Status;
+use indexmap::IndexMap;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Upstream's limit for a write, webhooks included.
+const TIMEOUT: Duration = Duration::from_secs(34);
+/// Limits on `Warning` headers, below those of common clients and proxies.
+const WARNINGS_MAX: usize = 32;
+const WARNING_BYTES_MAX: usize = 1024;
+
+/// The deadline, warnings and webhook durations of one request.
+#[derive(Debug)]
+pub struct Progress {
+    deadline: Instant,
+    warnings: Mutex<Vec<String>>,
+    /// Total time by webhook name.
+    calls: Mutex<IndexMap<String, Duration>>,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        Self::with_timeout(TIMEOUT)
+    }
+}
+
+impl Progress {
+    /// With a deadline of `timeout` from now.
+    pub fn with_timeout(timeout: Duration) -> Self {
+        Self {
+            deadline: Instant::now() + timeout,
+            warnings: Mutex::default(),
+            calls: Mutex::default(),
+        }
+    }
+
+    /// The warnings for the client, which it gets even if the request failed.
+    pub fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.warnings.lock())
+    }
+
+    pub(super) fn warn(&self, text: &str) {
+        let text = text[..text.floor_char_boundary(WARNING_BYTES_MAX)].to_owned();
+        let mut warnings = self.warnings.lock();
+        if !text.is_empty() && warnings.len() < WARNINGS_MAX && !warnings.contains(&text) {
+            warnings.push(text);
+        }
+    }
+
+    pub(super) fn note_call(&self, webhook: &str, took: Duration) {
+        *self.calls.lock().entry(webhook.to_owned()).or_default() += took;
+    }
+
+    pub(super) fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Fails with 504 after the deadline, and says where the time went.
+    pub(super) fn check_deadline(&self) -> Result<(), Status> {
+        if !self.remaining().is_zero() {
+            return Ok(());
+        }
+        let mut message = "request did not complete within the allotted timeout".to_owned();
+        for (webhook, took) in self.calls.lock().iter() {
+            message += &format!("; webhook {webhook:?} took {:.1}s", took.as_secs_f64());
+        }
+        Err(Status::timeout(&message, 0))
+    }
+
+    /// Between policy evaluations, which never wait: lets other tasks run, and checks the deadline.
+    pub(super) async fn checkpoint(&self) -> Result<(), Status> {
+        tokio::task::coop::consume_budget().await;
+        self.check_deadline()
+    }
+}

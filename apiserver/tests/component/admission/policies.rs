@@ -1,0 +1,318 @@
+//! Validating and mutating admission policies.
+
+use super::*;
+use crate::harness::until;
+
+const VALIDATING: &str = "v1/validatingadmission";
+const MUTATING: &str = "v1beta1/mutatingadmission";
+
+fn policy(resource: &str, spec: Value) -> Value {
+    with_spec(
+        "p",
+        with(
+            json!({"matchConstraints": {"resourceRules": rules("v1", &[resource])}}),
+            spec,
+        ),
+    )
+}
+
+/// Replaces the policy `p` and its binding `b`.
+async fn configure(api: &Api, phase: &str, policy: Value, binding: Value) {
+    let binding = with_spec(
+        "b",
+        with(
+            json!({"policyName": "p", "validationActions": ["Deny"]}),
+            binding,
+        ),
+    );
+    for (resource, object) in [("policies", policy), ("policybindings", binding)] {
+        delete(api, &format!("{GROUP}/{phase}{resource}")).await;
+        create(api, &format!("{GROUP}/{phase}{resource}"), object).await;
+    }
+}
+
+fn must(expression: &str) -> Value {
+    json!({"validations": [{"expression": expression}]})
+}
+
+fn mutation(expression: &str) -> Value {
+    let mutation = match expression.starts_with('[') {
+        true => json!({"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}),
+        false => {
+            json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}})
+        }
+    };
+    json!({"reinvocationPolicy": "IfNeeded", "mutations": [mutation]})
+}
+
+#[tokio::test]
+async fn a_policy_decides_by_its_expressions() {
+    let api = start().await;
+    let explained = json!({
+        "variables": [{"name": "n", "expression": "object.spec.replicas"}, {"name": "unused", "expression": "object.nothing"}],
+        "validations": [{"expression": "variables.n > 1", "reason": "Forbidden",
+            "messageExpression": "string(variables.n) + ' in ' + namespaceObject.metadata.name"}],
+    });
+    let excluded =
+        json!({"matchConstraints": {"excludeResourceRules": rules("*", &["deployments"])}});
+    let costly = ["authorizer.path('/').check('get').allowed()"; 3].join(" && ");
+    for (spec, code, message) in [
+        (
+            must("false"),
+            422,
+            "ValidatingAdmissionPolicy 'p' with binding 'b' denied request: failed expression: false",
+        ),
+        (explained, 403, "denied request: 1 in default"),
+        (
+            must("!has(object.spec.paused) && oldObject == null && request.dryRun"),
+            201,
+            "",
+        ),
+        (
+            must("object.nothing == 1"),
+            422,
+            "resulted in error: no such key: nothing",
+        ),
+        (
+            with(
+                must("object.nothing == 1"),
+                json!({"failurePolicy": "Ignore"}),
+            ),
+            201,
+            "",
+        ),
+        (must(&costly), 422, "cost limit exceeded"),
+        (with(must("false"), excluded), 201, ""),
+        (
+            with(
+                must("false"),
+                json!({"matchConditions": [{"name": "a", "expression": "request.name != 'd'"}]}),
+            ),
+            201,
+            "",
+        ),
+    ] {
+        configure(&api, VALIDATING, policy("deployments", spec), json!({})).await;
+        expect(
+            &post(&api, &format!("{DEPLOYMENTS}?dryRun=All"), deployment("d")).await,
+            code,
+            message,
+        );
+    }
+}
+
+#[tokio::test]
+async fn every_failure_is_warned_of_and_audited() {
+    let api = start().await;
+    let spec = json!({
+        "validations": [{"expression": "false", "message": "one"}, {"expression": "false", "message": "two"}],
+        "auditAnnotations": [{"key": "who", "valueExpression": "request.userInfo.username"}],
+    });
+    configure(
+        &api,
+        VALIDATING,
+        policy("configmaps", spec),
+        json!({"validationActions": ["Warn", "Audit"]}),
+    )
+    .await;
+    let reply = post(&api, CONFIG_MAPS, named("c")).await;
+    assert_eq!(
+        (reply.code, reply.headers.get_all("warning").iter().count()),
+        (201, 2)
+    );
+    let event: Value = until("the request is audited", async || {
+        let log = std::fs::read_to_string(api.dir().join("audit.log")).ok()?;
+        serde_json::from_str(log.lines().find(|line| line.contains("p/who"))?).ok()
+    })
+    .await;
+    assert_eq!(event["annotations"]["p/who"], "jane");
+    let failures =
+        event["annotations"]["validation.policy.admission.k8s.io/validation_failure"].as_str();
+    let failures: Value = serde_json::from_str(failures.unwrap()).unwrap();
+    assert_eq!(
+        [&failures[0]["message"], &failures[1]["message"]],
+        ["one", "two"]
+    );
+}
+
+#[tokio::test]
+async fn custom_parameters_apply_from_the_next_request_on() {
+    let api = start().await;
+    let kind = json!({"apiVersion": "example.org/v1", "kind": "Limit"});
+    let spec = with(
+        must("has(params.spec.paused) && object.spec.replicas <= params.spec.max"),
+        json!({"paramKind": kind}),
+    );
+    let binding = json!({"paramRef": {"selector": {}, "parameterNotFoundAction": "Deny"}});
+    configure(&api, VALIDATING, policy("deployments", spec), binding).await;
+    let attempt = async || post(&api, &format!("{DEPLOYMENTS}?dryRun=All"), deployment("d")).await;
+    expect(
+        &attempt().await,
+        422,
+        "failed to find resource referenced by paramKind",
+    );
+    define_limits(&api).await;
+    expect(&attempt().await, 422, "no params found");
+    for (name, max, code, message) in [("a", 1, 201, ""), ("b", 0, 422, "failed expression")] {
+        let limit = with(
+            with_spec(name, json!({"max": max, "paused": false})),
+            kind.clone(),
+        );
+        create(&api, "/apis/example.org/v1/limits", limit).await;
+        expect(&attempt().await, code, message);
+    }
+}
+
+#[tokio::test]
+async fn only_a_reader_of_the_parameters_may_refer_to_them() {
+    let api = start().await;
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
+    let rule =
+        json!({"apiGroups": ["admissionregistration.k8s.io"], "resources": ["*"], "verbs": ["*"]});
+    create(
+        &api,
+        &format!("{rbac}/clusterroles"),
+        with(named("r"), json!({"rules": [rule]})),
+    )
+    .await;
+    let grant = json!({"roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "User", "name": "dev"}]});
+    create(
+        &api,
+        &format!("{rbac}/clusterrolebindings"),
+        with(named("r"), grant),
+    )
+    .await;
+    let secret = policy(
+        "pods",
+        with(
+            must("true"),
+            json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}}),
+        ),
+    );
+    let binding = json!({"policyName": "p", "validationActions": ["Deny"], "paramRef": {"name": "s", "parameterNotFoundAction": "Deny"}});
+    for (resource, object) in [
+        ("policies", secret),
+        ("policybindings", with_spec("b", binding)),
+    ] {
+        let path = format!("{GROUP}/{VALIDATING}{resource}");
+        let attempt = async || {
+            Some(api.rest("dev", "POST", &path, Some(&object)).await)
+                .filter(|reply| reply.code != 403)
+        };
+        expect(
+            &until("the role has arrived", attempt).await,
+            422,
+            r#"(resource "secrets""#,
+        );
+        create(&api, &path, object).await;
+    }
+}
+
+#[tokio::test]
+async fn expressions_are_compiled_on_write_and_type_checked_afterwards() {
+    let api = start().await;
+    for (phase, spec, message) in [
+        (VALIDATING, must("1 +"), "compilation failed"),
+        (
+            VALIDATING,
+            must("params == null"),
+            "undeclared reference to 'params'",
+        ),
+        (
+            VALIDATING,
+            must("'a'"),
+            "must evaluate to bool but got string",
+        ),
+        (MUTATING, mutation("true"), "must evaluate to Object"),
+        (
+            MUTATING,
+            json!({}),
+            "mutations must contain at least one item",
+        ),
+    ] {
+        expect(
+            &post(
+                &api,
+                &format!("{GROUP}/{phase}policies"),
+                policy("pods", spec),
+            )
+            .await,
+            422,
+            message,
+        );
+    }
+    define_limits(&api).await;
+    for (group, resource) in [("apps", "deployments"), ("example.org", "limits")] {
+        let checks = json!([{"expression": "object.metadata.labels.a == 'b'"}, {"expression": "object.spec.pause == true"}]);
+        let mut policy = policy(resource, json!({"validations": checks}));
+        policy["spec"]["matchConstraints"]["resourceRules"][0]["apiGroups"] = json!([group]);
+        configure(&api, VALIDATING, policy, json!({})).await;
+        let path = format!("{GROUP}/{VALIDATING}policies/p");
+        let checked = until("the status is written", async || {
+            get(&api, &path).await["status"]
+                .get("typeChecking")
+                .cloned()
+        })
+        .await;
+        let warning = &checked["expressionWarnings"][0];
+        assert_eq!(warning["fieldRef"], "spec.validations[1].expression");
+        assert!(
+            warning["warning"]
+                .to_string()
+                .contains("undefined field 'pause'"),
+            "{warning}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_mutating_policy_merges_or_patches() {
+    let api = start().await;
+    let mut pod = pod("p");
+    // Duplicate keys in a list that the policy does not touch must survive the merge.
+    let env = json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]);
+    pod["spec"]["containers"][0]["env"] = env.clone();
+    let container = |fields: &str| {
+        format!(
+            "Object{{spec: Object.spec{{containers: [Object.spec.containers{{name: 'c', {fields}}}]}}}}"
+        )
+    };
+    let image = |op: &str, value: &str| {
+        format!("JSONPatch{{op: '{op}', path: '/spec/containers/0/image', value: '{value}'}}")
+    };
+    for (expression, outcome) in [
+        (container("image: object.metadata.name"), Ok("p")),
+        (
+            format!("[{}, {}]", image("test", "i"), image("replace", "j")),
+            Ok("j"),
+        ),
+        (
+            format!("[{}, {}]", image("test", "x"), image("replace", "j")),
+            Ok("i"),
+        ),
+        (
+            container("args: ['a']"),
+            Err("may not mutate atomic arrays, maps or structs: .spec.containers[0].args"),
+        ),
+        (container("imag: 'a'"), Err("unknown field")),
+    ] {
+        configure(
+            &api,
+            MUTATING,
+            policy("pods", mutation(&expression)),
+            json!({}),
+        )
+        .await;
+        let reply = post(&api, &format!("{PODS}?dryRun=All"), pod.clone()).await;
+        match outcome {
+            Ok(image) => {
+                let container = &expect(&reply, 201, "")["spec"]["containers"][0];
+                assert_eq!(
+                    (&container["image"], &container["env"]),
+                    (&json!(image), &env)
+                );
+            }
+            Err(message) => assert_eq!(expect(&reply, 403, message)["reason"], "Invalid"),
+        }
+    }
+}
