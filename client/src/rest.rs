@@ -1,9 +1,11 @@
-//! REST reads over the client's HTTP/2 connection, for what gRPC does not carry: discovery and the metrics APIs.
+//! REST calls over the client's HTTP/2 connection, for what gRPC does not carry: discovery, metrics and aggregated APIs.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use http::header::ACCEPT;
+use http::request::Builder;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use tonic::codegen::Body as _;
 use tower::ServiceExt;
@@ -13,22 +15,48 @@ use crate::error::{Error, Result};
 
 /// An aggregated API server is not trusted to bound its responses.
 const BODY_BYTES_MAX: usize = 64 << 20;
+const JSON: &str = "application/json";
 
 impl Client {
     /// GETs a path with its query and returns the JSON body. Use [`escape`] for the parts that users control. A status
     /// other than 2xx is an error.
     pub async fn get_path(&self, path: &str) -> Result<Bytes> {
+        self.rest("get", http::Request::get(path).header(ACCEPT, JSON), path)
+            .await
+    }
+
+    /// DELETEs a path, like [`Client::get_path`].
+    pub async fn delete_path(&self, path: &str) -> Result<Bytes> {
+        self.rest(
+            "delete",
+            http::Request::delete(path).header(ACCEPT, JSON),
+            path,
+        )
+        .await
+    }
+
+    /// The APIGroupDiscoveryList of all groups but the core group, in JSON.
+    pub async fn aggregated_discovery(&self) -> Result<Bytes> {
+        let accept = format!("{JSON};g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
+        self.rest(
+            "get",
+            http::Request::get("/apis").header(ACCEPT, accept),
+            "/apis",
+        )
+        .await
+    }
+
+    async fn rest(&self, verb: &'static str, request: Builder, path: &str) -> Result<Bytes> {
         let started = tokio::time::Instant::now();
-        let result = tokio::time::timeout(self.timeout(), self.fetch(path)).await;
-        let result = result.unwrap_or_else(|_| Err(Error::timeout(format_args!("get {path}"))));
+        let result = tokio::time::timeout(self.timeout(), self.fetch(request, path)).await;
+        let result = result.unwrap_or_else(|_| Err(Error::timeout(format_args!("{verb} {path}"))));
         self.metrics
-            .observe("get", result.as_ref().err(), started.elapsed());
+            .observe(verb, result.as_ref().err(), started.elapsed());
         result
     }
 
-    async fn fetch(&self, path: &str) -> Result<Bytes> {
-        let request = http::Request::get(path)
-            .header(http::header::ACCEPT, "application/json")
+    async fn fetch(&self, request: Builder, path: &str) -> Result<Bytes> {
+        let request = request
             .body(tonic::body::Body::empty())
             .map_err(|error| Error::Encode {
                 what: path.to_owned(),

@@ -4,6 +4,7 @@
 //! It uses live LISTs, because an object that is not cached yet would outlive its namespace. Invariant: the finalizer
 //! is removed only after the list of every kind was empty.
 
+mod aggregated;
 mod conditions;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use corten_client::queue::RetryPolicy;
 use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{Client, Error, ObjectName, PartialObject, Result, Target};
 use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::json;
 
 use crate::app::Starter;
@@ -38,6 +40,8 @@ pub struct Namespaces {
     pub namespaces: Cache<Namespace>,
     /// The custom kinds.
     pub custom: CustomKinds,
+    /// Says which group versions are aggregated.
+    pub api_services: Cache<APIService>,
 }
 
 /// Namespaces that are emptied concurrently.
@@ -48,6 +52,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         client: starter.client.clone(),
         namespaces: caches.of(),
         custom: CustomKinds::of(caches),
+        api_services: caches.of(),
     };
     let runner = starter
         .runner(controller)
@@ -155,6 +160,13 @@ impl Namespaces {
                     .await;
             }
         }
+        Box::pin(aggregated::empty(
+            &self.client,
+            &self.api_services,
+            namespace,
+            &mut content,
+        ))
+        .await;
         content
     }
 
