@@ -198,6 +198,7 @@ impl HostSettings {
             tls_private_key_file: Some(serving.key),
             kubelet_client_certificate: Some(agents.cert),
             kubelet_client_key: Some(agents.key),
+            front_proxy: corten_apiserver::config::FrontProxy::of(self.pki.front_proxy_tls()),
             service_account_signing_key_file: Some(self.pki.path("service-account.key")),
             service_cluster_ip_range: Some(self.networks.services),
             encryption_key_file: Some(self.pki.path("encryption.key")),

@@ -175,6 +175,10 @@ impl Keeper {
             );
             secret.data = pki::create_roots()?;
             self.management.save(&secret, None).await?;
+        } else if !secret.data.contains_key("front-proxy-ca.crt") {
+            // The cluster was founded by an older release.
+            pki::add_ca(&mut secret.data, crate::pki::FRONT_PROXY_CA)?;
+            self.management.save(&secret, None).await?;
         }
         Ok(secret.data)
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use base64::Engine;
+use corten_apiserver::config::FrontProxy;
 use corten_base::pki::{
     Authority, CertRequest, Usage, signing_key_pair, write_private, write_public,
 };
@@ -24,6 +25,9 @@ const STORE_CA: &str = "store-ca";
 /// File name of the CA that signs only what node agents serve with. Only API servers trust it, so a node that claims the
 /// API's address cannot pose as the API.
 pub(crate) const NODE_CA: &str = "node-ca";
+/// File name of the CA that signs only the API server's certificate for aggregated servers. Each server has its own, and
+/// aggregated servers read all of them from a ConfigMap, so no key has to reach the servers of an existing cluster.
+pub(crate) const FRONT_PROXY_CA: &str = "front-proxy-ca";
 /// The files that all servers of a cluster share; everything else is issued from them.
 pub(crate) const SHARED_FILES: [&str; 9] = [
     "ca.crt",
@@ -125,7 +129,7 @@ impl Pki {
         }
     }
 
-    /// Issues the API server's serving certificate, and its client certificates for the store and node agents.
+    /// Issues the API server's serving certificate, and its client certificates for the store, node agents and aggregated servers.
     pub fn apiserver(&self, names: &ServerNames, service_ip: IpAddr) -> Result<()> {
         let mut dns: Vec<String> = [
             "localhost",
@@ -153,11 +157,33 @@ impl Pki {
             Vec::new(),
         );
         self.issue_by(STORE_CA, "apiserver-store-client", store_client)?;
+        self.front_proxy()?;
         self.client(
             "apiserver-node-client",
             "kube-apiserver-kubelet-client",
             &["system:masters"],
         )
+    }
+
+    /// Issues the front-proxy client certificate, and creates its CA if that is missing.
+    pub(crate) fn front_proxy(&self) -> Result<()> {
+        // After an upgrade, the daemon and the starting API server both come here.
+        let lock = std::fs::File::open(&self.dir)?;
+        lock.lock()?;
+        if !self.front_proxy_tls().ca.exists() {
+            Authority::create(&format!("corten-{FRONT_PROXY_CA}"))?
+                .write(&self.dir, FRONT_PROXY_CA)?;
+        }
+        let name = FrontProxy::CLIENT_NAME;
+        self.issue_by(
+            FRONT_PROXY_CA,
+            name,
+            request(name, &[], Usage::Client, Vec::new(), Vec::new()),
+        )
+    }
+
+    pub(crate) fn front_proxy_tls(&self) -> TlsFiles {
+        self.files(FRONT_PROXY_CA, FrontProxy::CLIENT_NAME)
     }
 
     /// A store member's certificate, for clients and peers.

@@ -33,6 +33,10 @@ pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
         role.name()
     );
     super::units::register(installation, role.into())?;
+    if role == Role::Apiserver {
+        // A cluster of an older release has no such files, and its daemon may be upgraded after this role.
+        installation.pki().front_proxy()?;
+    }
     let file = installation.layout.role_config(role);
     write_private(&file, &render(installation, role)?)?;
     let launcher = std::env::current_exe()?;

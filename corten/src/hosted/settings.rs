@@ -48,6 +48,11 @@ pub(super) fn apiserver(plane: &ControlPlane) -> corten_apiserver::Config {
         kubelet_certificate_authority: file("node-ca.crt"),
         kubelet_client_certificate: file("apiserver-node-client.crt"),
         kubelet_client_key: file("apiserver-node-client.key"),
+        front_proxy: corten_apiserver::config::FrontProxy::of(corten_base::tls::TlsFiles {
+            ca: secret_file("front-proxy-ca.crt"),
+            cert: secret_file("front-proxy-client.crt"),
+            key: secret_file("front-proxy-client.key"),
+        }),
         service_account_signing_key_file: file("service-account.key"),
         service_cluster_ip_range: Some(plane.service_cidr),
         encryption_key_file: file("encryption.key"),

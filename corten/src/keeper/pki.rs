@@ -13,7 +13,7 @@ use super::address::Address;
 use super::management::Data;
 use crate::certificates::renewal_reason;
 use crate::hosted::{ControlPlane, MEMBERS_MAX};
-use crate::pki::STORE_MEMBER;
+use crate::pki::{FRONT_PROXY_CA, STORE_MEMBER};
 
 /// Suffix of the administrator's Secret, and the key of the kubeconfig in it.
 pub(super) const KUBECONFIG: &str = "kubeconfig";
@@ -35,13 +35,11 @@ struct Leaf {
     request: CertRequest,
 }
 
-/// The three CAs, the service account key and the encryption key, under the names that they have on hosts.
+/// The CAs, the service account key and the encryption key, under the names that they have on hosts.
 pub(super) fn create_roots() -> Result<Data> {
     let mut roots = Data::new();
-    for name in ["ca", "store-ca", "node-ca"] {
-        let ca = Authority::create(&format!("corten-{name}"))?;
-        roots.insert(format!("{name}.crt"), ca.cert_pem().to_owned());
-        roots.insert(format!("{name}.key"), ca.key_pem().to_owned());
+    for name in ["ca", "store-ca", "node-ca", FRONT_PROXY_CA] {
+        add_ca(&mut roots, name)?;
     }
     roots.insert("service-account.key".to_owned(), signing_key_pair()?.0);
     roots.insert(
@@ -49,6 +47,13 @@ pub(super) fn create_roots() -> Result<Data> {
         STANDARD.encode(rand::random::<[u8; 32]>()),
     );
     Ok(roots)
+}
+
+pub(super) fn add_ca(roots: &mut Data, name: &str) -> Result<()> {
+    let ca = Authority::create(&format!("corten-{name}"))?;
+    roots.insert(format!("{name}.crt"), ca.cert_pem().to_owned());
+    roots.insert(format!("{name}.key"), ca.key_pem().to_owned());
+    Ok(())
 }
 
 impl Consumer {
@@ -106,8 +111,14 @@ impl Consumer {
             "kube-apiserver-kubelet-client",
             &["system:masters"],
         );
+        let name = corten_apiserver::config::FrontProxy::CLIENT_NAME;
+        let front_proxy = client(FRONT_PROXY_CA, name, name, &[]);
         let copied = &["node-ca.crt", "service-account.key", "encryption.key"];
-        Self::new("apiserver", copied, vec![serving, store, nodes])
+        Self::new(
+            "apiserver",
+            copied,
+            vec![serving, store, nodes, front_proxy],
+        )
     }
 
     /// The consumers that have one client certificate each.
@@ -225,7 +236,7 @@ mod tests {
         );
         assert_eq!(
             changed(Some(&address), now + CERTIFICATE_LIFETIME * 4 / 5).len(),
-            6
+            8
         );
     }
 
