@@ -2,6 +2,7 @@
 //!
 //! Invariant: all sides get the same requests over the same kind of connections, with the same permissions.
 
+mod admission;
 mod burst;
 pub mod client;
 mod loads;
@@ -93,6 +94,7 @@ pub async fn run(args: &Args) -> Result<()> {
             .await?;
         }
     }
+    admission::run(&args.plan, &pki, &mut planes, &mut report, &mut remarks).await?;
     print_line("");
     for line in &remarks.lines {
         print_line(line);

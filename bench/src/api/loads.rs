@@ -54,7 +54,7 @@ fn scaled(total: usize, percent: usize) -> usize {
     total * percent / 100
 }
 
-fn load(name: &str, op: Op, clients: usize, total: usize, needs: Needs) -> Scenario {
+pub(super) fn load(name: &str, op: Op, clients: usize, total: usize, needs: Needs) -> Scenario {
     let plural = if clients == 1 { "" } else { "s" };
     Scenario {
         name: format!("{name}, {clients} client{plural}"),
