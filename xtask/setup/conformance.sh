@@ -7,6 +7,7 @@ version="$(sed -n 's,.*k8s.io/kubernetes v,v,p' "$module/go.mod" | head -n 1)"
 out="$CORTEN_CACHE/conformance"
 mkdir -p "$out"
 "$CORTEN_ROOT/xtask/setup/kubectl.sh"
+"$CORTEN_ROOT/xtask/setup/conformance-images.sh"
 ln -sf "$CORTEN_CACHE/bin/kubectl" "$out/kubectl"
 [ "$(cat "$out/version" 2>/dev/null)" = "$version" ] && [ -e "$out/localhost.key" ] && exit 0
 . "$(dirname "$0")/go.sh"

@@ -7,11 +7,11 @@ for group in "$@"; do
     case "$group" in
         build) want+=(build-essential clang libclang-dev pkg-config git ca-certificates make) ;;
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
-        test) want+=(docker-registry skopeo jq etcd-client openssl prometheus zstd) ;;
+        test) want+=(docker-registry skopeo jq etcd-client openssl prometheus zstd socat) ;;
         node) want+=(conmon) ;;
         python) want+=(python3 python3-venv) ;;
         javascript) want+=(nodejs npm) ;;
-        conformance) want+=(bind9-dnsutils netcat-openbsd bash) ;;
+        conformance) want+=(bind9-dnsutils netcat-openbsd bash bzip2) ;;
         *) echo "unknown package group $group" >&2; exit 2 ;;
     esac
 done

@@ -35,7 +35,8 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
     for tag in AGNHOST {
         all.push((test(tag), agnhost(programs)));
     }
-    all.push((test("busybox:1.37.0-1"), shell()));
+    all.push((test("busybox:1.37.0-1"), busybox(programs)));
+    all.extend(aggregated_server(programs));
     all.push((
         "pause:3.10.1".to_owned(),
         Recipe {
@@ -105,6 +106,33 @@ fn shell() -> Recipe {
         links: vec![bash()],
         ..Recipe::default()
     }
+}
+
+/// With busybox's own shell, whose error messages one test compares.
+fn busybox(programs: &Path) -> Recipe {
+    Recipe {
+        binaries: vec![program(programs, "ash", "usr/bin/ash")],
+        links: vec![("bin/sh".to_owned(), "../usr/bin/ash".to_owned())],
+        ..shell()
+    }
+}
+
+/// The two containers of the aggregator test.
+fn aggregated_server(programs: &Path) -> [(String, Recipe); 2] {
+    let server = Recipe {
+        entrypoint: words(&["/sample-apiserver"]),
+        binaries: vec![program(programs, "sample-apiserver", "sample-apiserver")],
+        ..Recipe::default()
+    };
+    // The shell brings the C library that etcd is linked to.
+    let etcd = Recipe {
+        binaries: vec![program(programs, "etcd", "usr/local/bin/etcd")],
+        ..shell()
+    };
+    [
+        ("e2e-test-images/sample-apiserver:1.29.2".to_owned(), server),
+        ("etcd:3.6.6-0".to_owned(), etcd),
+    ]
 }
 
 /// Names are looked up in /etc/hosts before the cluster's DNS is asked.

@@ -1,0 +1,160 @@
+//! A webhook and an aggregated API server in a pod on another host than the API server, and the example policies.
+//!
+//! It covers what component tests cannot: the installed front-proxy certificates, EndpointSlices, the namespace
+//! controller, and kubectl's view of discovery.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use base64::Engine;
+use corten_e2e::Cluster;
+use corten_e2e::cluster::step;
+use corten_e2e::image::Recipe;
+use corten_e2e::wait::until;
+use serde_json::json;
+
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// Port 8443 wants a certificate of the published front-proxy CA; port 9443 is the webhook's.
+const LISTEN: &str = "#!/bin/sh
+tls=fork,reuseaddr,cert=/tls.pem
+socat OPENSSL-LISTEN:8443,$tls,cafile=/ca/requestheader-client-ca-file EXEC:/bin/respond &
+exec socat OPENSSL-LISTEN:9443,$tls,verify=0 EXEC:/bin/respond
+";
+
+/// Answers one request. Each namespace has one Cup, named after the user, until it is deleted.
+const RESPOND: &str = r#"#!/bin/sh
+IFS=$(printf ' \r')
+read -r method path _
+while read -r name value _ && [ "$name" ]; do
+    case $name in content-length:) length=$value ;; x-remote-user:) user=$value ;; esac
+done
+body=$(head -c "${length:-0}")
+deleted=/tmp/deleted-$(echo "$path" | cut -d/ -f6)
+case "$method ${path%%\?*}" in
+"POST /")
+    uid=$(echo "$body" | grep -o '"uid":"[^"]*"' | head -n 1)
+    reply='{"apiVersion":"admission.k8s.io/v1","kind":"AdmissionReview","response":{'$uid',"status":{"message":"no tea"}}}' ;;
+"GET /apis/tea.example.org/v1")
+    reply='{"resources":[{"name":"cups","kind":"Cup","namespaced":true,"verbs":["list","delete"]}]}' ;;
+GET*/cups)
+    [ -e "$deleted" ] || cup='{"metadata":{"name":"'$user'"}}'
+    reply='{"apiVersion":"tea.example.org/v1","kind":"CupList","items":['$cup']}' ;;
+DELETE*) touch "$deleted"; reply='{}' ;;
+*) reply='{}' ;;
+esac
+printf 'HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: application/json\r\ncontent-length: %s\r\n\r\n%s' ${#reply} "$reply"
+"#;
+
+#[test]
+fn extensions_in_pods_admit_and_serve() {
+    let cluster = Cluster::start("admit", 1, 1).expect("a cluster");
+    // A panic makes the cluster print its logs.
+    scenario(&cluster).expect("the scenario");
+}
+
+fn scenario(cluster: &Cluster) -> Result<()> {
+    let shows = |command: &str, wanted: &str| {
+        until(command, LIMIT, || {
+            let output = cluster.kubectl_output(&Vec::from_iter(command.split(' ')), "");
+            let output = output.map_err(|error| error.to_string())?;
+            let text =
+                String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            if text.contains(wanted) {
+                Ok(())
+            } else {
+                Err(text)
+            }
+        })
+    };
+    deploy(cluster)?;
+
+    step("the example policies");
+    cluster.apply(include_str!("../../examples/admission-policies.yaml"))?;
+    shows(
+        "create deployment big --image=web --replicas=6 --dry-run=server",
+        "at most five replicas",
+    )?;
+    shows(
+        "create deployment small --image=web --dry-run=server -o jsonpath=[{.metadata.labels.team}]",
+        "[default]",
+    )?;
+
+    step("the aggregated API, and its objects in a deleted namespace");
+    shows("get apiservice v1.tea.example.org", "True")?;
+    shows("api-resources", "tea.example.org/v1")?;
+    cluster.kubectl(&["create", "namespace", "party"])?;
+    shows(
+        "get cups -n party -o name",
+        "cup.tea.example.org/kubernetes-",
+    )?;
+    cluster.kubectl(&["delete", "namespace", "party", "--timeout=120s"])?;
+    let left = cluster.kubectl(&[
+        "get",
+        "--raw",
+        "/apis/tea.example.org/v1/namespaces/party/cups",
+    ])?;
+    ensure!(left.contains(r#""items":[]"#), "{left}");
+
+    step("the webhook, and the way out when its pod is gone");
+    shows(
+        "create quota q --dry-run=server",
+        "denied the request: no tea",
+    )?;
+    cluster.kubectl(&["delete", "pod", "-n", "kube-system", "tea", "--now"])?;
+    shows(
+        "create quota q",
+        r#"no endpoints available for service "tea" (from validatingwebhookconfiguration/guard)"#,
+    )?;
+    shows(
+        "get apiservice v1.tea.example.org",
+        "False (MissingEndpoints)",
+    )?;
+    cluster.kubectl(&["delete", "validatingwebhookconfiguration/guard"])?;
+    shows("create quota q", "created")
+}
+
+fn deploy(cluster: &Cluster) -> Result<()> {
+    // Self-signed and marked as a CA, as `openssl req -x509` makes them.
+    let mut params = rcgen::CertificateParams::new(["tea.kube-system.svc".to_owned()])?;
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let key = rcgen::KeyPair::generate()?;
+    let certificate = params.self_signed(&key)?.pem();
+    let bundle = base64::engine::general_purpose::STANDARD.encode(&certificate);
+    let pair = certificate + &key.serialize_pem();
+    let files = [
+        ("bin/listen", LISTEN),
+        ("bin/respond", RESPOND),
+        ("tls.pem", &pair),
+    ];
+    let recipe = Recipe {
+        files: files
+            .map(|(path, text)| (path.to_owned(), text.to_owned()))
+            .into(),
+        programs: vec!["/usr/bin/socat"],
+        command: vec!["/bin/listen".to_owned()],
+        ..Recipe::default()
+    };
+    cluster.push(&recipe, "tea:1")?;
+    let metadata = json!({"namespace": "kube-system", "name": "tea", "labels": {"app": "tea"}});
+    let service = |port: u16| json!({"namespace": "kube-system", "name": "tea", "port": port});
+    let items = json!([
+        {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata},
+        {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {
+            "serviceAccountName": "tea",
+            "containers": [{"name": "c", "image": "registry.test/tea:1", "volumeMounts": [{"name": "ca", "mountPath": "/ca"}]}],
+            "volumes": [{"name": "ca", "configMap": {"name": "extension-apiserver-authentication"}}]}},
+        {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"selector": {"app": "tea"},
+            "ports": [{"name": "api", "port": 443, "targetPort": 8443}, {"name": "webhook", "port": 9443}]}},
+        {"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1.tea.example.org"},
+            "spec": {"group": "tea.example.org", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 1,
+                "service": service(443), "caBundle": bundle}},
+        {"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration", "metadata": {"name": "guard"},
+            "webhooks": [{"name": "tea.example.org", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+                "clientConfig": {"service": service(9443), "caBundle": bundle},
+                "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["resourcequotas"]}]}]},
+    ]);
+    cluster
+        .apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
+        .map(drop)
+}
