@@ -23,15 +23,15 @@ use crate::harness::Api;
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 /// An HTTPS server that answers with JSON, and keeps the bodies of its requests.
-struct Remote {
-    url: String,
-    dir: tempfile::TempDir,
-    requests: Arc<Mutex<Vec<Value>>>,
+pub(crate) struct Remote {
+    pub(crate) url: String,
+    pub(crate) dir: tempfile::TempDir,
+    pub(crate) requests: Arc<Mutex<Vec<Value>>>,
 }
 
 impl Remote {
     /// `answer` gets the server's URL and the request's body.
-    async fn start(
+    pub(crate) async fn start(
         clients: ClientAuth,
         answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static,
     ) -> Self {

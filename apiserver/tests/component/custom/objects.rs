@@ -1,0 +1,155 @@
+//! The verbs, subresources and encodings of custom objects.
+
+use super::*;
+
+#[tokio::test]
+async fn custom_objects_refuse_what_only_built_in_kinds_can_do() {
+    let api = with_widget().await;
+    call(&api, "PUT", WIDGET, widget("a", json!({})), 422).await;
+    call(
+        &api,
+        "PUT",
+        &format!("{WIDGETS}/b"),
+        widget("b", json!({})),
+        404,
+    )
+    .await;
+    call(&api, "strategic-merge", WIDGET, json!({}), 415).await;
+    let protobuf = "application/vnd.kubernetes.protobuf";
+    assert_eq!(get_as(&api, WIDGET, protobuf).await.code, 406);
+    let metadata = get_as(
+        &api,
+        WIDGETS,
+        &format!("{protobuf};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"),
+    )
+    .await;
+    assert!(metadata.code == 200 && metadata.body.starts_with(b"k8s\0"));
+}
+
+#[tokio::test]
+async fn unknown_duplicate_and_mistyped_fields_are_reported() {
+    let api = with_widget().await;
+    let (unknown, applied) = (
+        widget("b", json!({"shape": 1})),
+        format!("{WIDGETS}/b?fieldManager=m&fieldValidation=Strict"),
+    );
+    call(
+        &api,
+        "POST",
+        &format!("{WIDGETS}?fieldValidation=Strict"),
+        unknown.clone(),
+        400,
+    )
+    .await;
+    call(&api, "apply", &applied, unknown.clone(), 500).await;
+    call(&api, "merge", WIDGET, json!({"spec": {"color": 1}}), 422).await;
+    call(
+        &api,
+        "merge",
+        WIDGET,
+        json!({"metadata": {"labels": 1}}),
+        422,
+    )
+    .await;
+    let pruned = api.rest("admin", "POST", WIDGETS, Some(&unknown)).await;
+    assert_eq!(
+        pruned.headers["warning"],
+        r#"299 - "unknown field \"spec.shape\"""#
+    );
+    let twice = full("apiVersion: example.com/v1\nkind: Widget\nspec:\n  size: 1\n  size: 2\n");
+    let refused = api
+        .send(
+            "admin",
+            request("PATCH", &applied, "application/apply-patch+yaml", twice),
+        )
+        .await;
+    assert_eq!(
+        refused.json()["message"],
+        r#"error strict decoding YAML: line 5: key "size" already set in map"#
+    );
+}
+
+#[tokio::test]
+async fn status_and_scale_each_write_only_their_part() {
+    let api = with_widget().await;
+    let all =
+        json!({"metadata": {"labels": {"a": "b"}}, "spec": {"size": 9}, "status": {"size": 2}});
+    call(&api, "merge", &format!("{WIDGET}/status"), all, 200).await;
+    let object = call(&api, "merge", WIDGET, json!({"status": {"size": 7}}), 200).await;
+    let metadata = &object["metadata"];
+    assert_eq!(
+        json!([
+            metadata["labels"],
+            metadata["generation"],
+            object["spec"]["size"],
+            object["status"]["size"]
+        ]),
+        json!([null, 1, 1, 2])
+    );
+    let scale = json!({"metadata": {"name": "a"}, "spec": {"replicas": 3}});
+    assert_eq!(
+        call(&api, "PUT", &format!("{WIDGET}/scale"), scale, 200).await["status"]["replicas"],
+        2
+    );
+    let object = get(&api, WIDGET).await;
+    assert_eq!(
+        json!([object["metadata"]["generation"], object["spec"]["size"]]),
+        json!([2, 3])
+    );
+}
+
+#[tokio::test]
+async fn columns_and_selectors_read_the_declared_fields() {
+    let api = with_widget().await;
+    call(&api, "POST", WIDGETS, widget("b", json!({})), 201).await;
+    for (selector, cells) in [
+        ("spec.color=red", json!(["a", "red"])),
+        ("spec.color!=red", json!(["b", null])),
+    ] {
+        let table = get_as(
+            &api,
+            &format!("{WIDGETS}?fieldSelector={selector}"),
+            "application/json;as=Table;g=meta.k8s.io;v=v1",
+        )
+        .await
+        .json();
+        assert_eq!(
+            (&table["rows"][0]["cells"], &table["rows"][1]),
+            (&cells, &Value::Null)
+        );
+    }
+    call(
+        &api,
+        "GET",
+        &format!("{WIDGETS}?fieldSelector=spec.size=1"),
+        Value::Null,
+        400,
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn stored_objects_are_read_by_the_current_schema() {
+    let api = with_widget().await;
+    let (before, mut watch) = (get(&api, WIDGET).await, watch(&api, "v1", "").await);
+    assert_eq!(next(&mut watch).await, r#"Added {"color":"red","size":1}"#);
+    let mut changed = version("v1", "hue");
+    changed["schema"]["openAPIV3Schema"]["properties"] = json!({"spec": {"type": "object", "properties": {"hue": {"type": "string", "default": "grey"}}}});
+    redefine(&api, json!({"versions": [changed]})).await;
+    assert_eq!(next(&mut watch).await, "Error null");
+    let after = get(&api, WIDGET).await;
+    assert_eq!(
+        (&after["spec"], &after["metadata"]),
+        (&json!({"hue": "grey"}), &before["metadata"])
+    );
+    // The schema has neither a status nor the replicas now.
+    call(
+        &api,
+        "merge",
+        &format!("{WIDGET}/status"),
+        json!({"status": {}}),
+        200,
+    )
+    .await;
+    call(&api, "GET", &format!("{WIDGET}/scale"), Value::Null, 500).await;
+}
