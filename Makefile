@@ -87,6 +87,10 @@ e2e-upstream: setup-test ## Compare responses, validation and apply with upstrea
 e2e-failover: setup-test ## Fenced failover while API servers, store and controllers hang
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_scale -- --ignored --nocapture
 
+.PHONY: e2e-ecosystem
+e2e-ecosystem: setup-test ## Apply the CustomResourceDefinitions and examples of other projects
+	@$(ENV); . xtask/setup/go.sh; cargo test --workspace --locked --test component -- --ignored --nocapture ecosystem
+
 e2e-chart: setup-test ## The Helm chart's tests, with Helm 3 and the procedures of its runbook
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_chart -- --include-ignored --test-threads=1
 
@@ -119,6 +123,7 @@ bench-store: setup-test ## Measure the store beside etcd, load by load; ARGS="--
 
 bench-api: setup-test ## Measure the API server beside upstream's kube-apiserver on etcd; ARGS="--percent 5 --turns 1" for less
 	@$(ENV); xtask/setup/bench-api.sh --out "$(OUT)" $(ARGS)
+	@$(if $(ARGS)$(SUITE),,$(ENV); SUITE=crds xtask/setup/bench-api.sh --out "$(OUT)")
 
 bench-network: setup-test ## Measure the network beside its peers; ARGS="--parts ingress --percent 10 --turns 1" for less
 	@$(ENV); xtask/setup/bench-network.sh --out "$(OUT)" $(ARGS)

@@ -4,6 +4,7 @@
 //! Nothing here passes or fails: correctness is compared in `e2e/upstream`, which starts its servers with this library.
 
 pub mod api;
+pub mod crds;
 pub mod harness;
 pub mod network;
 mod nodes;

@@ -4,6 +4,7 @@
 //! The servers' logs stay in `upstream-logs/` in the build directory until the next run.
 
 mod apply;
+mod custom;
 mod diff;
 mod differences;
 mod objects;
@@ -23,10 +24,31 @@ use corten_bench::harness::{Binaries, Side};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs upstream's kube-apiserver: make e2e-upstream"]
 async fn responses_match_kube_apiserver() -> Result<()> {
+    with_servers("upstream-logs", compare).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs upstream's kube-apiserver: make e2e-upstream"]
+async fn custom_resources_match_kube_apiserver() -> Result<()> {
+    with_servers("upstream-logs/custom", async |ours, theirs| {
+        custom::compare([
+            &ours.connect_as_admin().await?,
+            &theirs.connect_as_admin().await?,
+        ])
+        .await
+    })
+    .await
+}
+
+/// Starts both servers. `logs` is relative to the build directory.
+async fn with_servers(
+    logs: &str,
+    compare: impl AsyncFn(&ControlPlane, &ControlPlane) -> Result<()>,
+) -> Result<()> {
     corten_base::tls::install_provider();
     let exe = env::current_exe()?;
     let build = exe.ancestors().nth(2).context("no build directory")?;
-    let logs = build.join("upstream-logs");
+    let logs = build.join(logs);
     fs::create_dir_all(&logs)?;
     println!("server logs: {}", logs.display());
 

@@ -2,6 +2,8 @@
 //!
 //! The binary is taken from `CORTEN_KUBECTL` or the PATH; the tests fail without one.
 
+mod ecosystem;
+
 use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;

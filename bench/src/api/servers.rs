@@ -141,7 +141,7 @@ async fn listening(process: &mut Process, url: &str) -> Result<()> {
     Ok(())
 }
 
-async fn ready(process: &mut Process, target: &Target) -> Result<()> {
+pub(crate) async fn ready(process: &mut Process, target: &Target) -> Result<()> {
     let until = Instant::now() + READY_TIMEOUT;
     loop {
         let asked = async {

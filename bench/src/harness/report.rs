@@ -89,7 +89,7 @@ impl Report {
 }
 
 /// Formats a value with fewer decimals the larger it is.
-pub(super) fn rounded(value: f64) -> String {
+pub(crate) fn rounded(value: f64) -> String {
     let decimals = usize::from(value < 100.0) + usize::from(value < 10.0);
     format!("{value:.decimals$}")
 }

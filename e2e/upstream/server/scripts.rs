@@ -43,7 +43,7 @@ pub(super) struct Script {
 /// Fails unless the differences are exactly those in `known/scripts.tsv`.
 pub(crate) async fn compare(ours: &Connection, theirs: &Connection) -> Result<()> {
     let differences = Differences::read(include_str!("../known/scripts.tsv"));
-    compare_all(&scripts(), differences, ours, theirs).await
+    compare_all(&parse(SCRIPTS), differences, ours, theirs).await
 }
 
 pub(super) async fn compare_all(
@@ -80,9 +80,9 @@ pub(super) async fn compare_all(
     ))
 }
 
-fn scripts() -> Vec<Script> {
+pub(super) fn parse(text: &str) -> Vec<Script> {
     let mut scripts: Vec<Script> = Vec::new();
-    let lines = SCRIPTS.lines().filter(|line| !line.is_empty());
+    let lines = text.lines().filter(|line| !line.is_empty());
     for line in lines.filter(|line| !line.starts_with('#')) {
         match (line.strip_prefix("== "), scripts.last_mut()) {
             (Some(name), _) => scripts.push(Script {
