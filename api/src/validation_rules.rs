@@ -15,10 +15,9 @@ use self::compile::Compiler;
 pub use self::declare::declare;
 use self::evaluate::Evaluation;
 use self::rule::Rule;
-use crate::field::{FieldError, FieldPath};
+use crate::custom::schema::VALIDATIONS;
+use crate::field::{ErrorKind, FieldError, FieldPath};
 use crate::kinds::Path;
-
-const VALIDATIONS: &str = "x-kubernetes-validations";
 
 /// The compiled rules of one schema.
 #[derive(Debug)]
@@ -49,14 +48,13 @@ struct Node {
 }
 
 /// Validates the rules of a schema at `path`: their fields, types and estimated cost, and the defaults against them.
-/// A schema that an update leaves `unchanged` is exempt from the cost limit for single rules.
-pub fn check_schema(schema: &Value, path: &FieldPath, unchanged: bool) -> Vec<FieldError> {
+pub fn check_schema(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut compiler = Compiler {
         defaults: Some(Evaluation::new()),
         ..Compiler::default()
     };
     compiler.root(schema, &Path::new(path.as_str()));
-    compiler.finish(path, unchanged)
+    compiler.finish(path)
 }
 
 impl Rules {
@@ -71,6 +69,32 @@ impl Rules {
                 format!("rule compile error: {error}"),
             )))),
             None => root.map(|root| Rules(Ok(root))),
+        }
+    }
+
+    /// Like [`Rules::validate`], unless `schema_errors` show that the object lacks the types, fields or bounds that the
+    /// rules and their estimated cost rely on.
+    pub fn validate_after(
+        &self,
+        schema_errors: &[FieldError],
+        new: &Value,
+        old: Option<&Value>,
+    ) -> Outcome {
+        use ErrorKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
+        let blocks = |error: &FieldError| {
+            matches!(
+                error.kind,
+                NotSupported | Required | TooLong | TooMany | TypeInvalid
+            )
+        };
+        if !schema_errors.iter().any(blocks) {
+            return self.validate(new, old);
+        }
+        let detail = "some validation rules were not checked because the object was invalid; correct the existing \
+            errors to complete validation";
+        Outcome {
+            errors: vec![FieldError::invalid(&FieldPath::root(), Value::Null, detail)],
+            warnings: Vec::new(),
         }
     }
 

@@ -15,6 +15,7 @@ use super::columns::PrinterColumn;
 use super::{CustomKind, Schema};
 use crate::kinds::apiextensions::custom_resource_definition::status::is_true;
 use crate::kinds::value::Get;
+use crate::validation_rules::Rules;
 
 /// A CustomResourceDefinition.
 #[derive(Debug)]
@@ -84,6 +85,8 @@ pub struct Version {
     json: Bytes,
     #[serde(skip)]
     compiled: OnceLock<Schema>,
+    #[serde(skip)]
+    rules: OnceLock<Option<Rules>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -222,6 +225,13 @@ impl Version {
     pub fn schema(&self) -> &Schema {
         self.compiled
             .get_or_init(|| Schema::of_resource(&self.open_api_schema()))
+    }
+
+    /// The validation rules, compiled at the first write.
+    pub(super) fn rules(&self) -> Option<&Rules> {
+        self.rules
+            .get_or_init(|| Rules::compile(&self.open_api_schema()))
+            .as_ref()
     }
 
     /// `schema.openAPIV3Schema`, parsed on each call.

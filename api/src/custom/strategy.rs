@@ -27,9 +27,15 @@ impl CustomKind {
         let mut errors = object_meta::validate_extension(new, old, self.rules());
         validate(self.schema(), new, old, &Path::ROOT, &mut errors);
         self.validate_scale(new, &mut errors);
+        let mut errors = errors.finish();
+        let rules = self.version().rules();
+        let outcome = rules
+            .map(|rules| rules.validate_after(&errors, new, old))
+            .unwrap_or_default();
+        errors.extend(outcome.errors);
         Findings {
-            errors: errors.finish(),
-            warnings: Vec::new(),
+            errors,
+            warnings: outcome.warnings,
         }
     }
 

@@ -55,18 +55,14 @@ impl Compiler {
     }
 
     /// All errors, with those of the cost limits.
-    pub(super) fn finish(mut self, path: &FieldPath, unchanged: bool) -> Vec<FieldError> {
+    pub(super) fn finish(mut self, path: &FieldPath) -> Vec<FieldError> {
         let mut errors = self.errors.finish();
         errors.extend(
             self.defaults
                 .into_iter()
                 .flat_map(|defaults| defaults.outcome.errors),
         );
-        for (cost, rule, field) in self
-            .costs
-            .iter()
-            .filter(|(cost, ..)| !unchanged && *cost > RULE_COST_MAX)
-        {
+        for (cost, rule, field) in self.costs.iter().filter(|(cost, ..)| *cost > RULE_COST_MAX) {
             errors.push(over_budget(
                 &rule.child(field),
                 &format!("estimated {field} cost"),

@@ -3,6 +3,7 @@
 use corten_cel::{Decl, ListType};
 use serde_json::Value;
 
+use crate::custom::schema::{EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE};
 use crate::kinds::value::Get;
 
 const REQUEST_BYTES_MAX: u64 = 3 << 20;
@@ -12,7 +13,6 @@ const CONTENT_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 2;
 const CHARACTER_BYTES_MAX: u64 = 4;
 const DATE_BYTES: u64 = 12;
 const TIME_BYTES_MAX: u64 = 32;
-const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 
 /// The CEL type of a structural schema; `None` if it has no type, which hides the field from expressions.
 ///
@@ -38,11 +38,7 @@ pub fn declare(schema: &Value, name: &str, is_resource: bool) -> Option<Decl> {
         .with_max_size(bound(schema, "maxItems").or_else(|| fitting(items, 1))?),
         ("object", Some(values)) => Decl::map(declare(values, &format!("{name}.@elem"), false)?)
             .with_max_size(bound(schema, "maxProperties").or_else(|| fitting(values, 6))?),
-        ("object", None) => object(
-            schema,
-            name,
-            is_resource || schema.flag("x-kubernetes-embedded-resource"),
-        ),
+        ("object", None) => object(schema, name, is_resource || schema.flag(EMBEDDED)),
         _ => return None,
     })
 }
@@ -62,7 +58,7 @@ pub(super) fn bound(schema: &Value, keyword: &str) -> Option<u64> {
 }
 
 pub(super) fn list_keys(schema: &Value) -> Vec<String> {
-    let keys = schema.list("x-kubernetes-list-map-keys").iter();
+    let keys = schema.list(LIST_KEYS).iter();
     keys.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
@@ -72,7 +68,7 @@ pub(super) fn occurrences_max(schema: &Value) -> u64 {
 }
 
 fn list_type(schema: &Value) -> ListType {
-    match schema.text("x-kubernetes-list-type") {
+    match schema.text(LIST_TYPE) {
         "set" => ListType::Set,
         "map" => ListType::Map(list_keys(schema)),
         _ => ListType::Atomic,

@@ -14,7 +14,7 @@ fn texts(errors: &[FieldError]) -> Vec<String> {
 }
 
 fn check(schema: &Value) -> String {
-    texts(&check_schema(schema, &FieldPath::new("s"), false)).join("\n")
+    texts(&check_schema(schema, &FieldPath::new("s"))).join("\n")
 }
 
 /// Errors, then warnings. A null `old` is a create.
@@ -89,7 +89,6 @@ fn the_estimated_cost_counts_every_occurrence() {
     };
     assert_eq!(check(&list(31)), "");
     assert!(check(&list(32)).contains("estimated rule cost exceeds budget by factor of 1.006637x"));
-    assert_eq!(check_schema(&list(32), &FieldPath::root(), true), []);
     assert!(check(&list(400)).contains("total for entire OpenAPIv3 schema exceeds budget"));
 }
 

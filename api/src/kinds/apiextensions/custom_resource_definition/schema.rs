@@ -14,6 +14,7 @@ use crate::custom::schema::{
 use crate::custom::{self, Schema};
 use crate::kinds::value::Get;
 use crate::kinds::{Errors, Path};
+use crate::validation_rules;
 
 const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
 const UNSUPPORTED: [&str; 7] = [
@@ -55,6 +56,7 @@ struct Checker<'a> {
 }
 
 pub(super) fn validate(root: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let before = errors.len();
     if root.flag("nullable") {
         errors.forbidden(
             &path.child("nullable"),
@@ -67,6 +69,12 @@ pub(super) fn validate(root: &Value, path: &Path<'_>, errors: &mut Errors) {
     };
     checker.node(root, Level::Root, Within::Content, path);
     require_declared(root, root, path, path, errors);
+    // Rules have types only in a structural schema.
+    if errors.len() == before {
+        for error in validation_rules::check_schema(root, &path.to_field_path()) {
+            errors.push(error);
+        }
+    }
 }
 
 /// With a status subresource, nothing at the root may tie the status to the rest of the object.
