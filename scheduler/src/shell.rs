@@ -4,6 +4,7 @@
 
 mod attempt;
 mod bind;
+mod cached_pod;
 mod intake;
 mod report;
 mod volumes;
@@ -20,7 +21,7 @@ use corten_client::events::Recorder;
 use corten_client::leader::Leadership;
 use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -34,6 +35,7 @@ use crate::core::place::Options;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 use bind::{BindResult, Binder};
+use cached_pod::CachedPod;
 use report::Reporter;
 
 /// Batch sizes for watch events and scheduling attempts, so that neither starves the other.
@@ -44,7 +46,7 @@ const TICK: Duration = Duration::from_secs(5);
 
 /// The inputs of the event loop.
 enum Event {
-    Pod(Change<Pod>),
+    Pod(Change<CachedPod>),
     Node(Change<Node>),
     Namespace(Change<Namespace>),
     Budget(Change<PodDisruptionBudget>),
@@ -58,7 +60,7 @@ enum Event {
 
 /// The watch event streams.
 struct Sources {
-    pods: Changes<Pod>,
+    pods: Changes<CachedPod>,
     nodes: Changes<Node>,
     namespaces: Changes<Namespace>,
     budgets: Changes<PodDisruptionBudget>,
@@ -97,7 +99,7 @@ pub struct Shell {
 /// The caches that must be synced before scheduling starts.
 #[derive(Clone)]
 struct Caches {
-    pods: Cache<Pod>,
+    pods: Cache<CachedPod>,
     nodes: Cache<Node>,
     namespaces: Cache<Namespace>,
     budgets: Cache<PodDisruptionBudget>,
@@ -108,11 +110,7 @@ struct Caches {
 impl Caches {
     fn start(client: &Client, shutdown: &Shutdown) -> Self {
         Self {
-            pods: Cache::start(
-                client,
-                CacheOptions::all().strip(intake::strip_pod),
-                shutdown,
-            ),
+            pods: Cache::start(client, CacheOptions::all(), shutdown),
             nodes: Cache::start(client, CacheOptions::all(), shutdown),
             namespaces: Cache::start(client, CacheOptions::all(), shutdown),
             budgets: Cache::start(client, CacheOptions::all(), shutdown),

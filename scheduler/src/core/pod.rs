@@ -122,7 +122,7 @@ impl Spread {
 }
 
 /// A pod as the scheduler sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct PodInfo {
     pub uid: String,
     /// `metadata.generation`, reported as `observedGeneration` in conditions.

@@ -114,18 +114,7 @@ impl Shell {
 
     /// Whether the pod's condition already has this message.
     fn was_reported(&self, pod: &PodInfo, message: &str) -> bool {
-        let Some(cached) = self.caches.pods.get(&pod.namespace, &pod.name) else {
-            return false;
-        };
-        let conditions = cached
-            .status
-            .as_ref()
-            .and_then(|status| status.conditions.as_ref());
-        conditions.into_iter().flatten().any(|condition| {
-            condition.type_ == "PodScheduled"
-                && condition.status == "False"
-                && condition.reason.as_deref() == Some("Unschedulable")
-                && condition.message.as_deref() == Some(message)
-        })
+        let cached = self.caches.pods.get(&pod.namespace, &pod.name);
+        cached.is_some_and(|cached| cached.unschedulable.as_deref() == Some(message))
     }
 }

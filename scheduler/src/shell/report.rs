@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
+use super::CachedPod;
 use super::bind::reference;
 use crate::core::pod::PodInfo;
 
@@ -50,7 +51,7 @@ pub(super) struct Reporter {
 struct Worker {
     client: Client,
     /// Used to detect stale reports.
-    pods: Cache<Pod>,
+    pods: Cache<CachedPod>,
     recorder: Recorder,
     scheduler_name: String,
 }
@@ -58,7 +59,7 @@ struct Worker {
 impl Reporter {
     pub(super) fn start(
         client: Client,
-        pods: Cache<Pod>,
+        pods: Cache<CachedPod>,
         recorder: Recorder,
         scheduler_name: &str,
         shutdown: &Shutdown,
@@ -182,15 +183,9 @@ impl Worker {
 }
 
 /// Whether the pod was bound or recreated while its report was queued.
-fn has_moved_on(cached: Option<&Pod>, pod: &PodInfo) -> bool {
+fn has_moved_on(cached: Option<&CachedPod>, pod: &PodInfo) -> bool {
     // If the pod is not cached, leave the decision to the API server.
-    let Some(cached) = cached else { return false };
-    let node = cached
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.node_name.as_deref());
-    cached.metadata.uid.as_deref() != Some(pod.uid.as_str())
-        || node.is_some_and(|node| !node.is_empty())
+    cached.is_some_and(|cached| cached.info.uid != pod.uid || cached.node.is_some())
 }
 
 /// Adds the pod's uid to a patch as a precondition.
@@ -229,14 +224,14 @@ fn now() -> String {
 mod tests {
     use super::*;
 
-    fn pod(uid: &str, node: Option<&str>) -> Pod {
+    fn pod(uid: &str, node: Option<&str>) -> CachedPod {
         let pod = json!({"metadata": {"namespace": "a", "name": "p", "uid": uid, "generation": 2}, "spec": {"containers": [], "nodeName": node}});
         serde_json::from_value(pod).expect("a pod")
     }
 
     #[test]
     fn reports_for_bound_or_recreated_pods_are_dropped() {
-        let info = Arc::new(PodInfo::read(&pod("u1", None)));
+        let info = pod("u1", None).info;
         for (cached, late) in [
             (None, false),
             (Some(pod("u1", None)), false),

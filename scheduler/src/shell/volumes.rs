@@ -11,7 +11,7 @@ use corten_client::client::Patch;
 use corten_client::object::{Object, reference};
 use corten_client::{Client, ObjectName, Revision};
 use futures::stream::{BoxStream, SelectAll, StreamExt};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
 use super::Shell;
@@ -40,7 +40,7 @@ struct Waiter {
     client: Client,
     claims: Cache<PersistentVolumeClaim>,
     volumes: Cache<PersistentVolume>,
-    pods: Cache<Pod>,
+    pods: Cache<super::CachedPod>,
     pod: Arc<PodInfo>,
     node: String,
     node_labels: LabelMap,

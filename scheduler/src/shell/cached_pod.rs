@@ -1,0 +1,75 @@
+//! What the pod cache keeps of a pod. A decoded `Pod` is several times larger, mostly for its unset fields.
+
+use std::sync::Arc;
+
+use corten_api::rules::pod::{condition, is_terminal};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
+
+use crate::core::pod::PodInfo;
+
+/// The scheduler of pods without a `schedulerName`.
+const DEFAULT_SCHEDULER: &str = "default-scheduler";
+
+/// Decoded from a Pod, and never written back.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(from = "Pod")]
+pub(super) struct CachedPod {
+    /// Only namespace, name, uid and resourceVersion.
+    pub(super) metadata: ObjectMeta,
+    #[serde(skip_serializing)]
+    pub(super) info: Arc<PodInfo>,
+    pub(super) node: Option<String>,
+    pub(super) scheduler_name: String,
+    pub(super) terminal: bool,
+    /// The message of the condition that reports it as unschedulable.
+    pub(super) unschedulable: Option<String>,
+}
+
+impl From<Pod> for CachedPod {
+    fn from(pod: Pod) -> Self {
+        let unschedulable = condition(&pod, "PodScheduled")
+            .filter(|it| it.status == "False" && it.reason.as_deref() == Some("Unschedulable"))
+            .and_then(|it| it.message.clone());
+        let (info, terminal) = (Arc::new(PodInfo::read(&pod)), is_terminal(&pod));
+        let (meta, spec) = (pod.metadata, pod.spec.unwrap_or_default());
+        Self {
+            metadata: ObjectMeta {
+                namespace: meta.namespace,
+                name: meta.name,
+                uid: meta.uid,
+                resource_version: meta.resource_version,
+                ..ObjectMeta::default()
+            },
+            info,
+            node: spec.node_name.filter(|name| !name.is_empty()),
+            scheduler_name: spec
+                .scheduler_name
+                .unwrap_or_else(|| DEFAULT_SCHEDULER.to_owned()),
+            terminal,
+            unschedulable,
+        }
+    }
+}
+
+impl k8s_openapi::Resource for CachedPod {
+    const API_VERSION: &'static str = Pod::API_VERSION;
+    const GROUP: &'static str = Pod::GROUP;
+    const KIND: &'static str = Pod::KIND;
+    const VERSION: &'static str = Pod::VERSION;
+    const URL_PATH_SEGMENT: &'static str = Pod::URL_PATH_SEGMENT;
+    type Scope = k8s_openapi::NamespaceResourceScope;
+}
+
+impl k8s_openapi::Metadata for CachedPod {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
