@@ -48,6 +48,7 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::ingress::start,
     crate::job::start,
     crate::jobttl::start,
+    crate::loadbalancer::start,
     crate::namespace::start,
     crate::node::eviction::start,
     crate::node::fence::start,

@@ -57,6 +57,9 @@ pub struct Config {
     /// Reconcile only while holding the leader lease; may be off for a single replica. Default true.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub leader_elect: Option<bool>,
+    /// Leave LoadBalancer Services without a class to another implementation. Default false.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub load_balancer_require_class: Option<bool>,
     /// Where health and metrics are served; none serves nothing.
     #[arg(long)]
     pub bind_address: Option<SocketAddr>,
@@ -73,6 +76,8 @@ pub struct ValidatedConfig {
     pub signing_duration: Duration,
     /// Whether leader election is enabled.
     pub leader_elect: bool,
+    /// Whether LoadBalancer Services without a class are left alone.
+    pub load_balancer_require_class: bool,
 }
 
 impl Config {
@@ -96,6 +101,7 @@ impl Config {
             service_account_private_key_file,
             node_monitor_grace_period,
             leader_elect,
+            load_balancer_require_class,
             bind_address
         );
         self
@@ -162,6 +168,7 @@ impl Config {
             pod_cidrs,
             grace: Duration::from_secs(seconds),
             signing_duration,
+            load_balancer_require_class: self.load_balancer_require_class.unwrap_or(false),
             leader_elect: self.leader_elect.unwrap_or(true),
         })
     }

@@ -25,6 +25,7 @@ pub mod gateway;
 pub mod ingress;
 pub mod job;
 pub mod jobttl;
+pub mod loadbalancer;
 pub mod namespace;
 pub mod node;
 pub mod pods;

@@ -1,0 +1,213 @@
+//! LoadBalancer controller: gives Services the nodes' own addresses, or addresses from a pool. Watches Services, Nodes,
+//! EndpointSlices, Pods (for host ports) and the pools' ConfigMap; writes Service status and a Lease per pool address.
+//!
+//! Ports and addresses are contested, so one plan covers all Services, and their status is the only record.
+//! Invariant: a Service never loses an address or a port to another one.
+
+mod assign;
+mod pool;
+mod request;
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use corten_api::rules::host_port;
+use corten_api::rules::load_balancer::{LEASE_LABEL, LEASE_NAMESPACE};
+use corten_client::ObjectName;
+use corten_client::cache::{Cache, Caches, Change};
+use corten_client::client::ListOptions;
+use corten_client::runner::{Controller, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+use crate::app::Starter;
+use crate::endpointslice::SERVICE_LABEL;
+use assign::NodeInfo;
+use request::{Port, Request};
+
+/// The ConfigMap in `kube-system` that has a key for each pool.
+const POOLS: &str = "load-balancer-pools";
+/// Indexes with the single key "": Services that matter here, and pods with host ports.
+const RELEVANT: &str = "load-balancer";
+
+struct LoadBalancers {
+    /// Whether Services without a class are left to another implementation.
+    require_class: bool,
+    services: Cache<Service>,
+    nodes: Cache<Node>,
+    slices: Cache<EndpointSlice>,
+    pods: Cache<Pod>,
+    pools: Cache<ConfigMap>,
+    leases: Cache<Lease>,
+}
+
+/// The inputs of one plan.
+struct View {
+    /// The Services that this controller serves.
+    requests: Vec<Request>,
+    /// These and all others that use ports of nodes, or once were served.
+    services: Vec<Arc<Service>>,
+    nodes: Vec<NodeInfo>,
+    host_ports: BTreeMap<Port, ObjectName>,
+    /// The text of each pool.
+    pools: BTreeMap<String, String>,
+    leases: Vec<Arc<Lease>>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let pools = caches
+        .selected(ListOptions::namespace("kube-system").fields(&format!("metadata.name={POOLS}")));
+    let leases = caches.selected(ListOptions::namespace(LEASE_NAMESPACE).labels(LEASE_LABEL));
+    let controller = LoadBalancers {
+        require_class: starter.config.load_balancer_require_class,
+        services: caches.of().with_index(RELEVANT, service_keys),
+        nodes: caches.of(),
+        slices: caches.of(),
+        pods: caches.of().with_index(RELEVANT, pod_keys),
+        pools: pools.clone(),
+        leases: leases.clone(),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<Service>(), |_, change| {
+            if_indexed(change, service_keys)
+        })
+        .watch(&caches.of::<Pod>(), |_, change| {
+            if_indexed(change, pod_keys)
+        })
+        .watch(&caches.of::<Node>(), |_, change| {
+            if_changed(change, NodeInfo::of)
+        })
+        .watch(&caches.of::<EndpointSlice>(), LoadBalancers::of_slice)
+        .watch(&pools, |_, _| vec![()])
+        .watch(&leases, |_, change| {
+            if_changed(change, |lease: &Lease| lease.metadata.annotations.clone())
+        });
+    starter.spawn(runner);
+}
+
+impl LoadBalancers {
+    fn of_slice(&self, change: &Change<EndpointSlice>) -> Vec<()> {
+        let slice = change.object();
+        let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+        let service = service_name(slice).and_then(|name| self.services.get(namespace, name));
+        key_if(service.is_some_and(|service| request::is_local(&service)))
+    }
+
+    /// The nodes with ready endpoints of the Service; without any, those with terminating ones that still serve.
+    fn endpoint_nodes(&self, service: &Service) -> BTreeSet<String> {
+        let name = ObjectName::of(service);
+        let slices = self.slices.list_namespace(&name.namespace);
+        let own = slices
+            .iter()
+            .filter(|slice| service_name(slice) == Some(&name.name));
+        let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
+        for endpoint in own.flat_map(|slice| &slice.endpoints) {
+            let conditions = endpoint.conditions.clone().unwrap_or_default();
+            if conditions.ready != Some(false) {
+                ready.extend(endpoint.node_name.clone());
+            } else if conditions.serving == Some(true) {
+                serving.extend(endpoint.node_name.clone());
+            }
+        }
+        if ready.is_empty() { serving } else { ready }
+    }
+}
+
+impl Controller for LoadBalancers {
+    type Key = ();
+    type View = View;
+
+    fn name(&self) -> &'static str {
+        "load-balancer-controller"
+    }
+
+    fn view(&self, (): &()) -> View {
+        let services = self.services.by_index(RELEVANT, "");
+        let ours = services
+            .iter()
+            .filter(|service| request::is_ours(service, self.require_class));
+        let request = |service: &Arc<Service>| {
+            Request::new(
+                service,
+                request::is_local(service).then(|| self.endpoint_nodes(service)),
+            )
+        };
+        let mut host_ports = BTreeMap::new();
+        for pod in self.pods.by_index(RELEVANT, "") {
+            let ports = host_port::of_pod(&pod).into_iter();
+            host_ports
+                .extend(ports.map(|port| ((port.port, port.protocol), ObjectName::of(&*pod))));
+        }
+        View {
+            requests: ours.map(request).collect(),
+            services,
+            nodes: self
+                .nodes
+                .list()
+                .iter()
+                .map(|node| NodeInfo::of(node))
+                .collect(),
+            host_ports,
+            pools: self
+                .pools
+                .get("kube-system", POOLS)
+                .and_then(|pools| pools.data.clone())
+                .unwrap_or_default(),
+            leases: self.leases.list(),
+        }
+    }
+
+    fn plan(&self, view: &View, now: Timestamp) -> Plan {
+        let mut plan = Plan::nothing();
+        let outcomes = assign::assign(view);
+        write::leases(&mut plan, &outcomes, &view.leases);
+        for (request, outcome) in &outcomes {
+            write::status(&mut plan, request, outcome, now);
+        }
+        for service in &view.services {
+            if !request::is_ours(service, self.require_class) {
+                write::hand_over(&mut plan, service);
+            }
+        }
+        plan
+    }
+}
+
+fn service_name(slice: &EndpointSlice) -> Option<&String> {
+    slice.metadata.labels.as_ref()?.get(SERVICE_LABEL)
+}
+
+fn service_keys(service: &Service) -> Vec<String> {
+    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
+    key_if(
+        matches!(kind, Some("LoadBalancer" | "NodePort")) || request::condition(service).is_some(),
+    )
+}
+
+fn pod_keys(pod: &Pod) -> Vec<String> {
+    key_if(!corten_api::rules::pod::is_terminal(pod) && !host_port::of_pod(pod).is_empty())
+}
+
+fn if_indexed<T>(change: &Change<T>, keys: fn(&T) -> Vec<String>) -> Vec<()> {
+    let mut versions = change.old().into_iter().chain([change.object()]);
+    key_if(versions.any(|object| !keys(object).is_empty()))
+}
+
+fn if_changed<T, P: PartialEq>(change: &Change<T>, part: impl Fn(&T) -> P) -> Vec<()> {
+    key_if(
+        change
+            .old()
+            .is_none_or(|old| part(old) != part(change.object())),
+    )
+}
+
+fn key_if<K: Default>(condition: bool) -> Vec<K> {
+    Vec::from_iter(condition.then(K::default))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,146 @@
+//! Which Services the controller serves, what each asks for, and what it has.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_api::kinds::addresses::meant_ip;
+use corten_api::rules::ip::{Family, cluster_ips};
+use corten_client::ObjectName;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+/// The class for the nodes' own addresses.
+pub(super) const CLASS_NODE: &str = "corten.dev/node";
+/// The class for an address from a pool.
+pub(super) const CLASS_L2: &str = "corten.dev/l2";
+/// Annotation: the name of the pool.
+pub(super) const POOL: &str = "corten.dev/pool";
+/// Annotation: Services of one namespace with the same value may share a pool address.
+const SHARING_KEY: &str = "corten.dev/shared-address";
+/// The condition that says why a Service is pending, or lists the addresses that this controller gave it.
+pub(super) const CONDITION: &str = "corten.dev/LoadBalancerReady";
+
+/// Number and protocol.
+pub(super) type Port = (i32, String);
+
+/// A Service that the controller serves.
+pub(super) struct Request {
+    pub(super) service: Arc<Service>,
+    pub(super) name: ObjectName,
+    pub(super) spec: ServiceSpec,
+    pub(super) ports: BTreeSet<Port>,
+    /// The primary one first.
+    pub(super) families: Vec<Family>,
+    /// The addresses in its status.
+    pub(super) current: Vec<IpAddr>,
+    /// With `externalTrafficPolicy: Local`, the nodes that have endpoints.
+    pub(super) local: Option<BTreeSet<String>>,
+}
+
+impl Request {
+    pub(super) fn new(service: &Arc<Service>, local: Option<BTreeSet<String>>) -> Self {
+        let ports = crate::services::ports(service)
+            .map(|port| (port.port, port.protocol.clone().unwrap_or_default()));
+        Self {
+            service: Arc::clone(service),
+            name: ObjectName::of(&**service),
+            spec: service.spec.clone().unwrap_or_default(),
+            ports: ports.collect(),
+            families: cluster_ips(service).into_iter().map(Family::of).collect(),
+            current: addresses(service).collect(),
+            local,
+        }
+    }
+
+    pub(super) fn annotation(&self, key: &str) -> Option<&str> {
+        self.service
+            .metadata
+            .annotations
+            .as_ref()?
+            .get(key)
+            .map(String::as_str)
+    }
+
+    /// `spec.loadBalancerIP`, which the API does not validate.
+    pub(super) fn requested(&self) -> Option<&str> {
+        self.spec
+            .load_balancer_ip
+            .as_deref()
+            .filter(|text| !text.is_empty())
+    }
+
+    /// Whether an earlier plan granted it this port on its current addresses.
+    pub(super) fn has(&self, port: &Port) -> bool {
+        let mut granted = ingress(&self.service)
+            .iter()
+            .take(1)
+            .flat_map(|entry| entry.ports.iter().flatten());
+        granted.any(|granted| granted.port == port.0 && granted.protocol == port.1)
+    }
+
+    /// One node holds an address, so both must be content with the same nodes.
+    pub(super) fn may_share_with(&self, other: &Self) -> bool {
+        let key = self.annotation(SHARING_KEY);
+        let same_nodes = match (&self.local, &other.local) {
+            (None, None) => true,
+            (Some(_), Some(_)) => self.spec.selector == other.spec.selector,
+            _ => false,
+        };
+        key.is_some()
+            && key == other.annotation(SHARING_KEY)
+            && self.name.namespace == other.name.namespace
+            && self.ports.is_disjoint(&other.ports)
+            && same_nodes
+    }
+}
+
+/// A Service without a class is ours until another implementation writes an address into its status.
+pub(super) fn is_ours(service: &Service, require_class: bool) -> bool {
+    let spec = service
+        .spec
+        .as_ref()
+        .filter(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
+    spec.is_some_and(|spec| match spec.load_balancer_class.as_deref() {
+        Some(class) => class == CLASS_NODE || class == CLASS_L2,
+        None => !require_class && !has_foreign_address(service),
+    })
+}
+
+pub(super) fn has_foreign_address(service: &Service) -> bool {
+    let ready = condition(service).filter(|condition| condition.status == "True");
+    let given: BTreeSet<&str> = ready
+        .iter()
+        .flat_map(|ready| ready.message.split(','))
+        .collect();
+    ingress(service)
+        .iter()
+        .any(|entry| entry.ip.as_deref().is_none_or(|ip| !given.contains(ip)))
+}
+
+pub(super) fn is_local(service: &Service) -> bool {
+    service
+        .spec
+        .iter()
+        .any(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
+}
+
+pub(super) fn condition(service: &Service) -> Option<&Condition> {
+    let conditions = service.status.as_ref()?.conditions.as_ref()?;
+    conditions
+        .iter()
+        .find(|condition| condition.type_ == CONDITION)
+}
+
+pub(super) fn ingress(service: &Service) -> &[LoadBalancerIngress] {
+    let status = service.status.as_ref();
+    status
+        .and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref())
+        .unwrap_or_default()
+}
+
+pub(super) fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
+    ingress(service)
+        .iter()
+        .filter_map(|entry| meant_ip(entry.ip.as_deref()?))
+}

@@ -1,0 +1,255 @@
+//! Plans of the LoadBalancer controller, applied to fixed caches until nothing is left to write.
+
+use corten_client::cache::CacheOptions;
+use corten_client::object::Object;
+use corten_client::runner::Action;
+use serde_json::{Value, from_value, json};
+
+use super::*;
+
+const NODES: &str = "192.0.2.1,192.0.2.2";
+
+/// Services are older the earlier they are listed.
+#[derive(Default)]
+struct Cluster {
+    services: Vec<Value>,
+    pools: Value,
+    slices: Vec<Value>,
+    leases: Vec<Value>,
+    ingress_ports: &'static str,
+    require_class: bool,
+}
+
+fn cache<K: Object>(objects: &[Value]) -> Cache<K> {
+    Cache::fixed(
+        objects
+            .iter()
+            .map(|object| from_value(object.clone()).unwrap()),
+        CacheOptions::all(),
+    )
+}
+
+impl Cluster {
+    fn add(&mut self, port: u16) -> &mut Value {
+        let index = self.services.len();
+        self.services.push(json!({
+            // Names sort against age.
+            "metadata": {"namespace": "a", "name": format!("s{}", 9 - index), "creationTimestamp": format!("202{index}-01-01T00:00:00Z")},
+            "spec": {
+                "type": "LoadBalancer", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9"],
+                "ports": [{"port": port, "protocol": "TCP", "nodePort": 30000 + index}],
+            },
+        }));
+        &mut self.services[index]
+    }
+
+    fn plan(&self) -> Plan {
+        let node = |number: u8, ready: &str, label: &str| {
+            json!({
+                "metadata": {"name": format!("n{number}"), "labels": {label: ""}, "annotations": {"corten.dev/ingress-ports": self.ingress_ports}},
+                "status": {
+                    "conditions": [{"type": "Ready", "status": ready}],
+                    "addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}],
+                },
+            })
+        };
+        let excluded = corten_api::rules::load_balancer::EXCLUDED_NODE;
+        let pod = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": {"containers": [{"ports": [{"hostPort": 9100}]}]}});
+        let controller = LoadBalancers {
+            require_class: self.require_class,
+            services: cache(&self.services).with_index(RELEVANT, service_keys),
+            nodes: cache(&[
+                node(1, "True", "x"),
+                node(2, "True", "x"),
+                node(3, "Unknown", "x"),
+                node(4, "True", excluded),
+            ]),
+            slices: cache(&self.slices),
+            pods: cache(&[pod]).with_index(RELEVANT, pod_keys),
+            pools: cache(&[
+                json!({"metadata": {"namespace": "kube-system", "name": POOLS}, "data": self.pools}),
+            ]),
+            leases: cache(&self.leases),
+        };
+        controller.plan(&controller.view(&()), Timestamp::UNIX_EPOCH)
+    }
+
+    /// Returns whether anything was written.
+    fn step(&mut self) -> bool {
+        let mut written = false;
+        for action in self.plan().actions {
+            match action {
+                Action::Update { target, object } => {
+                    *self
+                        .services
+                        .iter_mut()
+                        .find(|old| old["metadata"]["name"] == target.name)
+                        .unwrap() = object
+                }
+                Action::Create { object, .. } => self.leases.push(object),
+                // A patched Lease is created again by the next step.
+                Action::Delete { target, .. } | Action::Patch { target, .. } => self
+                    .leases
+                    .retain(|lease| lease["metadata"]["name"] != target.name),
+                _ => continue,
+            }
+            written = true;
+        }
+        written
+    }
+
+    /// For each Service its addresses, or `!` and a part of the reason why it has none.
+    #[track_caller]
+    fn expect(&mut self, expected: &[&str]) {
+        assert!((0..5).any(|_| !self.step()), "the plans do not settle");
+        assert_eq!(self.services.len(), expected.len());
+        for (service, expected) in self.services.iter().zip(expected) {
+            let service: Service = from_value(service.clone()).unwrap();
+            let (ips, reason) = expected.split_once('!').unwrap_or((expected, ""));
+            let message = request::condition(&service).map_or("", |condition| &condition.message);
+            let found: Vec<_> = request::addresses(&service)
+                .map(|ip| ip.to_string())
+                .collect();
+            assert!(
+                found.join(",") == ips && message.contains(reason),
+                "expected {expected}: {found:?} {message}"
+            );
+        }
+    }
+}
+
+#[test]
+fn ports_that_the_nodes_use_are_never_taken() {
+    let mut cluster = Cluster {
+        ingress_ports: "80,443",
+        ..Cluster::default()
+    };
+    for port in [5432, 5432, 6443, 22, 9100, 443, 30000] {
+        cluster.add(port);
+    }
+    cluster.add(5432)["spec"]["ports"][0]["protocol"] = json!("UDP");
+    cluster.expect(&[
+        NODES,
+        "!Service a/s9",
+        "!hosts",
+        "!hosts",
+        "!pod a/p",
+        "!ingress",
+        "!Service a/s9",
+        NODES,
+    ]);
+}
+
+#[test]
+fn a_port_stays_with_whoever_had_it_first() {
+    let mut cluster = Cluster::default();
+    cluster.add(81);
+    cluster.add(80);
+    cluster.expect(&[NODES, NODES]);
+    cluster.ingress_ports = "80";
+    cluster.services[0]["spec"]["ports"][0]["port"] = json!(80);
+    cluster.expect(&["!Service a/s8", NODES]);
+    cluster.ingress_ports = "";
+    cluster.services[1]["spec"]["type"] = json!("ClusterIP");
+    cluster.expect(&[NODES, ""]);
+    assert!(cluster.services[1]["status"]["conditions"].is_null());
+}
+
+#[test]
+fn other_implementations_keep_their_services() {
+    let mut cluster = Cluster::default();
+    cluster.add(1)["spec"]["loadBalancerClass"] = json!("example.com/other");
+    cluster.add(2)["spec"]["loadBalancerClass"] = json!("corten.dev/node");
+    cluster.add(3);
+    cluster.add(4);
+    cluster.expect(&["", NODES, NODES, NODES]);
+    cluster.services[2]["status"]["loadBalancer"] = json!({"ingress": [{"ip": "192.0.2.10"}]});
+    cluster.pools = json!({"default": "192.0.2.10-192.0.2.11"});
+    cluster.expect(&["", NODES, "192.0.2.10", "192.0.2.11"]);
+    assert_eq!(cluster.leases.len(), 1);
+    cluster.require_class = true;
+    cluster.expect(&["", NODES, "192.0.2.10", ""]);
+    assert!(cluster.leases.is_empty());
+}
+
+#[test]
+fn pool_addresses_are_unique_and_survive_a_typing_error() {
+    let pools = json!({"default": "192.0.2.1, 192.0.2.254 - 192.0.3.1"});
+    let mut cluster = Cluster {
+        pools: pools.clone(),
+        ..Cluster::default()
+    };
+    cluster.add(22);
+    cluster.add(22)["spec"]["loadBalancerIP"] = json!("192.0.2.254");
+    cluster.add(22);
+    cluster.add(22)["spec"]["loadBalancerIP"] = json!("192.0.2.99");
+    cluster.add(22)["metadata"]["annotations"] = json!({"corten.dev/pool": "dmz"});
+    cluster.expect(&[
+        "192.0.3.1",
+        "192.0.2.254",
+        "!no free",
+        "!not in pool",
+        "!no pool dmz",
+    ]);
+    cluster.services.truncate(3);
+    cluster.pools = json!({"default": "192.0.2.254-192.0.3"});
+    cluster.expect(&["192.0.3.1", "192.0.2.254", "!is not an address"]);
+    assert_eq!(cluster.leases.len(), 2);
+    cluster.pools = pools;
+    cluster.services[0]["spec"]["loadBalancerIP"] = json!("192.0.2.254");
+    cluster.expect(&["!in use", "192.0.2.254", "192.0.3.1"]);
+}
+
+#[test]
+fn an_address_is_shared_only_on_request_within_a_namespace_and_on_different_ports() {
+    let mut cluster = Cluster {
+        pools: json!({"default": "192.0.2.16/28"}),
+        ..Cluster::default()
+    };
+    for port in [1, 2, 2, 3] {
+        cluster.add(port)["metadata"]["annotations"] = json!({"corten.dev/shared-address": "x"});
+    }
+    cluster.services[3]["metadata"]["namespace"] = json!("b");
+    cluster.add(4);
+    cluster.expect(&[
+        "192.0.2.16",
+        "192.0.2.16",
+        "192.0.2.17",
+        "192.0.2.18",
+        "192.0.2.19",
+    ]);
+}
+
+#[test]
+fn a_dual_stack_service_gets_an_address_of_each_family() {
+    let mut cluster = Cluster {
+        pools: json!({"default": "192.0.2.16\n2001:db8::/64"}),
+        ..Cluster::default()
+    };
+    for policy in ["RequireDualStack", "RequireDualStack", "PreferDualStack"] {
+        let spec = &mut cluster.add(80)["spec"];
+        (spec["clusterIPs"], spec["ipFamilyPolicy"]) =
+            (json!(["10.96.0.9", "fd00::9"]), json!(policy));
+    }
+    cluster.expect(&["192.0.2.16,2001:db8::1", "!no free", "2001:db8::2"]);
+}
+
+#[test]
+fn with_the_local_policy_only_nodes_with_endpoints_attract_traffic() {
+    let mut cluster = Cluster::default();
+    cluster.add(80)["spec"]["externalTrafficPolicy"] = json!("Local");
+    cluster.slices.push(json!({
+        "metadata": {"namespace": "a", "name": "x", "labels": {SERVICE_LABEL: "s9"}},
+        "endpoints": [{"nodeName": "n1", "conditions": {"ready": false, "serving": true}}, {"nodeName": "n2"}],
+    }));
+    cluster.expect(&["192.0.2.2"]);
+    cluster.pools = json!({"default": "192.0.2.16"});
+    for candidates in ["n2", "n1", ""] {
+        cluster.expect(&["192.0.2.16"]);
+        assert_eq!(
+            cluster.leases[0]["metadata"]["annotations"]["corten.dev/candidates"],
+            candidates
+        );
+        cluster.slices[0]["endpoints"].as_array_mut().unwrap().pop();
+    }
+}

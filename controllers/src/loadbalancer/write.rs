@@ -1,0 +1,168 @@
+//! Turns outcomes into writes. Each object has its own group, so that one failure blocks no other Service.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_api::rules::load_balancer::{
+    ADDRESS, CANDIDATES, LEASE_LABEL, LEASE_NAMESPACE, LEASE_PREFIX,
+};
+use corten_client::events::EventKind;
+use corten_client::runner::{Action, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use serde_json::json;
+
+use super::assign::Outcome;
+use super::request::{self, CONDITION, Request};
+
+/// Upstream's reasons for the events of load balancers.
+const ENSURED: &str = "EnsuredLoadBalancer";
+const FAILED: &str = "SyncLoadBalancerFailed";
+
+pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now: Timestamp) {
+    let service = &*request.service;
+    let list = |ips: &[IpAddr]| Vec::from_iter(ips.iter().map(ToString::to_string)).join(",");
+    let (ips, status, reason, message) = match outcome {
+        Outcome::Nodes(ips) => (&ips[..], "True", "NodeAddresses", list(ips)),
+        Outcome::Pool(ips) => (&ips[..], "True", "PoolAddresses", list(ips)),
+        Outcome::Pending(reason) => (&[][..], "False", "Pending", reason.clone()),
+        Outcome::Unchanged(reason) => {
+            plan.begin_group();
+            return plan.push(Action::event(service, EventKind::Warning, FAILED, reason));
+        }
+    };
+    let ports = request.ports.iter().map(|(port, protocol)| PortStatus {
+        port: *port,
+        protocol: protocol.clone(),
+        error: None,
+    });
+    let entry = |ip: &IpAddr| LoadBalancerIngress {
+        ip: Some(ip.to_string()),
+        ip_mode: Some("VIP".to_owned()),
+        ports: Some(ports.clone().collect()),
+        hostname: None,
+    };
+    let ingress: Vec<_> = ips.iter().map(entry).collect();
+    let before = request::condition(service).filter(|before| before.status == status);
+    if before.is_some_and(|before| before.message == message)
+        && request::ingress(service) == ingress
+    {
+        return;
+    }
+    let event = match ips {
+        [] => Action::event(service, EventKind::Warning, FAILED, &message),
+        _ => Action::event(
+            service,
+            EventKind::Normal,
+            ENSURED,
+            format!("Assigned {message:.200}"),
+        ),
+    };
+    let condition = Condition {
+        type_: CONDITION.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message,
+        last_transition_time: before
+            .map_or(Time(now), |before| before.last_transition_time.clone()),
+        observed_generation: None,
+    };
+    update(plan, service, ingress, Some(condition));
+    plan.push(event);
+}
+
+/// Removes what this controller wrote from a Service that it no longer serves.
+pub(super) fn hand_over(plan: &mut Plan, service: &Service) {
+    if request::condition(service).is_some() {
+        let foreign =
+            request::has_foreign_address(service).then(|| request::ingress(service).to_vec());
+        update(plan, service, foreign.unwrap_or_default(), None);
+    }
+}
+
+fn update(
+    plan: &mut Plan,
+    service: &Service,
+    ingress: Vec<LoadBalancerIngress>,
+    condition: Option<Condition>,
+) {
+    let mut service = service.clone();
+    let status = service.status.get_or_insert_default();
+    status.load_balancer.get_or_insert_default().ingress =
+        Some(ingress).filter(|list| !list.is_empty());
+    let others = status
+        .conditions
+        .take()
+        .into_iter()
+        .flatten()
+        .filter(|other| other.type_ != CONDITION);
+    status.conditions =
+        Some(Vec::from_iter(others.chain(condition))).filter(|list| !list.is_empty());
+    plan.begin_group();
+    plan.push(Action::update_status(&service));
+}
+
+/// Keeps a Lease for each pool address that is in a status: only then do the nodes have rules that guard it.
+pub(super) fn leases(plan: &mut Plan, outcomes: &[(&Request, Outcome)], existing: &[Arc<Lease>]) {
+    let mut wanted = BTreeMap::new();
+    for (request, outcome) in outcomes {
+        let ips = match outcome {
+            Outcome::Pool(ips) => ips,
+            Outcome::Unchanged(_) => &request.current,
+            Outcome::Nodes(_) | Outcome::Pending(_) => continue,
+        };
+        let published = ips.iter().filter(|ip| request.current.contains(ip));
+        wanted.extend(
+            published
+                .map(|ip| lease(*ip, request))
+                .map(|lease| (lease.metadata.name.clone(), lease)),
+        );
+    }
+    let ours = |lease: &Lease| {
+        let value = |key: &str| lease.metadata.annotations.as_ref()?.get(key).cloned();
+        json!({"metadata": {"annotations": {ADDRESS: value(ADDRESS), CANDIDATES: value(CANDIDATES)}}})
+    };
+    for lease in existing {
+        let action = match wanted.remove(&lease.metadata.name) {
+            None => Action::delete(&**lease),
+            Some(new) if ours(&new) != ours(lease) => Action::merge(&**lease, ours(&new)),
+            Some(_) => continue,
+        };
+        plan.begin_group();
+        plan.push(action);
+    }
+    for lease in wanted.values() {
+        plan.begin_group();
+        plan.push(Action::create(lease));
+    }
+}
+
+fn lease(ip: IpAddr, request: &Request) -> Lease {
+    let name = match ip {
+        IpAddr::V4(ip) => ip.to_string(),
+        IpAddr::V6(ip) => ip
+            .segments()
+            .map(|segment| format!("{segment:x}"))
+            .join("-"),
+    };
+    let candidates = request.local.as_ref().map(|nodes| {
+        (
+            CANDIDATES.to_owned(),
+            Vec::from_iter(nodes.clone()).join(","),
+        )
+    });
+    let mut lease = Lease::default();
+    lease.metadata.namespace = Some(LEASE_NAMESPACE.to_owned());
+    lease.metadata.name = Some(format!("{LEASE_PREFIX}{name}"));
+    lease.metadata.labels = Some([(LEASE_LABEL.to_owned(), String::new())].into());
+    lease.metadata.annotations = Some(
+        candidates
+            .into_iter()
+            .chain([(ADDRESS.to_owned(), ip.to_string())])
+            .collect(),
+    );
+    lease
+}
