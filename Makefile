@@ -132,7 +132,10 @@ bench-node: setup-test ## Measure what a node spends on each container, beside c
 	@xtask/setup/packages.sh node
 	@$(ENV); bench/node.sh --out "$(OUT)" $(ARGS)
 
-.PHONY: bench-scheduler
+.PHONY: bench-scheduler bench-top
+bench-top: setup-build ## Measure `kubectl top nodes` beside metrics-server
+	@$(ENV); xtask/setup/bench-top.sh $(ARGS)
+
 bench-scheduler: setup-build ## Measure the scheduler beside kube-scheduler; ARGS="--percent 10 --turns 1" for less
 	@$(ENV); xtask/setup/bench-scheduler.sh --out "$(OUT)" $(ARGS)
 
