@@ -14,11 +14,8 @@ use serde_json::json;
 
 use crate::{IMAGE, busy, eventually, kubectl, shows, start};
 
-/// Well above the 15 s of a quiet machine, and below the 50 s after which an ordinary node counts as lost.
-const FAILOVER_MAX: Duration = Duration::from_secs(45);
-
 pub(crate) fn run(cluster: &Cluster) -> Result<()> {
-    create(cluster, "h2")?;
+    create(cluster, "h2", "fenced")?;
     moves(cluster, "h2", "the agent hangs", || {
         signal(cluster, "h2", Role::NodeAgent, "STOP")
     })?;
@@ -37,7 +34,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
 fn only_the_loss_of_its_node_moves_a_fenced_pod() -> Result<()> {
     let cluster = &start("failover", 3, 4);
     let (lab, servers) = (cluster.lab(), ["h1", "h2", "h3"]);
-    create(cluster, "h4")?;
+    create(cluster, "h4", "fenced")?;
     let stays = |what: &str| {
         // Longer than a wrong failover would take.
         std::thread::sleep(Duration::from_secs(14));
@@ -73,20 +70,47 @@ fn only_the_loss_of_its_node_moves_a_fenced_pod() -> Result<()> {
     lab.kill_host("h4", Some(Role::NodeAgent))?;
     lab.start_host("h4", Some(Role::NodeAgent))?;
     stays("the agent restarted")?;
-    moves(cluster, "h4", "the agent is killed", || {
+    let took = moves(cluster, "h4", "the agent is killed", || {
         lab.kill_host("h4", Some(Role::NodeAgent))
     })?;
     lab.start_host("h4", Some(Role::NodeAgent))?;
-    returns(cluster, "h4")
+    returns(cluster, "h4")?;
+    // The poll for the new writer adds up to 1.2 s.
+    ensure!(took < Duration::from_millis(16_200));
+    Ok(())
 }
 
-fn create(cluster: &Cluster, node: &str) -> Result<()> {
+/// The procedure of docs/runbooks/host-lost.md.
+#[test]
+#[ignore = "takes minutes: make e2e-failover"]
+fn an_unfenced_stateful_pod_moves_once_its_node_is_out_of_service() -> Result<()> {
+    let cluster = &start("lost", 1, 2);
+    create(cluster, "h2", "none")?;
+    cluster.lab().cut("h2")?;
+    shows(cluster, "get node h2", "NotReady")?;
+    shows(
+        cluster,
+        "get pods -A --field-selector spec.nodeName=h2",
+        "db-0",
+    )?;
+    kubectl(
+        cluster,
+        "taint node h2 node.kubernetes.io/out-of-service=true:NoExecute",
+    )?;
+    // h2 was not powered off, so this also shows that `writers` detects what fencing prevents.
+    eventually("both pods write", || {
+        writers(cluster).err().context("one writer")
+    })
+    .map(drop)
+}
+
+fn create(cluster: &Cluster, node: &str, failover: &str) -> Result<()> {
     let field = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     let script = "trap exit TERM; while :; do echo $NODE $POD >> /shared; sleep 0.1; done";
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
     let mut set = busy("db");
     set["kind"] = "StatefulSet".into();
-    set["spec"]["template"]["metadata"]["annotations"] = json!({"corten.dev/failover": "fenced"});
+    set["spec"]["template"]["metadata"]["annotations"] = json!({"corten.dev/failover": failover});
     set["spec"]["template"]["spec"] = json!({
         "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}},
         "containers": [{"name": "main", "image": IMAGE, "command": ["sh", "-c", script],
@@ -104,7 +128,7 @@ fn moves(
     node: &str,
     what: &str,
     fault: impl FnOnce() -> Result<()>,
-) -> Result<()> {
+) -> Result<Duration> {
     fault()?;
     let lost = Instant::now();
     writes_on(cluster, |writer| writer != node)?;
@@ -112,8 +136,7 @@ fn moves(
         "{what}: the pod runs elsewhere after {:.1?}",
         lost.elapsed()
     ));
-    ensure!(lost.elapsed() < FAILOVER_MAX);
-    Ok(())
+    Ok(lost.elapsed())
 }
 
 /// The node takes pods again, and has not restarted the one that it lost.

@@ -19,8 +19,9 @@ use crate::supervisor::fence::now;
 const NAMESPACE: &str = "kube-node-lease";
 const RENEW: Duration = Duration::from_secs(10);
 const RENEW_FENCED: Duration = Duration::from_secs(1);
-/// Leaves time to try two more API servers before the fencing deadline.
-const TIMEOUT_FENCED: Duration = Duration::from_secs(2);
+/// With fenced pods, this leaves time to try another API server before their deadline.
+const TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 /// The lease's `leaseDurationSeconds`.
 const DURATION_SECONDS: i32 = 40;
@@ -33,7 +34,7 @@ pub(super) async fn keep(
     fence: &Fence,
     shutdown: Shutdown,
 ) {
-    let mut fenced_client = client.clone().with_timeout(TIMEOUT_FENCED);
+    let mut fenced_client = client.clone().with_timeout(TIMEOUT_MIN);
     let mut held: Option<Lease> = None;
     loop {
         let (guarded, sent) = (fence.guarded(), now());
@@ -55,11 +56,14 @@ pub(super) async fn keep(
                 RETRY
             }
         };
+        // The timeout follows the latency: with a fixed one, a slow API would get no heartbeat at all.
+        let took = now() - sent;
+        fenced_client = fenced_client.with_timeout((took * 2).clamp(TIMEOUT_MIN, TIMEOUT_MAX));
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
             () = fence.added.notified() => {}
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(pause.saturating_sub(took)) => {}
         }
     }
 }
