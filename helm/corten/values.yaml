@@ -21,7 +21,7 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# DNS name or IPv4 address, without port, at which nodes and users reach the API.
+# DNS name or IP address, without port, at which nodes and users reach the API.
 # Default: the Service's load balancer or cluster IP. Required with service.type NodePort.
 address: ""
 
