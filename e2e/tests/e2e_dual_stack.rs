@@ -1,4 +1,5 @@
-//! IPv6 and dual stack from pods to Services and DNS. Hosts h1 and h3 share a segment; h2 is reached through VXLAN.
+//! IPv6 and dual stack for pods, Services, DNS, Ingress and NetworkPolicy.
+//! Hosts h1 and h3 share a segment; h2 is reached through VXLAN.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -26,6 +27,18 @@ apiVersion: v1
 kind: Service
 metadata: {name: headless}
 spec: {clusterIP: None, ipFamilyPolicy: PreferDualStack, selector: {app: on-h3}}
+";
+const BALANCER: &str = "apiVersion: v1
+kind: Service
+metadata: {name: six}
+spec: {type: LoadBalancer, ipFamilies: [IPv6], selector: {app: on-h2}, ports: [{port: 8000, targetPort: 8080}]}
+";
+const POLICY: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: only-h3}
+spec:
+  podSelector: {matchLabels: {app: on-h2}}
+  ingress: [{from: [{podSelector: {matchLabels: {app: on-h3}}}]}]
 ";
 
 #[test]
@@ -126,7 +139,36 @@ fn check(cluster: &Cluster, families: &[&str]) -> Result<()> {
         pods(cluster, index)?;
         services(cluster, index, flag)?;
     }
+    let ipv6 = families.len() - 1;
+    cluster.on("h3", &["nft", "delete", "table", "ip6", "corten"])?;
+    from_outside(cluster, ipv6)?;
+    policy(cluster, ipv6)?;
+    step("the table that was deleted by hand is back");
+    fetch(cluster, "on-h3", "-6 http://web", "on-h2")
+}
+
+fn from_outside(cluster: &Cluster, ipv6: usize) -> Result<()> {
+    step("an Ingress and a LoadBalancer Service answer at a node's IPv6 address");
+    cluster.apply(BALANCER)?;
+    cluster.kubectl(&["create", "ingress", "six", "--rule=/*=six:8000"])?;
+    let node = address(cluster, "on-h1", "hostIPs", ipv6)?;
+    for port in [80, 8000] {
+        contains(cluster.answers("h3", &url(node, port), LIMIT), "on-h2")?;
+    }
     Ok(())
+}
+
+fn policy(cluster: &Cluster, ipv6: usize) -> Result<()> {
+    step("a NetworkPolicy admits one pod and drops another over IPv6");
+    cluster.apply(POLICY)?;
+    let url = url(address(cluster, "on-h2", "podIPs", ipv6)?, 8080);
+    fetch(
+        cluster,
+        "on-h1",
+        &format!("-m1 {url} || echo exit $?."),
+        "exit 28.",
+    )?;
+    fetch(cluster, "on-h3", &url, "on-h2")
 }
 
 fn pods(cluster: &Cluster, family: usize) -> Result<()> {

@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
+use tokio::time::Interval;
 
 use crate::affinity;
 use crate::conntrack;
@@ -28,8 +29,10 @@ use crate::ruleset::{Ruleset, Scope, Table, compute, diff, full};
 pub const BY_SERVICE: &str = "service";
 /// Changes within this time make one transaction.
 const SETTLE: Duration = Duration::from_millis(5);
-/// Interval of full rebuilds. The table is never read back, so this is what repairs an external flush.
+/// Interval of full rebuilds. Rules are never read back, so this is what repairs external edits.
 const REBUILD: Duration = Duration::from_secs(15 * 60);
+/// Interval of checks that the tables exist: reloading a host firewall often flushes the whole rule set.
+const CHECK: Duration = Duration::from_secs(10);
 
 /// The key of [`BY_SERVICE`].
 pub fn service_of(slice: &EndpointSlice) -> Vec<String> {
@@ -101,6 +104,8 @@ impl Sync {
         };
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let mut rebuild = tokio::time::interval_at(tokio::time::Instant::now() + REBUILD, REBUILD);
+        let mut checks = tokio::time::interval(CHECK);
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let started = tokio::time::Instant::now();
             let applied = self.apply(&mut state).await;
@@ -130,13 +135,35 @@ impl Sync {
                     Some(change) => note(&mut state.dirty, &change, owner),
                     None => return,
                 },
-                _ = rebuild.tick() => for table in state.tables.values_mut() {
+                () = self.rebuild_due(&mut rebuild, &mut checks) => for table in state.tables.values_mut() {
                     (table.applied, table.followed) = (None, None);
                 },
             }
             tokio::time::sleep(SETTLE).await;
             drain(&mut state.dirty, &mut services, named);
             drain(&mut state.dirty, &mut slices, owner);
+        }
+    }
+
+    /// Returns at the next periodic rebuild, or when a check misses a table.
+    async fn rebuild_due(&self, rebuild: &mut Interval, checks: &mut Interval) {
+        loop {
+            tokio::select! {
+                biased;
+                _ = rebuild.tick() => return,
+                _ = checks.tick() => {}
+            }
+            let Ok(listed) = corten_base::command::run("nft", &["list", "tables"], "").await else {
+                continue;
+            };
+            let exists = |scope: &Scope| {
+                listed.contains(&format!("table {} {}\n", scope.family().nft(), self.table))
+            };
+            if !self.scopes.iter().all(exists) {
+                return tracing::warn!(
+                    "another program has removed the Service rules; restoring them"
+                );
+            }
         }
     }
 
