@@ -24,6 +24,7 @@ setup-run:
 setup-test: setup-build setup-run
 	@xtask/setup/packages.sh test
 	@xtask/setup/kubectl.sh
+	@xtask/setup/gateway-api.sh >/dev/null
 	@xtask/setup/etcdctl.sh
 	@xtask/setup/etcd.sh
 	@xtask/setup/clients.sh

@@ -58,7 +58,41 @@ fn run(machine: &Machine) -> Result<()> {
             .map(drop)
             .map_err(|e| e.to_string())
     })?;
+    ingress(machine)?;
     crash(machine)
+}
+
+fn ingress(machine: &Machine) -> Result<()> {
+    step("the demo answers through an Ingress with TLS");
+    let address = machine.address().to_string();
+    let made = rcgen::generate_simple_self_signed(["demo.test".to_owned()])?;
+    let pem = machine.dir().join("demo.pem").display().to_string();
+    std::fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem())?;
+    machine.kubectl(&[
+        "create", "secret", "tls", "demo", "--cert", &pem, "--key", &pem,
+    ])?;
+    machine.kubectl(&[
+        "create",
+        "ingress",
+        "demo",
+        "--rule=demo.test/*=demo:80,tls=demo",
+    ])?;
+    until("by Ingress", Duration::from_secs(60), || {
+        let mut curl = machine.inside("curl");
+        curl.args([
+            "-fsS",
+            "-m",
+            "3",
+            "--noproxy",
+            "*",
+            "--cacert",
+            &pem,
+            "https://demo.test/",
+        ]);
+        output(curl.args(["--connect-to", &format!("::{address}:")]))
+            .map(drop)
+            .map_err(|e| e.to_string())
+    })
 }
 
 fn crash(machine: &Machine) -> Result<()> {

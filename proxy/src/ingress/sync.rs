@@ -69,6 +69,8 @@ struct Sync {
     held_ports: BTreeMap<u16, String>,
     /// The UIDs and messages of the warnings that have been recorded and still apply.
     recorded: HashSet<(Option<String>, String)>,
+    /// Why the process cannot run. It fails the readiness check, which stops an upgrade.
+    failure: Arc<Mutex<Option<String>>>,
     recorder: Recorder,
     responses: Family<[(&'static str, &'static str); 1], Counter>,
     connections: Gauge,
@@ -98,11 +100,16 @@ pub(crate) fn start(
         missing_services: HashSet::new(),
         held_ports: BTreeMap::new(),
         recorded: HashSet::new(),
+        failure: Arc::default(),
         recorder: Recorder::start(&shared.client, "corten-ingress", &shared.node, shutdown),
         responses: Family::default(),
         connections: Gauge::default(),
         shared,
     };
+    let failure = Arc::clone(&sync.failure);
+    admin.readiness().check("ingress", move || {
+        failure.lock().clone().map_or(Ok(()), Err)
+    });
     admin.with_registry(|registry| {
         registry.register(
             "corten_ingress_responses",
@@ -166,7 +173,9 @@ impl Sync {
             }
             // A stream of changes takes at most half a core.
             let mut pause = began.elapsed().min(HEARTBEAT);
-            let applied = self.apply().await.unwrap_or_else(|error| {
+            let applied = self.apply().await;
+            *self.failure.lock() = applied.as_ref().err().map(ToString::to_string);
+            let applied = applied.unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot run the ingress process");
                 pause = HEARTBEAT;
                 Applied::default()

@@ -34,7 +34,7 @@ pub(super) struct Upload {
 
 pub(super) struct ResponseBody {
     pub(super) content: Content,
-    pub(super) _request: InFlight,
+    pub(super) in_flight: InFlight,
 }
 
 pub(super) enum Content {
@@ -106,7 +106,7 @@ impl Body for ResponseBody {
     type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> NextFrame {
-        match &mut self.content {
+        let frame = match &mut self.content {
             Content::Text(text) => {
                 Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text)))))
             }
@@ -114,7 +114,9 @@ impl Body for ResponseBody {
                 Poll::Ready(Some(Err("denied by a NetworkPolicy".into())))
             }
             Content::Backend(body, _) => Pin::new(body).poll_frame(cx).map_err(Into::into),
-        }
+        };
+        self.in_flight.set_blocked(frame.is_ready());
+        frame
     }
 
     fn is_end_stream(&self) -> bool {

@@ -66,6 +66,10 @@ pub(super) struct Client {
     pub(super) server_name: Option<String>,
     started: AtomicU64,
     finished: AtomicU64,
+    /// Responses that wait for the client to take their last frame.
+    blocked: AtomicU64,
+    /// Whether a response has produced a frame since the last tick.
+    has_progress: AtomicBool,
     is_http2: AtomicBool,
     /// Whether the connection is new, or bytes have arrived since the last response.
     awaits_headers: AtomicBool,
@@ -73,7 +77,10 @@ pub(super) struct Client {
 }
 
 /// A request, until its response has been sent.
-pub(super) struct InFlight(pub(super) Arc<Client>);
+pub(super) struct InFlight {
+    pub(super) client: Arc<Client>,
+    is_blocked: bool,
+}
 
 /// A stream that tells its client when bytes arrive.
 struct Observed<S>(S, Arc<Client>);
@@ -135,10 +142,28 @@ impl Port {
     }
 }
 
+impl InFlight {
+    /// Notes whether the response now waits for the client, or for the backend.
+    pub(super) fn set_blocked(&mut self, is_blocked: bool) {
+        if is_blocked {
+            self.client.has_progress.store(true, Relaxed);
+        }
+        match (
+            std::mem::replace(&mut self.is_blocked, is_blocked),
+            is_blocked,
+        ) {
+            (false, true) => self.client.blocked.fetch_add(1, Relaxed),
+            (true, false) => self.client.blocked.fetch_sub(1, Relaxed),
+            _ => 0,
+        };
+    }
+}
+
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.0.awaits_headers.store(false, Relaxed);
-        self.0.finished.fetch_add(1, Relaxed);
+        self.set_blocked(false);
+        self.client.awaits_headers.store(false, Relaxed);
+        self.client.finished.fetch_add(1, Relaxed);
     }
 }
 
@@ -167,6 +192,8 @@ async fn accept(socket: Arc<TcpListener>, port: Arc<Port>) {
             server_name: None,
             started: AtomicU64::new(0),
             finished: AtomicU64::new(0),
+            blocked: AtomicU64::new(0),
+            has_progress: AtomicBool::new(false),
             is_http2: AtomicBool::new(false),
             awaits_headers: AtomicBool::new(true),
             _permit: permit,
@@ -202,7 +229,13 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, cli
         client
             .is_http2
             .store(request.version() == http::Version::HTTP_2, Relaxed);
-        forward::respond(InFlight(Arc::clone(&client)), request)
+        forward::respond(
+            InFlight {
+                client: Arc::clone(&client),
+                is_blocked: false,
+            },
+            request,
+        )
     });
     let stream = TokioIo::new(Observed(stream, Arc::clone(&client)));
     let mut connection = pin!(
@@ -213,7 +246,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, cli
     );
     let mut tick = pin!(sleep(TICK));
     let (mut seen, mut idle, mut reading) = (0, Duration::ZERO, Duration::ZERO);
-    let mut is_closing = false;
+    let (mut stalled, mut is_closing) = (Duration::ZERO, false);
     loop {
         tokio::select! {
             biased;
@@ -231,7 +264,19 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, cli
         } else {
             Duration::ZERO
         };
-        if reading >= HEADER_TIMEOUT || idle >= IDLE_TIMEOUT + HEADER_TIMEOUT {
+        // TCP's timeout does not see a client that withholds HTTP/2 window updates.
+        let is_stalled = is_http2
+            && !client.has_progress.swap(false, Relaxed)
+            && client.blocked.load(Relaxed) > 0;
+        stalled = if is_stalled {
+            stalled + TICK
+        } else {
+            Duration::ZERO
+        };
+        if stalled.as_millis() >= STALL_MILLISECONDS.into()
+            || reading >= HEADER_TIMEOUT
+            || idle >= IDLE_TIMEOUT + HEADER_TIMEOUT
+        {
             return;
         }
         // Closing a busy HTTP/1.1 connection would race with its next request: it gets `Connection: close` instead.

@@ -44,12 +44,13 @@ struct Exchange {
 }
 
 pub(super) async fn respond(
-    in_flight: InFlight,
+    mut in_flight: InFlight,
     request: Request<Incoming>,
 ) -> Result<Response<ResponseBody>, Infallible> {
-    let client = &in_flight.0;
+    let client = &in_flight.client;
     let (mut head, body) = request.into_parts();
     let is_http1 = head.version != Version::HTTP_2;
+    let is_head = head.method == Method::HEAD;
     let result = match decide(client, &mut head) {
         Ok(Decision::Forward(exchange)) => exchange.run(head, body).await,
         Ok(Decision::Redirect(status, location)) => {
@@ -63,7 +64,7 @@ pub(super) async fn respond(
         Err(status) => Err(status),
     };
     let closes = matches!(result, Err(MALFORMED)) || client.port.is_draining.load(Relaxed);
-    let mut response = result.unwrap_or_else(refusal);
+    let mut response = result.unwrap_or_else(|status| refusal(status, is_head));
     if closes && is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response
             .headers_mut()
@@ -71,10 +72,8 @@ pub(super) async fn respond(
     }
     let class = usize::from(response.status().as_u16() / 100).min(5);
     client.port.state.responses[class - 1].fetch_add(1, Relaxed);
-    Ok(response.map(|content| ResponseBody {
-        content,
-        _request: in_flight,
-    }))
+    in_flight.set_blocked(true);
+    Ok(response.map(|content| ResponseBody { content, in_flight }))
 }
 
 /// Routes a request. If it is to be forwarded, `head` becomes the head for the backend.
@@ -279,8 +278,13 @@ async fn tunnel(client: OnUpgrade, backend: OnUpgrade, lease: Lease) -> hyper::R
     Ok(())
 }
 
-fn refusal(status: StatusCode) -> Response<Content> {
-    let mut response = Response::new(Content::Text(format!("{status}\n").into()));
+fn refusal(status: StatusCode, is_head: bool) -> Response<Content> {
+    let text = if is_head {
+        String::new()
+    } else {
+        format!("{status}\n")
+    };
+    let mut response = Response::new(Content::Text(text.into()));
     *response.status_mut() = status;
     response
         .headers_mut()

@@ -228,13 +228,7 @@ async fn unfinished_headers_time_out_before_idle_connections() {
         client.write_all(unfinished.as_bytes()).await.unwrap();
         // By the end of another request, the server has read those bytes.
         fixture.check("GET x / -> a /").await;
-        tokio::time::pause();
-        let mut waited = 0;
-        while fixture.server.connections() > 0 && waited < seconds.end {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            waited += 1;
-        }
-        tokio::time::resume();
+        let waited = seconds_until_closed(&fixture).await;
         assert!(
             seconds.contains(&waited),
             "{unfinished:?} was closed after {waited} s"
@@ -272,4 +266,48 @@ async fn a_draining_server_finishes_its_connections_while_the_next_accepts() {
     assert_echoes(&mut tunnel).await;
     drop(tunnel);
     soon(left(0)).await;
+}
+
+/// Counts in simulated time.
+async fn seconds_until_closed(fixture: &Fixture) -> u32 {
+    tokio::time::pause();
+    let mut waited = 0;
+    while fixture.server.connections() > 0 && waited < 1000 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        waited += 1;
+    }
+    tokio::time::resume();
+    waited
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_its_response_is_disconnected() {
+    let fixture = fixture(&[]);
+    let mut sender = http2(fixture.connect().await).await;
+    // The echo is larger than the client's window.
+    let request = Request::post("http://x/").body(vec![0; 4 << 20].into());
+    let _unread = sender.send_request(request.unwrap()).await.unwrap();
+    assert!((100..1000).contains(&seconds_until_closed(&fixture).await));
+}
+
+#[tokio::test]
+async fn the_refusal_of_a_head_request_has_no_body() {
+    let fixture = fixture(&[]);
+    let request = Request::head("http://other/")
+        .body(Full::default())
+        .unwrap();
+    let response = http2(fixture.connect().await)
+        .await
+        .send_request(request)
+        .await
+        .unwrap();
+    assert_eq!(response.status(), 404);
+    assert!(response.collect().await.unwrap().to_bytes().is_empty());
+}
+
+#[tokio::test]
+async fn too_many_headers_get_431() {
+    fixture(&[])
+        .check(&format!("GET x / {} -> 431", ["A:1"; 101].join(" ")))
+        .await;
 }

@@ -1,0 +1,234 @@
+//! The built-in ingress on two dual-stack nodes: routes, TLS, status, events, permissions, policies, a rolling update,
+//! restarts and the handover of its process, and the Gateway API with its real definitions.
+
+mod access;
+mod gateway;
+mod lifecycle;
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten::cluster::Stack;
+use corten::lab::Shape;
+use corten_e2e::cluster::{Cluster, step};
+use corten_e2e::image::Recipe;
+use corten_e2e::wait::until;
+use serde_json::json;
+
+const LIMIT: Duration = Duration::from_secs(90);
+const HOST: &str = "shop.example.org";
+/// Answers each of its paths with `$NAME`, and serves on for a moment after SIGTERM.
+const SERVE: &str = "#!/bin/sh\nfor page in index.html cart search; do echo $NAME > /srv/$page; done\n\
+                     trap 'sleep 3; exit 0' TERM\nhttpd -p 8080 -h /srv\nwhile :; do sleep 60 & wait $!; done\n";
+/// A response that goes on until the client leaves.
+const STREAM: &str = "#!/bin/sh\nprintf 'Content-Type: text/plain\\r\\n\\r\\n'\nwhile echo tick; do sleep 0.2; done\n";
+
+struct Shop {
+    cluster: Cluster,
+    /// The IPv4 addresses of `h1` and `h2`.
+    nodes: [IpAddr; 2],
+}
+
+#[test]
+fn ingresses_and_gateways_are_served_without_interruption() {
+    let shape = Shape {
+        members: 1,
+        nodes: 2,
+        segments: 1,
+    };
+    let cluster = Cluster::prepare_stack("ingress", shape, Stack::Dual)
+        .and_then(Cluster::run)
+        .expect("cluster");
+    let shop = Shop {
+        nodes: [0, 1].map(|index| cluster.lab().plan().hosts[index].ip),
+        cluster,
+    };
+    let scenarios: [fn(&Shop) -> Result<()>; 8] = [
+        three_services_share_a_host,
+        certificates_rotate_and_faults_are_events,
+        lifecycle::no_request_fails,
+        access::policies_hold_on_every_node,
+        gateway::routes_follow_their_grants,
+        access::only_ingress_nodes_read_only_certificates,
+        access::an_installed_controller_wins,
+        lifecycle::ports_are_held_only_while_needed,
+    ];
+    for scenario in scenarios {
+        scenario(&shop).unwrap_or_else(|error| panic!("{error:#}"));
+    }
+}
+
+fn three_services_share_a_host(shop: &Shop) -> Result<()> {
+    step("three Services under one host with TLS, on both nodes and in both IP families");
+    let files = [("bin/serve", SERVE), ("srv/cgi-bin/stream", STREAM)]
+        .map(|(path, text)| (path.to_owned(), text.to_owned()));
+    let recipe = Recipe {
+        files: files.into(),
+        command: vec!["/bin/serve".to_owned()],
+        ..Recipe::default()
+    };
+    shop.cluster.push(&recipe, "shop:1")?;
+    let apps = [
+        app("web", "h2", "IPv4"),
+        app("cart", "h1", "IPv4"),
+        app("search", "h2", "IPv6"),
+    ];
+    shop.cluster.apply(&apps.join("---\n"))?;
+    shop.issue("default", "shop-cert")?;
+    ensure!(
+        shop.processes("h1")?.is_empty(),
+        "a process runs without an Ingress"
+    );
+    shop.kubectl(&format!(
+        "create ingress shop --rule={HOST}/*=web:80,tls=shop-cert --rule={HOST}/cart*=cart:80 --rule={HOST}/search=search:80"
+    ))?;
+    let published = "get ingress shop -o jsonpath={.status.loadBalancer.ingress[*].ip}";
+    expect("4", || {
+        Ok(shop.kubectl(published)?.split(' ').count().to_string())
+    })?;
+    for address in shop.kubectl(published)?.split(' ') {
+        for (path, name) in [("/", "web"), ("/cart", "cart"), ("/search", "search")] {
+            expect(name, || shop.fetch(address.parse()?, 443, path))?;
+        }
+    }
+    expect(&format!("https://{HOST}/cart"), || {
+        shop.fetch(shop.nodes[0], 80, "/cart")
+    })
+}
+
+fn certificates_rotate_and_faults_are_events(shop: &Shop) -> Result<()> {
+    step("a new certificate is served, a broken one is not, and faults become events");
+    shop.issue("default", "shop-cert")?;
+    for node in shop.nodes {
+        expect("web", || shop.fetch(node, 443, "/"))?;
+    }
+    shop.kubectl(r#"patch secret shop-cert -p {"stringData":{"tls.key":"none"}}"#)?;
+    shop.kubectl(&format!(
+        "create ingress typo --rule={HOST}/cart*=web:80 --rule={HOST}/x=absent:80 --annotation=nginx.ingress.kubernetes.io/enable-cors=true"
+    ))?;
+    for part in [
+        "Secret default/shop-cert",
+        "older Ingress default/shop",
+        "Service default/absent",
+        "enable-cors",
+    ] {
+        shop.wait_for_event(part)?;
+    }
+    expect("cart", || shop.fetch(shop.nodes[0], 443, "/cart"))?;
+    expect("503 Service Unavailable", || {
+        shop.fetch(shop.nodes[0], 443, "/x")
+    })?;
+    shop.kubectl("delete ingress typo")?;
+    shop.issue("default", "shop-cert")
+}
+
+impl Shop {
+    /// `line` is split at spaces.
+    fn kubectl(&self, line: &str) -> Result<String> {
+        self.cluster.kubectl(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Writes a new certificate to the Secret. From now on, clients trust only this one.
+    fn issue(&self, namespace: &str, name: &str) -> Result<()> {
+        let made = rcgen::generate_simple_self_signed([HOST.to_owned()])?;
+        std::fs::write(self.cluster.dir().join("shop.crt"), made.cert.pem())?;
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": namespace, "name": name}, "type": "kubernetes.io/tls",
+            "stringData": {"tls.crt": made.cert.pem(), "tls.key": made.signing_key.serialize_pem()},
+        });
+        self.cluster.apply(&secret.to_string()).map(drop)
+    }
+
+    /// curl's arguments for a request to a node. All ports but 80 have TLS.
+    fn request(&self, node: IpAddr, port: u16, path: &str) -> String {
+        let (scheme, address) = (
+            if port == 80 { "http" } else { "https" },
+            SocketAddr::new(node, port),
+        );
+        let dir = self.cluster.dir().display();
+        format!(
+            "--noproxy {HOST} --cacert {dir}/shop.crt --connect-to ::{address} {scheme}://{HOST}{path}"
+        )
+    }
+
+    /// The body or the redirect, or else curl's exit status.
+    fn fetch(&self, node: IpAddr, port: u16, path: &str) -> Result<String> {
+        let mut curl = self.cluster.lab().beside("curl");
+        let output = curl
+            .args(["-s", "-m", "20", "-w", "%{redirect_url}"])
+            .args(self.request(node, port, path).split(' '))
+            .output()?;
+        Ok(match output.status.code() {
+            Some(0) => String::from_utf8(output.stdout)?.trim().to_owned(),
+            Some(7) => "refused".to_owned(),
+            _ => output.status.to_string(),
+        })
+    }
+
+    /// The IDs of the host's ingress processes.
+    fn processes(&self, host: &str) -> Result<Vec<String>> {
+        let command = format!(
+            "^corten-proxy ingress {}/",
+            self.cluster.layout(host)?.run_dir().display()
+        );
+        let found = std::process::Command::new("pgrep")
+            .args(["-f", &command])
+            .output()?;
+        Ok(String::from_utf8(found.stdout)?
+            .lines()
+            .map(str::to_owned)
+            .collect())
+    }
+
+    fn wait_for_event(&self, part: &str) -> Result<()> {
+        expect(part, || {
+            let events = self.kubectl("get events --field-selector type=Warning")?;
+            Ok(if events.contains(part) {
+                part.to_owned()
+            } else {
+                events
+            })
+        })
+    }
+}
+
+#[track_caller]
+fn expect(wanted: &str, ask: impl Fn() -> Result<String>) -> Result<()> {
+    until(
+        &format!("{wanted:?} at {}", std::panic::Location::caller()),
+        LIMIT,
+        || match ask() {
+            Ok(found) if found == wanted => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )
+}
+
+fn app(name: &str, node: &str, family: &str) -> String {
+    format!(
+        "apiVersion: apps/v1
+kind: Deployment
+metadata: {{name: {name}}}
+spec:
+  selector: {{matchLabels: {{app: {name}}}}}
+  template:
+    metadata: {{labels: {{app: {name}}}}}
+    spec:
+      nodeSelector: {{kubernetes.io/hostname: {node}}}
+      containers:
+      - name: app
+        image: registry.test/shop:1
+        env: [{{name: NAME, value: {name}}}]
+        readinessProbe: {{tcpSocket: {{port: 8080}}, periodSeconds: 1, timeoutSeconds: 10}}
+---
+apiVersion: v1
+kind: Service
+metadata: {{name: {name}}}
+spec:
+  selector: {{app: {name}}}
+  ipFamilies: [{family}]
+  ports: [{{port: 80, targetPort: 8080}}]
+"
+    )
+}
