@@ -285,6 +285,10 @@ pub(super) fn resources_differ(shown: &NodeStatus, ours: &NodeStatus) -> bool {
 /// The patch that writes a status over the one that is shown.
 pub(super) fn status_patch(shown: &NodeStatus, status: &NodeStatus) -> Value {
     let mut patch = json!({"status": status});
+    // The list's merge key is `type`, but a dual-stack node has two addresses of one type.
+    if let Some(Value::Array(addresses)) = patch["status"].get_mut("addresses") {
+        addresses.push(json!({"$patch": "replace"}));
+    }
     for (field, shown, ours) in [
         ("capacity", &shown.capacity, &status.capacity),
         ("allocatable", &shown.allocatable, &status.allocatable),
