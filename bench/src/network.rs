@@ -2,6 +2,8 @@
 //!
 //! Invariant: all traffic stays in the lab's network namespaces.
 
+mod dns;
+mod ingress;
 pub mod lab;
 
 use std::path::PathBuf;
@@ -12,7 +14,7 @@ use crate::harness::Plan;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Directory with `corten`. Roles use their own binaries if these are beside it.
+    /// Directory with `corten`. The proxy runs as `corten-proxy` if that is beside it.
     #[arg(long)]
     ours: PathBuf,
     /// Directory with the peers' binaries.
@@ -29,7 +31,11 @@ pub struct Args {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Part {}
+enum Part {
+    Routing,
+    Ingress,
+    Dns,
+}
 
 impl Args {
     /// `full`, scaled by `--percent`; at least 1.
@@ -41,7 +47,11 @@ impl Args {
 pub async fn run(args: &Args) -> Result<()> {
     for part in <Part as clap::ValueEnum>::value_variants() {
         if args.parts.is_empty() || args.parts.contains(part) {
-            match *part {}
+            match part {
+                Part::Routing => Box::pin(ingress::routing::run(args)).await?,
+                Part::Ingress => Box::pin(ingress::run(args)).await?,
+                Part::Dns => Box::pin(dns::run(args)).await?,
+            }
         }
     }
     Ok(())

@@ -36,6 +36,17 @@ impl Lab {
             lab.run(&["delete"])?;
         }
         lab.run(&["start", "--members", "1", "--nodes", &nodes.to_string()])?;
+        // A lab installs only the launcher; a package also has the proxy's own, smaller binary.
+        let proxy = binaries.join("corten-proxy");
+        for host in (1..=nodes)
+            .filter(|_| proxy.exists())
+            .map(|number| format!("h{number}"))
+        {
+            lab.run(&["stop", &host, "proxy"])?;
+            let release = lab.dir().join(&host).join("opt/corten/run/proxy");
+            std::fs::copy(&proxy, release.join("bin/corten-proxy"))?;
+            lab.run(&["start", &host, "proxy"])?;
+        }
         Ok(lab)
     }
 

@@ -1,0 +1,11 @@
+// CoreDNS with only the plugins that the DNS benchmark configures.
+package main
+
+import (
+	"github.com/coredns/coredns/coremain"
+	_ "github.com/coredns/coredns/plugin/bind"
+	_ "github.com/coredns/coredns/plugin/kubernetes"
+	_ "github.com/coredns/coredns/plugin/loadbalance"
+)
+
+func main() { coremain.Run() }
