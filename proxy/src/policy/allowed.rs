@@ -1,4 +1,4 @@
-//! All that the policies of one pod allow in one direction, as the contents of four nftables sets.
+//! All that the policies of one pod allow in one direction, as the contents of nftables sets.
 //!
 //! Pods go into hash sets where possible: they change often, and the kernel copies an interval set at each change.
 

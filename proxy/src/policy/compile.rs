@@ -218,24 +218,28 @@ fn add_lookups(
         .into_iter()
         .map(addresses)
         .collect();
-    let block_ports = ranges::disjoint(&allowed.block_ports)
-        .into_iter()
-        .map(|(ips, ports)| {
-            format!(
-                "{} . {} . {}",
-                addresses(ips),
-                ports.protocol,
-                range(ports.first, ports.last)
-            )
-        });
-    for (key, elements) in [(&by_address, blocks), (&by_port, block_ports.collect())] {
-        // Named after its contents, so that a change replaces the set instead of splitting its ranges in place.
+    // Named after its contents, so that a change replaces the set instead of splitting its ranges in place.
+    let mut intervals = |key: &(String, String), elements: Vec<String>| {
         lookup(
             &digest(&elements.join(","), 12),
             key,
             "; flags interval",
             elements,
         );
+    };
+    intervals(&by_address, blocks);
+    // A set per protocol: with nft 1.0.6 the kernel refuses `meta l4proto` in the key of an interval set.
+    let block_ports = ranges::disjoint(&allowed.block_ports);
+    for protocol in rule::PROTOCOLS {
+        let key = format!("meta l4proto {protocol} {} . th dport", by_address.0);
+        let kind = format!("{} . inet_service", by_address.1);
+        let elements = block_ports
+            .iter()
+            .filter(|(_, ports)| ports.protocol == protocol)
+            .map(|(ips, ports)| {
+                format!("{} . {}", addresses(*ips), range(ports.first, ports.last))
+            });
+        intervals(&(key, kind), elements.collect());
     }
     // Not reject: the client retransmits, which hides the moment until a new peer is known here.
     table.chain(chain).push("drop".to_owned());
