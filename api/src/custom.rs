@@ -7,6 +7,7 @@ mod definition;
 mod kind;
 
 mod columns;
+mod conversions;
 pub(crate) mod formats;
 mod json_path;
 pub(crate) mod prune;
@@ -16,6 +17,7 @@ mod strategy;
 pub(crate) mod tests;
 pub(crate) mod validate;
 
+pub use conversions::Conversions;
 pub use definition::{Definition, Names, ScalePaths, Version, version_priority};
 pub use json_path::{field_at, set_field_at};
 pub use kind::CustomKind;

@@ -14,7 +14,7 @@
 
 use serde_json::Value;
 
-use crate::custom::Schema;
+use crate::custom::{Conversions, Schema};
 use crate::schema::Type;
 
 mod apply;
@@ -43,6 +43,8 @@ pub enum ObjectType<'a> {
     BuiltIn(&'static Type),
     /// The structural schema of a custom kind.
     Custom(&'a Schema),
+    /// The same, for a kind whose versions have their fields at different paths.
+    Converted(&'a Conversions),
 }
 
 impl From<&'static Type> for ObjectType<'_> {

@@ -13,7 +13,7 @@ use super::entries::{Entry, Managers, Writer};
 use super::set::Set;
 use super::walk::{View, without};
 use super::{ObjectType, without_untracked};
-use crate::schema::{self, Type};
+use crate::schema;
 use crate::{kinds, meta};
 
 /// The tracked fields that a write changed or removed.
@@ -56,11 +56,14 @@ impl VersionedChanges {
         let versions = managers.entries().map(|entry| &entry.writer.api_version);
         for version in versions.filter(|version| **version != writer.api_version) {
             if !others.contains_key(version)
-                && let Some((ty, new)) = converted(new, version)
+                && let Some((theirs, new)) = converted(ty, new, version)
             {
                 // A new object has no previous state in any version.
-                let old = converted(old, version).map_or_else(|| old.clone(), |(_, old)| old);
-                others.insert(version.clone(), FieldChanges::of(compare(ty, &old, &new)));
+                let old = converted(ty, old, version).map_or_else(|| old.clone(), |(_, old)| old);
+                others.insert(
+                    version.clone(),
+                    FieldChanges::of(compare(theirs, &old, &new)),
+                );
             }
         }
         Self { own, others }
@@ -79,8 +82,8 @@ impl VersionedChanges {
 /// An entry's fields translated to the object's version, found by removing them and comparing.
 pub(super) fn owned_of(ty: ObjectType<'_>, object: &Value, version: &str, entry: &Entry) -> Set {
     let without_theirs = || {
-        let (theirs, converted_object) = converted(object, &entry.writer.api_version)?;
-        let view = View::of_type(theirs);
+        let (theirs, converted_object) = converted(ty, object, &entry.writer.api_version)?;
+        let view = View::of(theirs);
         let mut rest = without(view, &converted_object, &entry.set)?;
         // Keep the fields that identify the object, which conversion needs.
         for name in ["apiVersion", "kind", "metadata"] {
@@ -88,7 +91,7 @@ pub(super) fn owned_of(ty: ObjectType<'_>, object: &Value, version: &str, entry:
                 rest[name] = converted_object[name].clone();
             }
         }
-        converted(&rest, version)
+        converted(ty, &rest, version)
     };
     if entry.writer.api_version == version {
         return entry.set.clone();
@@ -101,7 +104,15 @@ pub(super) fn owned_of(ty: ObjectType<'_>, object: &Value, version: &str, entry:
 }
 
 /// An object in another version of its kind, and that version's type.
-fn converted(object: &Value, api_version: &str) -> Option<(&'static Type, Value)> {
+fn converted<'a>(
+    ty: ObjectType<'a>,
+    object: &Value,
+    api_version: &str,
+) -> Option<(ObjectType<'a>, Value)> {
+    if let ObjectType::Converted(conversions) = ty {
+        let (schema, object) = conversions.get(object, api_version)?;
+        return Some((ObjectType::Custom(schema), object));
+    }
     let kinds = kinds::registry();
     let from = meta::gvk(object)?;
     let from = kinds.type_meta(&from.api_version(), &from.kind)?;
@@ -113,7 +124,7 @@ fn converted(object: &Value, api_version: &str) -> Option<(&'static Type, Value)
     from.strategy.encode_for_storage(&mut object);
     to.strategy.decode_from_storage(&mut object);
     let ty = schema::lookup(&meta::gvk(&object)?)?;
-    Some((ty, object))
+    Some((ty.into(), object))
 }
 
 #[cfg(test)]

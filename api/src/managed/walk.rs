@@ -39,6 +39,7 @@ impl<'a> View<'a> {
         match ty {
             ObjectType::BuiltIn(ty) => Self::of_type(ty),
             ObjectType::Custom(schema) => Self::Custom(schema),
+            ObjectType::Converted(conversions) => Self::Custom(conversions.schema()),
         }
     }
 

@@ -2,8 +2,9 @@
 //!
 //! Invariant: conflicts are computed against the stored object, and an apply that changes nothing writes nothing.
 
+use corten_api::custom::Conversions;
 use corten_api::decode;
-use corten_api::managed::{self, Managers, Operation};
+use corten_api::managed::{self, Managers, ObjectType, Operation};
 use corten_api::status::Status;
 use corten_api::{meta, patch};
 use serde_json::Value;
@@ -16,6 +17,9 @@ use super::{Context, FieldValidation, Registry, Reply, Target};
 /// The metadata fields that an apply to `status` keeps.
 const IDENTITY: [&str; 4] = ["name", "namespace", "uid", "resourceVersion"];
 
+/// Merges per request. One state of an object needs up to four, as conversions depend on earlier ones.
+const MERGES_MAX: usize = 16;
+
 impl Registry {
     /// Merges an applied configuration into the object, or creates the object.
     pub(super) async fn apply(
@@ -27,15 +31,45 @@ impl Registry {
         if target.subresource == "scale" {
             return self.apply_scale(context, target, body).await;
         }
+        let Some(mut conversions) = target.descriptor.custom().and_then(Conversions::new) else {
+            return self.apply_with(context, target, body, None).await;
+        };
+        for _ in 0..MERGES_MAX {
+            let result = self
+                .apply_with(context, target, body, Some(&conversions))
+                .await;
+            if conversions.is_complete() {
+                return result;
+            }
+            for (object, to) in conversions.take_missing() {
+                let converted = self.converter.object(object.clone(), &to).await?;
+                conversions.add(object, converted);
+            }
+        }
+        Err(Status::server_timeout(&target.group_resource(), "patch", 1))
+    }
+
+    /// One attempt, which writes nothing if it lacks `conversions`.
+    async fn apply_with(
+        &self,
+        context: &Context,
+        target: &Target,
+        body: &[u8],
+        conversions: Option<&Conversions>,
+    ) -> Result<Reply, Status> {
         let (part, descriptor) = (part_of(target)?, &target.descriptor);
-        let ty = descriptor
-            .object_type()
+        let ty = conversions
+            .map(ObjectType::Converted)
+            .or(descriptor.object_type())
             .ok_or(patch::PatchError::Unsupported)?;
         let (config, warnings) = decode_configuration(context, target, part, body)?;
         let writer = writer_of(context, target, Operation::Apply);
         let now = meta::format_time(context.now);
         let merge = |live: &Value, config: &Value, managers: Managers| {
             let applied = managed::apply(ty, live, config, managers, &writer, context.force, &now);
+            if !conversions.is_none_or(Conversions::is_complete) {
+                return Err(Status::service_unavailable("conversions are missing"));
+            }
             applied.map_err(|conflicts| managed::conflicts_status(&conflicts))
         };
         let mut compute = |old: &Value| {

@@ -60,7 +60,7 @@ impl Registry {
                 custom,
             ))
         };
-        let (target, custom) = match find() {
+        let (mut target, mut custom) = match find() {
             Ok(found) => found,
             Err(_) if self.caches.observed() == Revision::ZERO => {
                 return Err(definitions_not_loaded());
@@ -71,6 +71,11 @@ impl Registry {
             }
         };
         Box::pin(custom.objects.load(&self.caches)).await?;
+        // A cache that was retired before it was loaded would look like a kind without objects.
+        while custom.objects.is_retired() {
+            (target, custom) = find()?;
+            Box::pin(custom.objects.load(&self.caches)).await?;
+        }
         Ok(Target {
             custom: Some(custom),
             ..target

@@ -40,7 +40,11 @@ impl Converter {
         })
     }
 
-    pub(super) async fn object(&self, object: Value, to: &CustomKind) -> Result<Value, Status> {
+    pub(in crate::registry) async fn object(
+        &self,
+        object: Value,
+        to: &CustomKind,
+    ) -> Result<Value, Status> {
         if object["apiVersion"] == to.api_version() {
             return Ok(object);
         }

@@ -259,10 +259,17 @@ impl CustomObjects {
         }
     }
 
-    /// Ends the watches and releases the objects.
+    /// Ends the watches. Requests that hold the cache can still read its last state.
     fn retire(&self) {
         *self.state.lock() = State::Retired;
-        self.cache.replace(Vec::new(), Revision::new(u64::MAX));
+        self.cache.close_watchers();
+    }
+}
+
+impl Drop for CustomObjects {
+    /// Returns the objects' bytes to the budget.
+    fn drop(&mut self) {
+        self.cache.replace(Vec::new(), Revision::ZERO);
     }
 }
 

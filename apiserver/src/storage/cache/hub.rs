@@ -343,6 +343,14 @@ impl ResourceCache {
         self.changed.send_replace(revision);
     }
 
+    /// Ends the open watches after their queued events.
+    pub(super) fn close_watchers(&self) {
+        let scopes = std::mem::take(&mut self.hub.lock().subscribers);
+        for scope in scopes.values() {
+            scope.mailboxes.iter().for_each(|mailbox| mailbox.close());
+        }
+    }
+
     /// Accounts for bytes added to the snapshot.
     fn count_added(&self, bytes: usize) {
         self.object_bytes.fetch_add(bytes, Ordering::Relaxed);

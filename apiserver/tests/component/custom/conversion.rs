@@ -161,3 +161,25 @@ async fn an_empty_write_migrates_an_object_and_a_removed_version_owns_nothing() 
     redefine(&api, json!({"versions": [v2]})).await;
     call(&api, "apply", &path, blue, 200).await;
 }
+
+#[tokio::test]
+async fn apply_follows_a_field_that_the_webhook_renames() {
+    let (api, _remote, _) = with_webhook().await;
+    let apply = async |version: &str, manager: &str, spec, code| {
+        let path = format!("{}/b?fieldManager={manager}", V2.replace("v2", version));
+        let mut object = widget("b", spec);
+        object["apiVersion"] = format!("example.com/{version}").into();
+        call(&api, "apply", &path, object, code).await["spec"].take()
+    };
+    apply("v1", "first", json!({"color": "red"}), 201).await;
+    apply("v2", "second", json!({"hue": "blue"}), 409).await;
+    apply("v2", "second", json!({"hue": "red"}), 200).await;
+    assert_eq!(
+        apply("v2", "second", json!({"size": 2}), 200).await["hue"],
+        "red"
+    );
+    assert_eq!(
+        apply("v2", "first", json!({"size": 2}), 200).await,
+        json!({"size": 2})
+    );
+}
