@@ -295,3 +295,34 @@ async fn server_side_apply_tracks_field_ownership() {
         )
         .await;
 }
+
+#[tokio::test]
+async fn the_guide_to_custom_resources_works_as_written() {
+    let cluster = Cluster::start().await;
+    let guide = include_str!("../../../docs/guides/custom-resources.md");
+    let mut output = String::new();
+    for line in guide
+        .lines()
+        .filter_map(|line| line.strip_prefix("    kubectl "))
+    {
+        if line.starts_with("delete") {
+            output += &cluster
+                .fails("admin", "scale widget first --replicas 4")
+                .await;
+        }
+        output += &cluster
+            .ok(
+                "admin",
+                &line.replace('\'', "").replace("examples/", "../examples/"),
+            )
+            .await;
+    }
+    for expected in [
+        "first   red     3",
+        "The paint of the widget.",
+        "red widgets are small",
+        "deleted",
+    ] {
+        assert!(output.contains(expected), "{expected}: {output}");
+    }
+}
