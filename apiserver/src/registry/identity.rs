@@ -31,10 +31,10 @@ pub(super) fn assign(context: &Context, target: &Target, object: &mut Value) -> 
     Ok(())
 }
 
-/// The body may repeat the path's namespace, but not contradict it.
+/// The body may repeat the path's namespace, but not contradict it. That of a cluster-scoped object is dropped, as upstream.
 pub(super) fn check_namespace(target: &Target, object: &Value) -> Result<(), Status> {
     let given = meta::namespace(object);
-    if given.is_empty() || given == target.namespace {
+    if given.is_empty() || given == target.namespace || !target.descriptor.namespaced() {
         return Ok(());
     }
     Err(Status::bad_request(format!(

@@ -22,7 +22,11 @@ use chunks::{Chunks, Items, Message};
 pub(super) async fn reply(call: &Call<'_>, list: List) -> Result<Response<Body>, Status> {
     crate::access::audit::response_object(|| crate::handlers::list_for_audit(&call.target, &list));
     let (kind, api_version) = list_type(call);
-    let head = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata(&list)});
+    let mut head = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata(&list)});
+    if call.target.descriptor.is_custom() && call.accepted.view == View::Object {
+        // Upstream always sends it for custom kinds, and untyped clients index it.
+        head["metadata"]["continue"] = list.continue_token.as_deref().unwrap_or_default().into();
+    }
     let participant = call.api.registry.lists.participant();
     let items = Items::new(list.items, ItemEncoder::new(call), participant);
     let mut response = match (call.accepted.format, call.query.pretty) {

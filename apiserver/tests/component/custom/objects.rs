@@ -153,3 +153,18 @@ async fn stored_objects_are_read_by_the_current_schema() {
     .await;
     call(&api, "GET", &format!("{WIDGET}/scale"), Value::Null, 500).await;
 }
+
+#[tokio::test]
+async fn a_cluster_scoped_object_loses_the_namespace_in_its_body() {
+    let (api, mut definition) = (Api::start(|_| {}).await, definition("widgets", "Widget"));
+    definition["spec"]["scope"] = "Cluster".into();
+    definition["metadata"]["namespace"] = "default".into();
+    let widget = json!({"metadata": {"name": "a", "namespace": "default"}});
+    for (path, object) in [
+        (DEFINITIONS, definition),
+        ("/apis/example.com/v1/widgets", widget),
+    ] {
+        assert!(call(&api, "POST", path, object, 201).await["metadata"]["namespace"].is_null());
+    }
+    call(&api, "GET", WIDGET, Value::Null, 404).await;
+}
