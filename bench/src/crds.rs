@@ -105,7 +105,7 @@ async fn definitions(plane: &mut ControlPlane, total: usize) -> Result<Figures> 
     note("all created and in discovery, ms", millis(all).await?);
     // A controller manager watches every kind.
     each(total, |number| {
-        api.drain(Call::get(collection(number), Format::Json))
+        until_shown(api, collection(number), "\"items\"")
     })
     .await?;
     note("memory per definition once listed, KiB", memory()?);
@@ -153,6 +153,7 @@ async fn objects(plane: &ControlPlane, total: usize) -> Result<Figures> {
         for warm_up in 0..3 {
             create(warm_up).await?;
         }
+        until_shown(api, path.clone(), "\"items\"").await?;
         let cpu = plane.api.cpu_seconds()?;
         let took = millis(each(total, create)).await?;
         figures.push((
@@ -190,13 +191,15 @@ async fn millis<T>(work: impl Future<Output = Result<T>>) -> Result<f64> {
 
 /// Polls the document of a definition's group and version, below `root`, until it names the kind.
 async fn until_published(api: &Connection, root: &str, number: usize) -> Result<()> {
-    let (path, kind) = (
-        format!("{root}/apis/{}/v1", group(number)),
-        format!("\"K{number}\""),
-    );
+    let path = format!("{root}/apis/{}/v1", group(number));
+    until_shown(api, path, &format!("\"K{number}\"")).await
+}
+
+/// Polls until a response contains `text`. Upstream answers 429 while it sets up a kind's cache.
+async fn until_shown(api: &Connection, path: String, text: &str) -> Result<()> {
     let poll = async {
         while !String::from_utf8_lossy(&api.fetch(Call::get(path.clone(), Format::Json)).await?.1)
-            .contains(&kind)
+            .contains(text)
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -204,7 +207,7 @@ async fn until_published(api: &Connection, root: &str, number: usize) -> Result<
     };
     tokio::time::timeout(PUBLISH_TIMEOUT, poll)
         .await
-        .with_context(|| format!("{path} lacks {kind}"))?
+        .with_context(|| format!("{path} lacks {text}"))?
 }
 
 fn group(number: usize) -> String {

@@ -1,6 +1,6 @@
 //! Compares custom resources: which schemas are accepted, what each value becomes under each schema, and request scripts.
 //!
-//! `data/schemas.json` has the parts. Every pair of keywords is tried as a schema, and every value in every field.
+//! `data/schemas.json` has the parts. Every pair of keywords is tried as a schema, and the values in each field.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,8 +56,10 @@ pub(super) async fn compare(sides: [&Connection; 2]) -> Result<()> {
         };
         tokio::time::timeout(Duration::from_secs(60), served).await?;
     }
-    for field in data["fields"].as_object().context("fields")?.keys() {
-        for value in data["values"].as_array().context("values")? {
+    for (field, schema) in data["fields"].as_object().context("fields")? {
+        let values = data["values"].as_array().context("values")?.iter();
+        // Formats are about strings.
+        for value in values.filter(|value| value.is_string() || schema["format"].is_null()) {
             let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}, "spec": {field: value}});
             let [ours, theirs] = dry_run(sides, WIDGETS, &widget)
                 .await?

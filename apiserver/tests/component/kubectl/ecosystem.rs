@@ -169,7 +169,7 @@ async fn the_definitions_of_cert_manager_install() {
 async fn the_definitions_of_external_secrets_install() {
     install(
         "github.com/external-secrets/external-secrets@v0.16.2",
-        "config/crd/bases",
+        "config/crds/bases",
     )
     .await;
 }
