@@ -7,7 +7,7 @@ for group in "$@"; do
     case "$group" in
         build) want+=(build-essential clang libclang-dev pkg-config git ca-certificates make) ;;
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
-        test) want+=(docker-registry skopeo jq etcd-client openssl prometheus zstd socat) ;;
+        test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus zstd socat) ;;
         network) want+=(haproxy) ;;
         node) want+=(conmon) ;;
         python) want+=(python3 python3-venv) ;;

@@ -76,7 +76,14 @@ impl LoopDevice {
     }
 }
 
+/// Fails on a host that cannot make local volumes.
 pub(super) fn check_support() -> io::Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    for program in ["losetup", "mount", "mkfs.ext4"] {
+        if !std::env::split_paths(&path).any(|dir| dir.join(program).is_file()) {
+            return Err(io::Error::other(format!("{program} is not in PATH")));
+        }
+    }
     File::open("/dev/loop-control")
         .map(drop)
         .map_err(|error| io::Error::other(format!("/dev/loop-control: {error}")))

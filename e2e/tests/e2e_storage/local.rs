@@ -1,0 +1,193 @@
+//! The default class on a pool of 128 MiB, and the volume types that need no driver.
+
+use corten_e2e::cluster::step;
+
+use super::*;
+
+pub(crate) fn run(cluster: &Cluster) -> Result<()> {
+    sizes_are_real(cluster)?;
+    a_replaced_disk_gives_no_empty_volume(cluster)?;
+    the_last_space_goes_to_one_pod(cluster)?;
+    other_types(cluster)
+}
+
+/// Mounts an empty file system over the pool of `h1`, and returns the path.
+pub(crate) fn mount_empty_disk(cluster: &Cluster) -> Result<String> {
+    let pool = cluster
+        .layout("h1")?
+        .data_dir()
+        .join("volumes")
+        .display()
+        .to_string();
+    sh(&format!(
+        "mkdir -p {pool} && mount -t tmpfs -o size=128m none {pool}"
+    ))?;
+    Ok(pool)
+}
+
+/// Names the claim `files` twice, and has the claim `raw` as a device.
+fn writer() -> Value {
+    let read_only = json!({"persistentVolumeClaim": {"claimName": "files", "readOnly": true}});
+    let mut pod = pod("writer", &[uses("files"), read_only, uses("raw")]);
+    pod["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
+    let container = &mut pod["spec"]["containers"][0];
+    container["volumeMounts"][2] = json!({"name": "v0", "mountPath": "/sub", "subPath": "a/b"});
+    container["volumeDevices"] = json!([{"name": "v2", "devicePath": "/dev/raw"}]);
+    pod
+}
+
+fn sizes_are_real(cluster: &Cluster) -> Result<()> {
+    step("a file system and a block volume");
+    let (mut raw, mut many) = (claim("raw", "16Mi"), claim("many", "16Mi"));
+    raw["spec"]["volumeMode"] = json!("Block");
+    many["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    create(cluster, &[&claim("files", "16Mi"), &raw, &many])?;
+    event(cluster, "files", "waiting for first consumer")?;
+    event(cluster, "many", "ask for ReadWriteOnce")?;
+    create(cluster, &[&writer()])?;
+    let write = "echo file > /sub/f; echo block > /dev/raw; stat -c %g /1/a/b/f; touch /1/x";
+    prints(
+        cluster,
+        "writer",
+        write,
+        "2000\ntouch: /1/x: Read-only file system",
+    )?;
+    prints(
+        cluster,
+        "writer",
+        "dd if=/dev/zero of=/0/big bs=1M count=20",
+        "No space left",
+    )?;
+    let metrics = cluster.curl("h1", "http://127.0.0.1:10248/metrics")?;
+    ensure!(metrics.contains(r#"kubelet_volume_stats_capacity_bytes{namespace="default",persistentvolumeclaim="raw"} 16777216"#), "{metrics}");
+
+    step("they grow");
+    grow(cluster, "files", "1Gi")?;
+    event(cluster, "files", "free for volumes")?;
+    grow(cluster, "files", "40Mi")?;
+    grow(cluster, "raw", "20Mi")?;
+    delete(cluster, "pod/writer")?;
+    create(cluster, &[&writer()])?;
+    prints(
+        cluster,
+        "writer",
+        "dd if=/dev/zero of=/0/big bs=1M count=20 && blockdev --getsize64 /dev/raw",
+        "\n20971520\n",
+    )?;
+    wait_for(
+        cluster,
+        "jsonpath={.status.capacity.storage}=40Mi",
+        "pvc/files",
+    )?;
+    delete(cluster, "pod/writer")
+}
+
+fn a_replaced_disk_gives_no_empty_volume(cluster: &Cluster) -> Result<()> {
+    step("the disk is replaced, and put back");
+    let pool = mount_empty_disk(cluster)?;
+    create(cluster, &[&writer()])?;
+    event(cluster, "writer", "the disk was replaced or is not mounted")?;
+    ensure!(sh(&format!("ls {pool}; umount -l {pool}"))?.is_empty());
+    prints(
+        cluster,
+        "writer",
+        "cat /sub/f; head -c 5 /dev/raw",
+        "file\nblock",
+    )?;
+
+    step("Delete removes the data, Retain keeps it for a volume that is written by hand");
+    let [deleted, kept] = ["files", "raw"].map(|it| cluster.field("pvc", it, "/spec/volumeName"));
+    let (deleted, kept) = (deleted?, kept?);
+    kubectl(
+        cluster,
+        &format!(
+            "patch pv {kept} -p {}",
+            json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
+        ),
+    )?;
+    delete(cluster, &format!("pod/writer pvc/files pvc/raw pv/{kept}"))?;
+    wait_for(cluster, "delete", &format!("pv/{deleted}"))?;
+    ensure!(sh(&format!("ls {pool}"))?.trim() == format!("{kept}.img"));
+    let [mut volume, mut raw] = static_pair(
+        "raw",
+        json!({"csi": {"driver": "local.corten.dev", "volumeHandle": kept}}),
+    );
+    volume["spec"]["volumeMode"] = json!("Block");
+    raw["spec"]["volumeMode"] = json!("Block");
+    create(
+        cluster,
+        &[&volume, &raw, &claim("files", "16Mi"), &writer()],
+    )?;
+    prints(cluster, "writer", "head -c 5 /dev/raw", "block")?;
+    delete(cluster, "pod/writer")?;
+    eventually("the loop device is released", || {
+        Ok(!sh("losetup --list")?.contains(&kept))
+    })
+}
+
+fn the_last_space_goes_to_one_pod(cluster: &Cluster) -> Result<()> {
+    step("ten pods with ephemeral volumes compete for room for one");
+    let volume =
+        [json!({"ephemeral": {"volumeClaimTemplate": {"spec": claim("", "70Mi")["spec"]}}})];
+    let mut pods: Vec<Value> = (0..10)
+        .map(|it| pod(&format!("rival-{it}"), &volume))
+        .collect();
+    pods.iter_mut()
+        .for_each(|it| it["metadata"]["labels"] = json!({"app": "rival"}));
+    create(cluster, &pods.iter().collect::<Vec<_>>())?;
+    eventually("one runs, and nine know why they do not", || {
+        let pods = cluster.list("pods", "app=rival")?;
+        let with = |text| {
+            pods.iter()
+                .filter(|it| it["status"].to_string().contains(text))
+                .count()
+        };
+        Ok(with("Running") == 1 && with("storage wants 70Mi") == 9)
+    })?;
+    delete(cluster, "pods -l app=rival")?;
+    eventually("their claims and volumes are gone", || {
+        Ok(!kubectl(cluster, "get pv,pvc")?.contains("rival"))
+    })
+}
+
+fn other_types(cluster: &Cluster) -> Result<()> {
+    step("local, hostPath and image volumes");
+    let dir = cluster.dir().display();
+    let device = sh(&format!(
+        "cd {dir}; mkdir host; truncate -s 8M blank; losetup --find --show blank"
+    ))?;
+    let on_h1 = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["h1"]}]}]}});
+    let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "device"},
+        "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
+    create(cluster, &[&class])?;
+    let pairs = [
+        static_pair(
+            "device",
+            json!({"local": {"path": device.trim()}, "nodeAffinity": on_h1}),
+        ),
+        static_pair(
+            "folder",
+            json!({"local": {"path": format!("{dir}/host")}, "nodeAffinity": on_h1}),
+        ),
+        static_pair("host", json!({"hostPath": {"path": format!("{dir}/host")}})),
+    ];
+    let image = json!({"image": {"reference": "registry.test/web:1"}});
+    let mut pod = pod(
+        "types",
+        &[uses("device"), uses("folder"), uses("host"), image],
+    );
+    pod["spec"]["containers"][0]["volumeMounts"][3]["subPath"] = json!("srv/cgi-bin");
+    create(
+        cluster,
+        &pairs.iter().flatten().chain([&pod]).collect::<Vec<_>>(),
+    )?;
+    prints(
+        cluster,
+        "types",
+        "echo a > /0/f; echo b > /1/f; ls /3; touch /3/x",
+        "whoami\ntouch: /3/x: Read-only",
+    )?;
+    delete(cluster, "pod/types")?;
+    create(cluster, &[&pod])?;
+    prints(cluster, "types", "cat /0/f /2/f", "a\nb\n")
+}
