@@ -3,8 +3,11 @@
 //! Invariant: all traffic stays in the lab's network namespaces.
 
 mod dns;
+mod failover;
 mod ingress;
 pub mod lab;
+mod pods;
+mod policy;
 
 use std::path::PathBuf;
 
@@ -35,6 +38,8 @@ enum Part {
     Routing,
     Ingress,
     Dns,
+    Policy,
+    Failover,
 }
 
 impl Args {
@@ -51,6 +56,8 @@ pub async fn run(args: &Args) -> Result<()> {
                 Part::Routing => Box::pin(ingress::routing::run(args)).await?,
                 Part::Ingress => Box::pin(ingress::run(args)).await?,
                 Part::Dns => Box::pin(dns::run(args)).await?,
+                Part::Policy => Box::pin(policy::run(args)).await?,
+                Part::Failover => Box::pin(failover::run(args)).await?,
             }
         }
     }

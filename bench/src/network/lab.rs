@@ -96,10 +96,7 @@ impl Lab {
     /// Moves the calling thread into the network namespace of `host`, or of the switch for `net`. This applies to the
     /// sockets, threads and processes that it then creates. Call it from the main task, which stays on its thread.
     pub fn enter(&self, host: &str) -> Result<Entered> {
-        let before = File::open("/proc/thread-self/ns/net")?;
-        let namespace = File::open(format!("/run/netns/{}-{host}", self.name))?;
-        move_into_link_name_space(namespace.as_fd(), None)?;
-        Ok(Entered(before))
+        Entered::new(Path::new(&format!("/run/netns/{}-{host}", self.name)))
     }
 
     /// Connects to the API server as a member of `system:masters`. Call it from the main task.
@@ -116,6 +113,15 @@ impl Lab {
         Target::new(API_PORT, Arc::new(config), Arc::default())
             .connect()
             .await
+    }
+}
+
+impl Entered {
+    /// Moves the calling thread into the network namespace that is mounted at `path`.
+    pub fn new(path: &Path) -> Result<Self> {
+        let before = File::open("/proc/thread-self/ns/net")?;
+        move_into_link_name_space(File::open(path)?.as_fd(), None)?;
+        Ok(Self(before))
     }
 }
 

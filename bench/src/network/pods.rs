@@ -1,0 +1,100 @@
+//! Real pods for the parts that need them. They run the demo's image, which serves HTTP on port 8080.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::lab::{Entered, Lab};
+use crate::api::client::{Call, Connection, Format};
+
+pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
+/// The longest that anything is waited for.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A running pod.
+pub(super) struct Pod {
+    pub(super) ip: IpAddr,
+    /// Its network namespace, relative to the lab's directory.
+    namespace: String,
+}
+
+/// Imports the image into this machine's image store, which the hosts of labs read.
+pub(super) fn import_image(binaries: &Path) -> Result<()> {
+    let archive = tempfile::NamedTempFile::new()?;
+    let script = include_str!("../../../examples/demo/image.sh");
+    for command in [
+        Command::new("bash").args(["-c", script, "image.sh"]),
+        Command::new(binaries.join("corten")).args(["image", "import"]),
+    ] {
+        let output = command.arg(archive.path()).output()?;
+        ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn create(api: &Connection, path: &str, object: &Value) -> Result<()> {
+    api.call(Call::post(path.to_owned(), object.to_string().into()))
+        .await
+        .map(drop)
+}
+
+pub(super) async fn patch(api: &Connection, path: &str, patch: &Value) -> Result<()> {
+    api.call(Call::merge_patch(path.to_owned(), patch.to_string().into()))
+        .await
+        .map(drop)
+}
+
+pub(super) async fn get(api: &Connection, path: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(
+        &api.call(Call::get(path.to_owned(), Format::Json)).await?,
+    )?)
+}
+
+pub(super) fn manifest(name: &str, app: &str, node: &str) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": app}},
+        "spec": {"nodeName": node, "tolerations": [{"operator": "Exists"}], "containers": [{"name": "c", "image": "corten/demo:1"}]},
+    })
+}
+
+impl Pod {
+    /// Creates a pod with the label `app`, and returns within a few milliseconds of its phase becoming Running.
+    pub(super) async fn start(api: &Connection, name: &str, app: &str, node: &str) -> Result<Self> {
+        let began = Instant::now();
+        create(api, PODS, &manifest(name, app, node)).await?;
+        loop {
+            let pod = get(api, &format!("{PODS}/{name}")).await?;
+            if pod["status"]["phase"] == "Running" {
+                let uid = pod["metadata"]["uid"].as_str().context("no UID")?;
+                return Ok(Self {
+                    ip: serde_json::from_value(pod["status"]["podIP"].clone())?,
+                    namespace: format!("{node}/run/corten/node/pods/{uid}/net"),
+                });
+            }
+            ensure!(
+                began.elapsed() < TIMEOUT,
+                "{name} does not start: {}",
+                pod["status"]
+            );
+            tokio::time::sleep(Duration::from_millis(3)).await;
+        }
+    }
+
+    /// Runs `work` in the pod's network namespace; sockets that it opens stay there.
+    pub(super) fn inside<T>(
+        &self,
+        lab: &Lab,
+        work: impl FnOnce() -> std::io::Result<T>,
+    ) -> Result<T> {
+        let _entered = Entered::new(&lab.dir().join(&self.namespace))?;
+        Ok(work()?)
+    }
+}
