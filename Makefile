@@ -84,7 +84,11 @@ e2e-upstream: setup-test ## Compare responses, validation and apply with upstrea
 	@$(ENV); cargo test --workspace --locked --test cluster -- --ignored upstream
 	@$(ENV); CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --lib -- --ignored --nocapture autoscaler
 
-.PHONY: e2e-failover
+.PHONY: e2e-csi e2e-failover
+e2e-csi: setup-test ## csi-sanity on the local driver, and upstream's CSI sidecars against a lab
+	@xtask/setup/csi.sh
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_storage -- --ignored --nocapture
+
 e2e-failover: setup-test ## Fenced failover while API servers, store and controllers hang
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_scale -- --ignored --nocapture
 
@@ -133,7 +137,10 @@ bench-node: setup-test ## Measure what a node spends on each container, beside c
 	@xtask/setup/packages.sh node
 	@$(ENV); bench/node.sh --out "$(OUT)" $(ARGS)
 
-.PHONY: bench-scheduler bench-top
+.PHONY: bench-scheduler bench-storage bench-top
+bench-storage: setup-test ## Measure volumes beside their peers, then run bench-top; ARGS="--percent 10 --turns 1" for less
+	@$(ENV); xtask/setup/bench-storage.sh --out "$(OUT)" $(ARGS); xtask/setup/bench-top.sh
+
 bench-top: setup-build ## Measure `kubectl top nodes` beside metrics-server
 	@$(ENV); xtask/setup/bench-top.sh $(ARGS)
 

@@ -9,5 +9,6 @@ pub mod harness;
 pub mod network;
 mod nodes;
 pub mod scheduler;
+pub mod storage;
 pub mod store;
 pub mod top;

@@ -19,6 +19,8 @@ enum Command {
     Top(corten_bench::top::Args),
     /// Compare the ingress, policies, load-balancer addresses and DNS with their peers.
     Network(network::Args),
+    /// Compare persistent volumes with upstream's binder, local-path-provisioner and a plain directory.
+    Storage(corten_bench::storage::Args),
     /// Measure write latency while many GiB are loaded, compacted and snapshotted.
     Volume(store::volume::Args),
     /// Run one load against etcd endpoints that are already running.
@@ -39,6 +41,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Scheduler(args) => corten_bench::scheduler::run(&args).await,
         Command::Top(args) => corten_bench::top::run(&args).await,
         Command::Network(args) => network::run(&args).await,
+        Command::Storage(args) => corten_bench::storage::run(&args).await,
         Command::Volume(args) => store::volume::run(&args).await,
         Command::Load(args) => store::load::run(&args).await,
         Command::Watchers(args) => store::hub::run(&args),

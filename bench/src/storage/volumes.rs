@@ -1,0 +1,208 @@
+//! The loads that need a node: a lab of one host, with the classes `local` and `local-path`.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{Args, CLAIMS, Watch, claim};
+use crate::api::client::{Call, Connection};
+use crate::harness::Side;
+use crate::harness::process::Process;
+use crate::harness::report::Report;
+use crate::harness::stats::Outcome;
+use crate::network::lab::Lab;
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+pub(super) const START: &str = "start a pod with a new volume, beside local-path";
+/// Name, bytes per write, writes, and whether they overwrite, as a database does in its log.
+const WRITES: [(&str, usize, usize, bool); 3] = [
+    (
+        "append 4 KiB and sync, beside a directory",
+        4 << 10,
+        2_000,
+        false,
+    ),
+    (
+        "overwrite 4 KiB and sync, beside a directory",
+        4 << 10,
+        2_000,
+        true,
+    ),
+    (
+        "append 64 MiB and sync, beside a directory",
+        64 << 20,
+        8,
+        false,
+    ),
+];
+
+struct Node {
+    api: Connection,
+    image: String,
+    lab: Lab,
+}
+
+pub(super) async fn run(args: &Args, report: &mut Report) -> Result<()> {
+    if !WRITES
+        .iter()
+        .map(|it| it.0)
+        .chain([START])
+        .any(|load| args.plan.filter.matches(load))
+    {
+        return Ok(());
+    }
+    let node = Node::start(args).await?;
+    // The first pod of each side warms it up.
+    let mut provisioner = None;
+    if let Some(program) = &args.provisioner {
+        let process = provisioner.insert(node.start_provisioner(program).await?);
+        node.start_pod(Side::Theirs)
+            .await
+            .with_context(|| process.last_lines())?;
+    }
+    node.start_pod(Side::Ours).await?;
+    let (volume, directory) = (node.only_volume()?, node.lab.dir());
+    for (load, bytes, count, overwrite) in WRITES {
+        let file = |side| {
+            if side == Side::Ours {
+                &volume
+            } else {
+                &directory
+            }
+            .join("written")
+        };
+        args.compare(report, load, async |side| {
+            write(&file(side), bytes, args.scaled(count), overwrite)
+        })
+        .await?;
+    }
+    args.compare(report, START, async |side| {
+        let (started, mut times) = (Instant::now(), Vec::new());
+        for _ in 0..args.scaled(10) {
+            times.push(node.start_pod(side).await?);
+        }
+        let outcome = Outcome::new(times, 0, started.elapsed());
+        node.lab.run(&["kubectl", "delete", "pods,pvc", "--all"])?;
+        while !node
+            .lab
+            .run(&["kubectl", "get", "pv", "-o", "name"])?
+            .is_empty()
+        {
+            ensure!(
+                started.elapsed() < 5 * super::TIMEOUT,
+                "the volumes were not deleted"
+            );
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        Ok(outcome)
+    })
+    .await
+}
+
+impl Node {
+    async fn start(args: &Args) -> Result<Self> {
+        let lab = Lab::start(&args.ours, "volumes", 1)?;
+        let imported = Command::new(args.ours.join("corten"))
+            .args(["image", "import"])
+            .arg(&args.image)
+            .env("CORTEN_DATA_DIR", lab.dir().join("h1/var/lib/corten"))
+            .output()?;
+        ensure!(imported.status.success(), "{imported:?}");
+        let image = String::from_utf8(imported.stdout)?
+            .split(' ')
+            .take(1)
+            .collect();
+        Ok(Self {
+            api: lab.api().await?,
+            image,
+            lab,
+        })
+    }
+
+    async fn create(&self, collection: &str, object: Value) -> Result<()> {
+        self.api
+            .call(Call::post(collection.to_owned(), object.to_string().into()))
+            .await
+            .map(drop)
+    }
+
+    async fn start_provisioner(&self, program: &Path) -> Result<Process> {
+        let paths =
+            json!({"nodePathMap": [{"node": "h1", "paths": [self.lab.dir().join("local-path")]}]});
+        let helper = json!({"metadata": {"name": "helper"}, "spec": {"containers": [{"name": "c", "image": self.image}]}});
+        let data = json!({"config.json": paths.to_string(), "helperPod.yaml": helper.to_string(), "setup": "mkdir $VOL_DIR", "teardown": "rmdir $VOL_DIR"});
+        self.create(
+            "/api/v1/namespaces/kube-system/configmaps",
+            json!({"metadata": {"name": "local-path-config"}, "data": data}),
+        )
+        .await?;
+        let class = json!({"metadata": {"name": "local-path"}, "provisioner": "rancher.io/local-path", "volumeBindingMode": "WaitForFirstConsumer"});
+        self.create("/apis/storage.k8s.io/v1/storageclasses", class)
+            .await?;
+        let flags = format!(
+            "start --kubeconfig={} --namespace=kube-system --service-account-name=default --kube-client-qps=1000 --kube-client-burst=1000",
+            self.lab.kubeconfig().display(),
+        );
+        let _entered = self.lab.enter("h1")?;
+        Process::start(
+            program,
+            &flags.split(' ').map(str::to_owned).collect::<Vec<_>>(),
+            self.lab.dir().join("local-path.log"),
+        )
+    }
+
+    /// The time from creating a claim and its pod until the pod is Running.
+    async fn start_pod(&self, side: Side) -> Result<Duration> {
+        let name = format!("p{}", crate::api::objects::serial());
+        let container = json!({"name": "c", "image": self.image, "command": ["sleep", "3600"], "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+        let spec = json!({"containers": [container], "terminationGracePeriodSeconds": 1, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": name}}]});
+        let (mut watch, started) = (Watch::open(&self.api, PODS).await?, Instant::now());
+        self.create(
+            CLAIMS,
+            claim(
+                &name,
+                if side == Side::Ours {
+                    "local"
+                } else {
+                    "local-path"
+                },
+            ),
+        )
+        .await?;
+        self.create(PODS, json!({"metadata": {"name": name}, "spec": spec}))
+            .await?;
+        while watch.next_in("Running").await? != name {}
+        Ok(started.elapsed())
+    }
+
+    fn only_volume(&self) -> Result<PathBuf> {
+        let staged = self
+            .lab
+            .dir()
+            .join("h1/var/lib/corten/node/kubelet/plugins/kubernetes.io/csi/local.corten.dev");
+        Ok(fs::read_dir(staged)?
+            .next()
+            .context("no volume is staged")??
+            .path()
+            .join("globalmount"))
+    }
+}
+
+fn write(path: &Path, bytes: usize, count: usize, overwrite: bool) -> Result<Outcome> {
+    fs::write(path, vec![0; if overwrite { bytes * count } else { 0 }])?;
+    let (mut file, block) = (File::options().write(true).open(path)?, vec![1; bytes]);
+    file.sync_all()?;
+    let (started, mut times) = (Instant::now(), Vec::new());
+    for _ in 0..count {
+        let begin = Instant::now();
+        file.write_all(&block)?;
+        file.sync_data()?;
+        times.push(begin.elapsed());
+    }
+    Ok(Outcome::new(times, 0, started.elapsed()))
+}
