@@ -73,6 +73,9 @@ async fn compare(ours: &ControlPlane, theirs: &ControlPlane) -> Result<()> {
         let path = "/api/v1/namespaces/default/serviceaccounts".to_owned();
         connection.call(Call::post(path, account)).await?;
     }
+    // Upstream has no default class that new Ingresses would get.
+    let class = "/apis/networking.k8s.io/v1/ingressclasses/corten".to_owned();
+    ours.call(Call::delete(class)).await?;
     let cases = objects::cases()?;
     // Every part runs even if an earlier one fails. The order is fixed, since each leaves objects behind.
     [
