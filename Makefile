@@ -77,7 +77,8 @@ e2e-runbooks: setup-test ## Cause the faults that the runbooks describe, and run
 
 # SEED= and COUNT= vary the random cases. The servers' logs stay in debug/upstream-logs/ of the target directory.
 e2e-upstream: setup-test ## Compare responses, validation and apply with upstream's; run its kube-apiserver on the store
-	@xtask/setup/oracle.sh
+	@xtask/setup/oracle.sh oracle
+	@xtask/setup/oracle.sh cel-oracle
 	@xtask/setup/kube-apiserver.sh
 	@$(ENV); cargo build --workspace --locked --bin corten-store --bin corten-apiserver --test upstream; \
 	  CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --test upstream -- --ignored --nocapture --test-threads 1

@@ -32,10 +32,12 @@ pub struct Outcome {
     pub warnings: Vec<String>,
 }
 
-/// A place in the schema with rules at or below it.
+/// A place in the schema with rules at or below it, or on the way from a rule to a list with keys.
 #[derive(Debug, Default)]
 struct Node {
     rules: Vec<Rule>,
+    /// Whether there are rules here or below.
+    has_rules: bool,
     /// The type of `self`; set if there are rules.
     decl: Option<Decl>,
     /// The schema's `type`, which evaluation errors show in place of the value.

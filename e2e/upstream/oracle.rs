@@ -3,10 +3,12 @@
 //! All input derives from the seed, so a difference can be reproduced: `make e2e-upstream SEED=2 COUNT=100000`.
 //! Set `CORTEN_ORACLE_MESSAGES` to also list the cases that both reject with different messages.
 
+mod cel;
 mod mutate;
 mod pods;
 mod process;
 mod report;
+mod rules;
 mod writes;
 
 use std::env;
@@ -20,7 +22,12 @@ use self::report::{Report, Verdict};
 #[test]
 #[ignore = "needs upstream's Go packages: make e2e-upstream"]
 fn pod_validation_matches_upstream() {
-    check("pods", pods::compare, include_str!("known/oracle-pods.tsv"));
+    check(
+        "pods",
+        "oracle",
+        pods::compare,
+        include_str!("known/oracle-pods.tsv"),
+    );
 }
 
 #[test]
@@ -28,14 +35,26 @@ fn pod_validation_matches_upstream() {
 fn field_management_matches_upstream() {
     check(
         "writes",
+        "oracle",
         writes::compare,
         include_str!("known/oracle-writes.tsv"),
     );
 }
 
-fn check(name: &str, compare: fn(&mut StdRng, &mut Upstream) -> Verdict, known: &'static str) {
+#[test]
+#[ignore = "needs upstream's Go packages: make e2e-upstream"]
+fn validation_rules_match_upstream() {
+    check("validation rules", "cel-oracle", rules::compare, "");
+}
+
+fn check(
+    name: &str,
+    program: &str,
+    compare: fn(&mut StdRng, &mut Upstream) -> Verdict,
+    known: &'static str,
+) {
     let seed = setting("CORTEN_ORACLE_SEED", 1);
-    let mut upstream = Upstream::start("oracle");
+    let mut upstream = Upstream::start(program);
     let mut report = Report::new(known);
     for case in 0..setting("CORTEN_ORACLE_COUNT", 5000) {
         // Each case has its own seed, so that its random draws do not shift the next case.

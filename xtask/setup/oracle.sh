@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Builds the oracle (upstream's validation and apply packages) into the cache, unless its sources are unchanged.
+# Builds the oracle e2e/tools/$1, a wrapper around upstream's packages, into the cache, unless its sources are unchanged.
 . "$(dirname "$0")/env.sh"
-module="$CORTEN_ROOT/e2e/tools/oracle"
-out="$CORTEN_CACHE/bin/oracle"
+module="$CORTEN_ROOT/e2e/tools/$1"
+out="$CORTEN_CACHE/bin/$1"
 files="$(find "$module" -type f | sort | xargs -d '\n' cat | sha256sum | cut -d ' ' -f 1)"
 [ -x "$out" ] && [ "$(cat "$out.of" 2>/dev/null)" = "$files" ] && exit 0
 . "$(dirname "$0")/go.sh"

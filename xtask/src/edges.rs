@@ -153,7 +153,7 @@ pub(crate) const TABLE: &[Edges] = &[
     Edges {
         name: "corten-e2e-upstream",
         normal: &[],
-        dev: &["corten-base", "corten-api", "corten-bench"],
+        dev: &["corten-base", "corten-cel", "corten-api", "corten-bench"],
     },
     Edges {
         name: "corten-package",

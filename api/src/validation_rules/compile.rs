@@ -130,10 +130,19 @@ impl Compiler {
                 ..scope
             },
         );
-        if node.rules.is_empty() && node.properties.is_empty() && node.elements.is_none() {
+        node.list_keys = list_keys(schema);
+        let children = || {
+            node.properties
+                .iter()
+                .map(|(_, child)| child)
+                .chain(node.elements.as_deref())
+        };
+        node.has_rules = !node.rules.is_empty() || children().any(|child| child.has_rules);
+        let leads_to_keys =
+            decl.is_some() && (!node.list_keys.is_empty() || children().next().is_some());
+        if !node.has_rules && !leads_to_keys {
             return None;
         }
-        node.list_keys = list_keys(schema);
         if let (Some(evaluation), Some(default)) = (&mut self.defaults, schema.opt("default")) {
             evaluation.default_value(&node, default, &path.child("default"));
         }

@@ -76,10 +76,10 @@ impl Evaluation {
 
     fn visit(&mut self, node: &Node, place: Place<'_>) {
         let Place { path, new, old, .. } = place;
-        if new.is_null() || self.stopped {
+        if new.is_null() || self.stopped || !node.has_rules {
             return;
         }
-        let equal = LazyCell::new(|| new == old);
+        let equal = LazyCell::new(|| is_unchanged(Some(node), new, old));
         let is_equal = || *equal;
         let unchanged = place
             .unchanged
@@ -106,7 +106,7 @@ impl Evaluation {
         }
     }
 
-    fn elements<'a>(&mut self, node: &Node, list_keys: &[String], place: Place<'a>) {
+    fn elements(&mut self, node: &Node, list_keys: &[String], place: Place<'_>) {
         for (key, new) in place.new.as_object().into_iter().flatten() {
             self.visit(
                 node,
@@ -118,20 +118,7 @@ impl Evaluation {
                 },
             );
         }
-        let identity =
-            |item: &'a Value| list_keys.iter().map(|key| item.at(key)).collect::<Vec<_>>();
-        let old_items = place
-            .old
-            .as_array()
-            .filter(|_| !list_keys.is_empty())
-            .into_iter()
-            .flatten();
-        let old_items: HashMap<_, _> = old_items.rev().map(|item| (identity(item), item)).collect();
-        for (index, new) in place.new.as_array().into_iter().flatten().enumerate() {
-            let old = old_items
-                .get(&identity(new))
-                .copied()
-                .unwrap_or(&Value::Null);
+        for (index, (new, old)) in paired(list_keys, place.new, place.old).enumerate() {
             self.visit(
                 node,
                 Place {
@@ -230,6 +217,55 @@ impl Evaluation {
         } else if self.outcome.warnings.len() < FINDINGS_MAX {
             self.outcome.warnings.push(error.to_string());
         }
+    }
+}
+
+/// Each item of the list `new`, with the item of `old` that has the same keys, or null.
+fn paired<'a>(
+    keys: &'a [String],
+    new: &'a Value,
+    old: &'a Value,
+) -> impl Iterator<Item = (&'a Value, &'a Value)> {
+    let identity = move |item: &'a Value| Vec::from_iter(keys.iter().map(|key| item.at(key)));
+    let old = old
+        .as_array()
+        .filter(|_| !keys.is_empty())
+        .into_iter()
+        .flatten();
+    let old: HashMap<_, _> = old.rev().map(|item| (identity(item), item)).collect();
+    new.as_array().into_iter().flatten().map(move |item| {
+        (
+            item,
+            old.get(&identity(item)).copied().unwrap_or(&Value::Null),
+        )
+    })
+}
+
+/// Equality that ignores the order of lists with keys.
+fn is_unchanged(node: Option<&Node>, new: &Value, old: &Value) -> bool {
+    let elements = node.and_then(|node| node.elements.as_deref());
+    match (node, new, old) {
+        (Some(node), Value::Array(items), Value::Array(before)) if !node.list_keys.is_empty() => {
+            items.len() == before.len()
+                && paired(&node.list_keys, new, old)
+                    .all(|(new, old)| is_unchanged(elements, new, old))
+        }
+        (Some(node), Value::Object(fields), Value::Object(before)) => {
+            let child = |name: &str| {
+                node.properties
+                    .iter()
+                    .find(|(known, _)| known == name)
+                    .map(|(_, child)| child)
+                    .or(elements)
+            };
+            fields.len() == before.len()
+                && fields.iter().all(|(name, new)| {
+                    before
+                        .get(name)
+                        .is_some_and(|old| is_unchanged(child(name), new, old))
+                })
+        }
+        _ => new == old,
     }
 }
 

@@ -68,8 +68,7 @@ pub(super) fn validate(expr: &Expr, mut in_format: bool) -> Checked<()> {
             if let (Some(Value::String(template)), Kind::List) =
                 (expr.args[0].constant(), &expr.args[1].kind)
             {
-                let types: Vec<&Type> = expr.args[1].args.iter().map(|arg| &arg.ty).collect();
-                printf::check(template, &types)
+                printf::check(template, &expr.args[1].args)
                     .map_err(|error| Issue::new(expr.offset, error.to_string()))?;
             }
         }

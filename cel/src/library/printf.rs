@@ -2,6 +2,7 @@
 
 use super::Args;
 use super::conversions::{split_exponent, text};
+use crate::ast::{Expr, Kind};
 use crate::cost::Meter;
 use crate::error::{EvalError, Result, failed};
 use crate::syntax::quote::quote;
@@ -18,16 +19,14 @@ struct Clause {
 }
 
 /// Checks a constant template against the types in a list literal.
-pub(crate) fn check(template: &str, types: &[&Type]) -> Result<()> {
+pub(crate) fn check(template: &str, values: &[Expr]) -> Result<()> {
     let mut used = 0;
     expand(template, |index, clause| {
         used += 1;
-        match types.get(index).ok_or_else(|| missing(index))? {
-            Type::Dyn => Ok(String::new()),
-            ty => clause.accept(ty.name()).map(|()| String::new()),
-        }
+        let value = values.get(index).ok_or_else(|| missing(index))?;
+        clause.check(value).map(|()| String::new())
     })?;
-    match types.len() {
+    match values.len() {
         given if given > used => Err(failed(format!(
             "too many arguments supplied to string.format (expected {used}, got {given})"
         ))),
@@ -78,6 +77,16 @@ fn expand(template: &str, mut fill: impl FnMut(usize, Clause) -> Result<String>)
 }
 
 impl Clause {
+    fn check(self, value: &Expr) -> Result<()> {
+        if value.ty != Type::Dyn {
+            self.accept(value.ty.name())?;
+        }
+        match value.kind {
+            Kind::List | Kind::Map => value.args.iter().try_for_each(|entry| self.check(entry)),
+            _ => Ok(()),
+        }
+    }
+
     fn accept(self, type_name: &str) -> Result<()> {
         let rule = match (self.verb, type_name) {
             ('s' | 'd' | 'b' | 'o' | 'x' | 'X', "int" | "uint")
@@ -150,7 +159,7 @@ impl Clause {
                 .filter_map(raise)
                 .collect();
             let minus = if exponent < 0 { "⁻" } else { "" };
-            return format!("{sign}{mantissa}\u{202f}×\u{202f}10{minus}{digits}");
+            return format!("{sign}{mantissa}×10{minus}{digits}");
         }
         let mut digits = format!("{magnitude:.*}", usize::from(self.precision));
         let mut group_end = digits.find('.').unwrap_or(digits.len());

@@ -29,7 +29,7 @@ pub(super) fn method(
     let (fold, variable_count) = match (name, count) {
         ("all", 2 | 3) => (Fold::All, count - 1),
         ("exists", 2 | 3) => (Fold::Exists, count - 1),
-        ("exists_one" | "existsOne", 2 | 3) => (Fold::ExistsOne, count - 1),
+        ("exists_one", 2 | 3) | ("existsOne", 3) => (Fold::ExistsOne, count - 1),
         ("map", 2 | 3) | ("filter", 2) => (Fold::List, 1),
         ("transformList", 3 | 4) => (Fold::List, 2),
         ("transformMap", 3 | 4) => (Fold::MapValues, 2),
