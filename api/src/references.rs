@@ -16,6 +16,8 @@ pub enum Referent {
     Claim,
     /// The pod's ServiceAccount.
     ServiceAccount,
+    /// A ResourceClaim. Those made from templates are named in the pod's status instead.
+    ResourceClaim,
 }
 
 /// What a pod with this spec refers to.
@@ -27,6 +29,9 @@ pub fn references_of<'a>(spec: &'a Value) -> HashSet<(Referent, &'a str)> {
         }
     };
     add(Referent::ServiceAccount, &spec["serviceAccountName"]);
+    for claim in items(&spec["resourceClaims"]) {
+        add(Referent::ResourceClaim, &claim["resourceClaimName"]);
+    }
     for secret in items(&spec["imagePullSecrets"]) {
         add(Referent::Secret, &secret["name"]);
     }

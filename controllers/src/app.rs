@@ -59,6 +59,7 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::protection::start,
     crate::quota::start,
     crate::replicaset::start,
+    crate::resourceclaim::start,
     crate::rootca::start,
     crate::serviceaccount::start,
     crate::servicecidr::start,

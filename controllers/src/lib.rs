@@ -32,6 +32,7 @@ pub mod pods;
 pub mod protection;
 pub mod quota;
 pub mod replicaset;
+mod resourceclaim;
 pub mod rootca;
 pub mod serviceaccount;
 pub mod servicecidr;

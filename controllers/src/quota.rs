@@ -14,11 +14,12 @@ use corten_api::rules::quota::{self, Quantities};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
 use corten_client::runner::{Action, Controller, Plan};
-use corten_client::{ObjectName, PartialObject, Target};
+use corten_client::{ObjectName, Target};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerStatus, PersistentVolumeClaim, Pod, ResourceQuota, Service,
 };
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -38,6 +39,8 @@ pub struct Quotas {
     pub services: Cache<Service>,
     /// All claims.
     pub claims: Cache<PersistentVolumeClaim>,
+    /// All ResourceClaims.
+    pub device_claims: Cache<ResourceClaim>,
     /// The metadata of all kinds.
     pub graph: Graph,
 }
@@ -49,6 +52,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         pods: caches.of(),
         services: caches.of(),
         claims: caches.of(),
+        device_claims: caches.of(),
         graph: graph.clone(),
     };
     let mut runner = starter
@@ -56,7 +60,8 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .watch(&caches.of::<ResourceQuota>(), Quotas::of_quota)
         .watch(&caches.of::<Pod>(), Quotas::of_pod)
         .watch(&caches.of::<Service>(), Quotas::of_service)
-        .watch(&caches.of::<PersistentVolumeClaim>(), Quotas::of_claim);
+        .watch(&caches.of::<PersistentVolumeClaim>(), Quotas::of_claim)
+        .watch(&caches.of::<ResourceClaim>(), Quotas::of_counted);
     for kind in graph.built_in.iter() {
         if kind.namespaced && !needs_full_object(kind.cache.target()) {
             runner = runner.watch(&kind.cache, Quotas::of_counted);
@@ -99,11 +104,11 @@ fn value(object: &impl Serialize) -> Value {
 
 /// Whether usage depends on the content of a kind's objects. Other kinds are only counted.
 pub(crate) fn needs_full_object(kind: &Target) -> bool {
-    kind.group.is_empty()
-        && matches!(
-            kind.resource.as_str(),
-            "pods" | "services" | "persistentvolumeclaims"
-        )
+    matches!(
+        (kind.group.as_str(), kind.resource.as_str()),
+        ("", "pods" | "services" | "persistentvolumeclaims")
+            | ("resource.k8s.io", "resourceclaims")
+    )
 }
 
 /// Whether an update changed a pod's resource usage or quota scope.
@@ -183,8 +188,8 @@ impl Quotas {
         }
     }
 
-    /// Keys to enqueue for a change of an object that is only counted.
-    pub fn of_counted(&self, change: &Change<PartialObject>) -> Vec<ObjectName> {
+    /// Keys to enqueue for a change of an object whose usage is fixed.
+    pub fn of_counted<T: Cached>(&self, change: &Change<T>) -> Vec<ObjectName> {
         if change.is_removed() {
             self.in_namespace_of(&**change.object())
         } else {
@@ -245,8 +250,12 @@ impl Controller for Quotas {
         let claims = claims
             .iter()
             .map(|claim| ("", "persistentvolumeclaims", value(&**claim)));
+        let devices = self.device_claims.list_namespace(&key.namespace);
+        let devices = devices
+            .iter()
+            .map(|claim| ("resource.k8s.io", "resourceclaims", value(&**claim)));
         View {
-            objects: pods.chain(services).chain(claims).collect(),
+            objects: pods.chain(services).chain(claims).chain(devices).collect(),
             counts: self.counts(&key.namespace, &hard),
             quota: Some(quota),
         }
@@ -318,6 +327,7 @@ mod tests {
             pods: Cache::fixed([], corten_client::cache::CacheOptions::all()),
             services: Cache::fixed([], corten_client::cache::CacheOptions::all()),
             claims: Cache::fixed([], corten_client::cache::CacheOptions::all()),
+            device_claims: Cache::fixed([], corten_client::cache::CacheOptions::all()),
             graph: Graph::default(),
         };
         let view = View {

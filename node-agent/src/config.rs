@@ -28,6 +28,8 @@ pub struct Config {
     pub pod_log_dir: PathBuf,
     /// Plugin sockets and the mounts of CSI volumes; see [`Config::resolved_kubelet_dir`].
     pub kubelet_dir: Option<PathBuf>,
+    /// Where device drivers put their CDI spec files. Later directories take precedence.
+    pub cdi_spec_dirs: Vec<PathBuf>,
     /// The files of local volumes.
     pub volume_dir: PathBuf,
     pub client: ClientConfig,
@@ -96,6 +98,7 @@ impl Default for Config {
             run_dir: "/run/corten/node".into(),
             pod_log_dir: "/var/log/pods".into(),
             kubelet_dir: None,
+            cdi_spec_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
             volume_dir: "/var/lib/corten/volumes".into(),
             client: ClientConfig::default(),
             runtime: PathBuf::new(),

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus, Service};
 
 use crate::cgroup::Cgroups;
 use crate::check::ProbeCounts;
+use crate::devices::Devices;
 use crate::fence::Fence;
 use crate::host::Capacity;
 use crate::metrics::Metrics;
@@ -85,6 +86,8 @@ pub struct NodeContext {
     pub runtime: Arc<dyn ContainerRuntime>,
     pub images: Arc<dyn ImageService>,
     pub volumes: Arc<dyn VolumeService>,
+    /// `None` in tests that have no API server.
+    pub devices: Option<Arc<Devices>>,
     pub network: Arc<dyn PodNetwork>,
     pub objects: Arc<dyn ObjectSource>,
     pub api: Arc<dyn PodApi>,

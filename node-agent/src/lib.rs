@@ -7,6 +7,7 @@ pub mod agent;
 pub mod cli;
 pub mod config;
 pub mod context;
+pub mod devices;
 pub mod disk;
 pub mod eviction;
 pub mod fence;

@@ -12,6 +12,7 @@
 
 pub mod cluster;
 pub mod context;
+pub mod devices;
 pub mod disruption;
 pub mod explain;
 pub mod groups;

@@ -5,6 +5,7 @@
 mod attempt;
 mod bind;
 mod cached_pod;
+mod devices;
 mod intake;
 mod report;
 mod volumes;
@@ -52,6 +53,7 @@ enum Event {
     Budget(Change<PodDisruptionBudget>),
     Service(Change<Service>),
     Storage(crate::core::volumes::Update),
+    Devices(crate::core::devices::Update),
     BindResult(BindResult),
     /// A timer fired, or this replica became the leader.
     Look,
@@ -249,7 +251,7 @@ impl Shell {
                 Some(change) = sources.namespaces.next() => Event::Namespace(change),
                 Some(change) = sources.budgets.next() => Event::Budget(change),
                 Some(change) = sources.services.next() => Event::Service(change),
-                Some(update) = sources.storage.next() => Event::Storage(update),
+                Some(event) = sources.storage.next() => event,
                 Some(change) = sources.pods.next() => Event::Pod(change),
                 () = &mut synced => return,
             };
@@ -266,8 +268,8 @@ impl Shell {
                 Event::BindResult(bound)
             } else if let Some(change) = sources.nodes.try_next() {
                 Event::Node(change)
-            } else if let Some(Some(update)) = sources.storage.next().now_or_never() {
-                Event::Storage(update)
+            } else if let Some(Some(event)) = sources.storage.next().now_or_never() {
+                event
             } else if let Some(change) = sources.pods.try_next() {
                 Event::Pod(change)
             } else if let Some(change) = sources.namespaces.try_next() {
@@ -321,7 +323,7 @@ impl Shell {
             Some(change) = sources.namespaces.next() => Event::Namespace(change),
             Some(change) = sources.budgets.next() => Event::Budget(change),
             Some(change) = sources.services.next() => Event::Service(change),
-            Some(update) = sources.storage.next() => Event::Storage(update),
+            Some(event) = sources.storage.next() => event,
             () = leadership.wait_leading(), if !leading => Event::Look,
             () = tokio::time::sleep_until(due.into()) => Event::Look,
         }
@@ -338,6 +340,7 @@ impl Shell {
     /// Handles the result of a binding.
     fn bound(&mut self, bound: BindResult) {
         self.binder.completed(&bound);
+        self.finish_devices(&bound.pod);
         let uid = &bound.pod.uid;
         if self.state.cluster.storage.finish(uid, bound.result.is_ok()) {
             self.state.queue.wake(waits::STORAGE, Instant::now());

@@ -11,6 +11,7 @@ use crate::quantity::{Format, Quantity};
 use crate::selector::Operator;
 
 mod claim;
+mod devices;
 mod pod;
 #[cfg(test)]
 mod tests;
@@ -62,6 +63,7 @@ pub fn usage(group: &str, resource: &str, object: &Value) -> Quantities {
         ("", "pods") => quantities.extend(pod::usage(object)),
         ("", "services") => quantities.extend(service(object)),
         ("", "persistentvolumeclaims") => quantities.extend(claim::usage(object)),
+        ("resource.k8s.io", "resourceclaims") => quantities.extend(devices::usage(object)),
         _ => {}
     }
     quantities

@@ -5,6 +5,7 @@
 //! or RuntimeClass as missing.
 
 mod certificates;
+mod devices;
 pub mod dynamic;
 mod ingress;
 mod limits;
@@ -158,6 +159,17 @@ impl Admission {
             no_escalation(registry, review, object, old)?;
         }
         Ok(())
+    }
+
+    /// Runs the validating plugins that need a consistent read.
+    pub async fn validate_consistently(
+        &self,
+        registry: &Registry,
+        review: &Review<'_>,
+        new: &Value,
+        old: Option<&Value>,
+    ) -> Result<(), Status> {
+        devices::check_admin_access(registry, review, new, old).await
     }
 
     /// Charges the namespace's ResourceQuotas, or fails with 403.

@@ -120,6 +120,9 @@ impl Write<'_> {
         // The kind's validation precedes validating admission, so that plugins can rely on a valid object.
         let mut warnings = self.validate(&object)?;
         admission.validate(registry, &self.review(), Some(&object), old)?;
+        admission
+            .validate_consistently(registry, &self.review(), &object, old)
+            .await?;
         registry
             .validate_dynamic(self.attributes(owners), &object)
             .await?;

@@ -26,6 +26,7 @@ use crate::cgroup::Cgroups;
 use crate::check::ProbeCounts;
 use crate::config::Config;
 use crate::context::NodeContext;
+use crate::devices::Devices;
 use crate::eviction::Evictor;
 use crate::host;
 use crate::images::{Collector, Images, ImagesConfig, Thresholds};
@@ -65,6 +66,8 @@ pub enum BuildError {
 pub struct Services {
     pub images: Arc<dyn ImageService>,
     pub volumes: Arc<dyn VolumeService>,
+    /// `None` in tests that have no API server.
+    pub devices: Option<Arc<Devices>>,
     pub network: Arc<dyn PodNetwork>,
 }
 
@@ -321,16 +324,21 @@ fn real_services(
             source,
         }
     })?;
+    let devices = Devices::start(config, node, client, stop);
     let registry = config.resolved_kubelet_dir().join("plugins_registry");
     spawn_until(
         "plugins",
         stop,
-        crate::plugins::watch(registry, vec![storage.plugin_handler()]),
+        crate::plugins::watch(
+            registry,
+            vec![storage.plugin_handler(), devices.plugin_handler()],
+        ),
     );
     let objects: Arc<dyn ObjectSource> = objects;
     let services = Services {
         images,
         volumes: Arc::new(Volumes::new(objects).with_storage(storage)),
+        devices: Some(devices),
         network: Arc::new(network),
     };
     Ok((services, Some(collector)))
@@ -427,6 +435,7 @@ fn context(
         runtime: Arc::new(OciRuntime::new(settings, cgroups)),
         images: services.images.clone(),
         volumes: services.volumes.clone(),
+        devices: services.devices.clone(),
         network: services.network.clone(),
         objects: api.clone(),
         api,

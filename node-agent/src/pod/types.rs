@@ -73,6 +73,10 @@ pub enum Event {
     VolumesFailed {
         message: String,
     },
+    /// The ResourceClaims, which `SetupVolumes` prepares first, are not ready.
+    DevicesFailed {
+        message: String,
+    },
     VolumesGone {
         error: Option<String>,
     },

@@ -110,6 +110,12 @@ fn volume_request(shared: &Shared, pod: Arc<Pod>, pod_ips: PodIps) -> VolumeRequ
 
 async fn setup_volumes(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
     super::layout::write_record(&shared, &pod);
+    // Devices share the life cycle of volumes: ready before the first container, released after the last.
+    if let Some(devices) = &shared.context.devices
+        && let Err(message) = devices.prepare(&pod, &shared.pod_dir()).await
+    {
+        return Event::DevicesFailed { message };
+    }
     let request = volume_request(&shared, pod, Vec::new());
     let prepared = async {
         let mut volumes = shared.context.volumes.setup(&request).await?;
@@ -146,9 +152,11 @@ async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     let dir = shared.pod_dir();
     subpath::unmount_all(&dir.join("subpaths"));
     let result = shared.context.volumes.teardown(&shared.pod_ref, &dir).await;
-    Event::VolumesGone {
-        error: result.err().map(|error| error.cause),
+    let mut error = result.err().map(|error| error.cause);
+    if let Some(devices) = &shared.context.devices {
+        error = error.or(devices.unprepare(&shared.pod_ref.uid).await.err());
     }
+    Event::VolumesGone { error }
 }
 
 async fn create_sandbox(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {

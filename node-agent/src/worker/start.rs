@@ -151,7 +151,12 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
         }
     }
     let deadline_file = shared.context.fence.permit(&shared.pod_ref.uid).await?;
-    let config = configuration(shared, request, &container).await?;
+    let mut config = configuration(shared, request, &container).await?;
+    if let Some(devices) = &shared.context.devices {
+        devices
+            .inject(&shared.pod_dir(), &request.spec, &mut config)
+            .map_err(SpecError::Create)?;
+    }
     super::policy_gate::wait(shared, &request.ips).await?;
     let log_path = shared
         .context

@@ -121,6 +121,7 @@ impl Node {
             runtime: Arc::new(OciRuntime::new(settings, cgroups)),
             images: Arc::new(DirectoryImage(dir.join("image"))),
             volumes: Arc::new(PlainVolumes),
+            devices: None,
             network: Arc::new(LoopbackNetwork),
             objects: Arc::new(NoObjects),
             api: api.clone(),

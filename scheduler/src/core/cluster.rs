@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use corten_api::rules::selector::LabelMap;
 
+use super::devices::Devices;
 use super::groups::{Groups, Namespaces};
 use super::node::{NodeInfo, NodeSpec, NominatedUsage};
 use super::pod::PodInfo;
@@ -47,6 +48,8 @@ pub struct Cluster {
     pub(super) statics: Statics,
     /// Claims, volumes and what drivers report.
     pub storage: Storage,
+    /// ResourceClaims and the devices that drivers offer.
+    pub devices: Devices,
     /// How many nodes have an image, by its name.
     pub(super) images: HashMap<String, usize>,
     existing: usize,

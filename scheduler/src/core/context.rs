@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use super::cluster::Cluster;
+use super::devices;
 use super::explain::Reason;
 use super::groups::{Kind, Namespaces};
 use super::pod::{PodInfo, PodSelector, Spread, Term};
@@ -89,7 +90,7 @@ impl HardSpread {
     }
 }
 
-/// The inter-pod and volume constraints on one pod.
+/// The inter-pod, volume and device constraints on one pod.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
     affinity: Option<Affinity>,
@@ -99,6 +100,7 @@ pub struct Context {
     avoided: Vec<(Term, Domains)>,
     spread: Vec<HardSpread>,
     volumes: Option<Verdicts>,
+    pub(super) devices: Option<devices::filter::Verdicts>,
 }
 
 impl Context {
@@ -116,6 +118,7 @@ impl Context {
                 .collect(),
             avoided: avoided(cluster, pod),
             volumes: Verdicts::of(cluster, pod),
+            devices: devices::filter::Verdicts::of(cluster, pod),
             spread: pod
                 .spread_hard
                 .iter()
@@ -131,12 +134,16 @@ impl Context {
             && self.avoided.is_empty()
             && self.spread.is_empty()
             && self.volumes.is_none()
+            && self.devices.is_none()
     }
 
     /// Why the pod cannot go to a node, if so.
     pub fn check(&self, slot: usize) -> Option<Reason> {
         if let Some(conflict) = self.volumes.as_ref().and_then(|it| it.check(slot)) {
             return Some(Reason::Volumes(conflict));
+        }
+        if let Some(conflict) = self.devices.as_ref().and_then(|it| it.check(slot)) {
+            return Some(Reason::Devices(conflict));
         }
         if let Some(reason) = self.spread.iter().find_map(|spread| spread.check(slot)) {
             return Some(reason);

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 use super::cluster::Cluster;
+use super::devices::filter::Conflict as DeviceConflict;
 use super::volumes::filter::Conflict;
 
 /// Events and conditions are cut at this size, in bytes.
@@ -33,6 +34,7 @@ pub enum Reason {
     Spread,
     SpreadLabel,
     Volumes(Conflict),
+    Devices(DeviceConflict),
 }
 
 /// Bit flags for the events that could make a pod schedulable.
@@ -45,6 +47,8 @@ pub mod waits {
     pub const PODS: u8 = 4;
     /// A claim, a volume or another storage object changed.
     pub const STORAGE: u8 = 8;
+    /// A ResourceClaim, ResourceSlice or DeviceClass changed.
+    pub const DEVICES: u8 = 16;
 }
 
 impl Reason {
@@ -53,6 +57,7 @@ impl Reason {
         match self {
             Self::Insufficient { resource, .. } => format!("Insufficient {resource}"),
             Self::Volumes(conflict) => conflict.text().to_owned(),
+            Self::Devices(conflict) => conflict.text().to_owned(),
             Self::TooManyPods => "Too many pods".to_owned(),
             Self::Ports => "node(s) didn't have free ports for the requested pod ports".to_owned(),
             Self::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
@@ -99,6 +104,7 @@ impl Reason {
                 quantity(resource, *total)
             ),
             Self::Volumes(conflict) => conflict.detail(),
+            Self::Devices(conflict) => conflict.text().to_owned(),
             Self::TooManyPods => "too many pods".to_owned(),
             Self::Ports => "host port taken".to_owned(),
             Self::NodeAffinity => "node affinity/selector".to_owned(),
@@ -127,6 +133,7 @@ impl Reason {
             | Self::Unschedulable
             | Self::Taint { .. }
             | Self::Affinity
+            | Self::Devices(_)
             | Self::SpreadLabel => false,
         }
     }
@@ -137,6 +144,7 @@ impl Reason {
             Self::Insufficient { .. } | Self::TooManyPods | Self::Ports => waits::ROOM,
             Self::Volumes(Conflict::InUse | Conflict::Limit) => waits::STORAGE | waits::ROOM,
             Self::Volumes(_) => waits::STORAGE,
+            Self::Devices(_) => waits::DEVICES,
             Self::NodeAffinity | Self::Unschedulable | Self::Taint { .. } => waits::NODE,
             Self::Affinity
             | Self::AntiAffinity
@@ -207,6 +215,7 @@ impl NoFit {
     pub fn unusable_claim(&self) -> Option<&str> {
         self.nodes.iter().find_map(|node| match &node.first {
             Reason::Volumes(Conflict::Claim(text)) => Some(&**text),
+            Reason::Devices(DeviceConflict::Claim(text)) => Some(&**text),
             _ => None,
         })
     }

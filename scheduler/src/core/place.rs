@@ -57,7 +57,10 @@ pub fn place(
         [] => Err(explain(cluster, pod, &context)),
         [only] => Ok(*only),
         _ => {
-            let totals = score::totals(cluster, pod, &candidates);
+            let mut totals = score::totals(cluster, pod, &candidates);
+            if let Some(devices) = &context.devices {
+                devices.add_scores(&candidates, &mut totals);
+            }
             let best = totals.iter().copied().max().unwrap_or(0);
             let best: Vec<usize> = candidates
                 .iter()

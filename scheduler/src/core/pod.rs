@@ -4,6 +4,7 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use corten_api::rules::devices;
 use corten_api::rules::host_port::{self, HostPort};
 use corten_api::rules::node_affinity::{NodeTerm, RequiredNodeAffinity};
 use corten_api::rules::selector::{self, LabelMap};
@@ -143,6 +144,7 @@ pub struct PodInfo {
     pub ports: Vec<HostPort>,
     pub images: Vec<String>,
     pub claims: Vec<PodClaim>,
+    pub device_claims: Vec<devices::PodClaim>,
     pub statics: Arc<StaticSpec>,
     /// Required pod affinity and anti-affinity.
     pub affinity: Vec<Term>,
@@ -198,6 +200,7 @@ impl PodInfo {
             score_requests: pod_score_requests(pod),
             ports: host_port::of_pod(pod),
             claims: PodClaim::all_of(pod),
+            device_claims: devices::PodClaim::all_of(pod),
             images: spec
                 .containers
                 .iter()

@@ -27,7 +27,9 @@ impl Shell {
         self.metrics.algorithm(begin.elapsed());
         match placement {
             Ok(slot) => {
-                let pre_binds = Vec::from_iter(self.assume_volumes(&turn.pod, slot));
+                // Volumes first: if they fail, no allocation ties the pod to this node.
+                let mut pre_binds = Vec::from_iter(self.assume_volumes(&turn.pod, slot));
+                pre_binds.extend(self.assume_devices(&turn.pod, slot));
                 let state = &mut self.state;
                 let node = state.cluster.node(slot).name.clone();
                 state.cluster.add_pod(&turn.pod, &node);
@@ -37,6 +39,7 @@ impl Shell {
             }
             Err(no_fit) => {
                 self.no_fit(&turn.pod, &no_fit);
+                self.release_devices(&turn.pod, &no_fit);
                 if turn.attempt == 1 && no_fit.unusable_claim().is_some() {
                     // A claim that is created together with its pod often arrives a moment later.
                     self.state.queue.skip_backoff(&turn.pod.uid);

@@ -106,7 +106,7 @@ impl Binder {
         let (pod, node) = (Arc::clone(pod), node.to_owned());
         // One of thousands a second: no span of its own.
         spawn("bind", TaskKind::Connection, async move {
-            let prepared = futures::future::try_join_all(pre_binds).await;
+            let prepared = in_order(pre_binds).await;
             let begin = Instant::now();
             let span = trace::run("schedule", "bind", &pod.full_name());
             let result = match prepared {
@@ -145,6 +145,14 @@ impl Binder {
             let _ = results.send(bound).await;
         });
     }
+}
+
+/// Not concurrently: a step that is cancelled in the middle of a write would not know its result.
+async fn in_order(steps: Vec<PreBind>) -> Result<(), String> {
+    for step in steps {
+        step.await?;
+    }
+    Ok(())
 }
 
 fn binding(pod: &PodInfo, node: &str) -> Binding {

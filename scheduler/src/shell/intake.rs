@@ -27,6 +27,10 @@ impl State {
                 self.cluster.storage.apply(update);
                 self.queue.wake(waits::STORAGE, Instant::now());
             }
+            Event::Devices(update) => {
+                self.cluster.devices.apply(update);
+                self.queue.wake(waits::DEVICES, Instant::now());
+            }
             Event::BindResult(_) | Event::Look | Event::Stop => {}
         }
     }

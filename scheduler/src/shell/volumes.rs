@@ -14,8 +14,9 @@ use futures::stream::{BoxStream, SelectAll, StreamExt};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
-use super::Shell;
 use super::bind::PreBind;
+use super::{Event, Shell};
+use crate::core::devices;
 use crate::core::pod::PodInfo;
 use crate::core::volumes::{Binding, Update, filter};
 
@@ -25,14 +26,14 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(600);
 const RECHECK: Duration = Duration::from_secs(1);
 const SYNC_POLL: Duration = Duration::from_millis(10);
 
-/// The events of all storage kinds.
-pub(super) type Updates = SelectAll<BoxStream<'static, Update>>;
+/// The events of all storage and device kinds.
+pub(super) type Updates = SelectAll<BoxStream<'static, Event>>;
 
-/// The caches of the storage kinds.
+/// The caches of the storage and device kinds.
 #[derive(Clone)]
 pub(super) struct Watches {
-    client: Client,
-    caches: Arc<Caches>,
+    pub(super) client: Client,
+    pub(super) caches: Arc<Caches>,
 }
 
 /// A pod that waits for its volumes.
@@ -57,13 +58,16 @@ impl Watches {
     /// Starts the watches.
     pub(super) fn subscribe(&self) -> Updates {
         futures::stream::select_all([
-            self.stream(Update::Claim),
-            self.stream(Update::Volume),
-            self.stream(Update::Class),
-            self.stream(Update::Driver),
-            self.stream(Update::Node),
-            self.stream(Update::Capacity),
-            self.stream(Update::Attachment),
+            self.stream(|it| Event::Storage(Update::Claim(it))),
+            self.stream(|it| Event::Storage(Update::Volume(it))),
+            self.stream(|it| Event::Storage(Update::Class(it))),
+            self.stream(|it| Event::Storage(Update::Driver(it))),
+            self.stream(|it| Event::Storage(Update::Node(it))),
+            self.stream(|it| Event::Storage(Update::Capacity(it))),
+            self.stream(|it| Event::Storage(Update::Attachment(it))),
+            self.stream(|it| Event::Devices(devices::Update::Claim(it))),
+            self.stream(|it| Event::Devices(devices::Update::Slice(it))),
+            self.stream(|it| Event::Devices(devices::Update::Class(it))),
         ])
     }
 
@@ -77,7 +81,7 @@ impl Watches {
         }
     }
 
-    fn stream<K: Object>(&self, wrap: fn(Change<K>) -> Update) -> BoxStream<'static, Update> {
+    fn stream<K: Object>(&self, wrap: fn(Change<K>) -> Event) -> BoxStream<'static, Event> {
         let changes = self.caches.of::<K>().subscribe();
         futures::stream::unfold(changes, move |mut changes| async move {
             Some((wrap(changes.next().await?), changes))

@@ -11,8 +11,6 @@ pub(super) const REQUESTS_MAX: usize = 32;
 pub(super) const CONFIGS_MAX: usize = 32;
 const CONSTRAINTS_MAX: usize = 32;
 const ALTERNATIVES_MAX: usize = 8;
-/// The namespace label that permits admin access to devices.
-const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 const REFERENCE: &str = "must be the name of a request in the claim or the name of a request and a subrequest \
     separated by '/'";
 
@@ -138,19 +136,6 @@ pub(super) fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) 
         let at = at.index(i);
         known.check_all(config.list("requests"), &at.child("requests"), errors);
         configuration(config, false, &at, errors);
-    }
-}
-
-/// Rejects admin access, because the namespace's labels are not available here.
-pub(super) fn refuse_admin_access(spec: &Value, errors: &mut Errors) {
-    let requests = spec.at("devices").list("requests");
-    let asks = |request: &Value| request.at("exactly").flag("adminAccess");
-    if let Some(i) = requests.iter().position(asks) {
-        let path = Path::new("spec.devices.requests");
-        let detail = format!(
-            "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
-        );
-        errors.forbidden(&path.index(i).child("adminAccess"), detail);
     }
 }
 

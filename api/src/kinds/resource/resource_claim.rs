@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use self::status::{drop_stale, validate_status};
-use super::claim_spec::{default_spec, drop_disabled, refuse_admin_access, validate_spec};
+use super::claim_spec::{default_spec, drop_disabled, validate_spec};
 use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::strategy::{immutable, keep_client_metadata};
 use crate::kinds::value::{Get, set};
@@ -72,7 +72,6 @@ impl Strategy for ResourceClaim {
     }
 
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
-        refuse_admin_access(object.at("spec"), errors);
         validate_spec(object.at("spec"), &Path::new("spec"), errors);
     }
 

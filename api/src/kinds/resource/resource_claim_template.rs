@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::claim_spec::{default_spec, drop_disabled, refuse_admin_access, validate_spec};
+use super::claim_spec::{default_spec, drop_disabled, validate_spec};
 use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::object_meta::validate_bare_template;
 use crate::kinds::strategy::immutable;
@@ -60,10 +60,6 @@ impl Strategy for ResourceClaimTemplate {
         let spec = object.at("spec");
         validate_bare_template(spec.at("metadata"), &path.child("metadata"), errors);
         validate_spec(spec.at("spec"), &path.child("spec"), errors);
-    }
-
-    fn validate_new(&self, object: &Value, errors: &mut Errors) {
-        refuse_admin_access(object.at("spec").at("spec"), errors);
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {

@@ -51,6 +51,14 @@ impl Graph {
                 let claim = format!("{name}-{}", text(&volume["name"]));
                 references.insert((Referent::Claim, namespace.to_owned(), claim));
             }
+            for generated in pod["status"]["resourceClaimStatuses"]
+                .as_array()
+                .into_iter()
+                .flatten()
+            {
+                let claim = text(&generated["resourceClaimName"]).to_owned();
+                references.insert((Referent::ResourceClaim, namespace.to_owned(), claim));
+            }
             references
         };
         let edges = self.nodes.entry(node.to_owned()).or_default();
@@ -126,6 +134,10 @@ pub fn authorize(graph: &Graph, attributes: &Attributes<'_>) -> Decision {
             ("", "secrets") => Some(request.read_referent(Referent::Secret)),
             ("", "configmaps") => Some(request.read_referent(Referent::ConfigMap)),
             ("", "persistentvolumeclaims") => Some(request.get_referent(Referent::Claim)),
+            ("resource.k8s.io", "resourceclaims") => {
+                Some(request.get_referent(Referent::ResourceClaim))
+            }
+            ("resource.k8s.io", "resourceslices") => Some(request.resource_slices()),
             ("", "serviceaccounts") => Some(request.service_account()),
             ("", "nodes") => Some(request.node_object()),
             ("", "pods") => Some(request.pod()),
@@ -228,7 +240,7 @@ impl NodeRequest<'_> {
                 self.node
             )),
             ("watch", network_policy::POD_SUBRESOURCE) => allow(),
-            ("list" | "watch", "") if self.selects_own_pods() => allow(),
+            ("list" | "watch", "") if self.selects_own_node() => allow(),
             ("list" | "watch", "") => {
                 no_opinion("can only list/watch pods with spec.nodeName field selector")
             }
@@ -236,7 +248,15 @@ impl NodeRequest<'_> {
         }
     }
 
-    fn selects_own_pods(&self) -> bool {
+    /// Drivers publish slices with their own credentials. The agent only deletes those of absent drivers.
+    fn resource_slices(&self) -> Decision {
+        match self.attributes.verb {
+            "deletecollection" if self.selects_own_node() => allow(),
+            _ => no_opinion("can only delete ResourceSlices with a spec.nodeName field selector"),
+        }
+    }
+
+    fn selects_own_node(&self) -> bool {
         let text = self.attributes.field_selector.unwrap_or_default();
         // Use the registry's parser: an escaped comma is part of a value.
         FieldSelector::parse(text)

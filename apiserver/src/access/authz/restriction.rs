@@ -78,16 +78,17 @@ fn pod(write: &Write<'_>, node: &str, subresource: &str) -> Result<(), String> {
                 }
                 None => return Ok(()),
             }
-            let changed_labels = subresource == "status"
-                && write.new.is_some_and(|new| {
-                    write
-                        .old
-                        .is_some_and(|old| new["metadata"]["labels"] != old["metadata"]["labels"])
-                });
-            if changed_labels {
-                return Err(format!(
-                    "node {node:?} cannot update labels through pod status"
-                ));
+            // Labels attract traffic, and claim statuses decide which claims the node may read.
+            let update = write.old.zip(write.new).filter(|_| subresource == "status");
+            for (field, what) in [
+                ("/metadata/labels", "labels"),
+                ("/status/resourceClaimStatuses", "resource claim statuses"),
+            ] {
+                if update.is_some_and(|(old, new)| old.pointer(field) != new.pointer(field)) {
+                    return Err(format!(
+                        "node {node:?} cannot update {what} through pod status"
+                    ));
+                }
             }
             Ok(())
         }
@@ -122,6 +123,7 @@ fn new_pod(pod: &Value, node: &str) -> Result<(), String> {
             Referent::Secret => "secrets",
             Referent::ConfigMap => "configmaps",
             Referent::Claim => "persistentvolumeclaims",
+            Referent::ResourceClaim => "resourceclaims",
         };
         return Err(format!(
             "node {node:?} can not create pods that reference {what}"
@@ -139,9 +141,10 @@ fn new_pod(pod: &Value, node: &str) -> Result<(), String> {
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
-    if volumes
-        .iter()
-        .any(|volume| refers.iter().any(|field| volume.get(field).is_some()))
+    if pod["spec"]["resourceClaims"].get(0).is_some()
+        || volumes
+            .iter()
+            .any(|volume| refers.iter().any(|field| volume.get(field).is_some()))
     {
         return Err(format!(
             "node {node:?} can not create pods that reference API objects"

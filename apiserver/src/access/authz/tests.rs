@@ -1,5 +1,6 @@
 //! Table tests of RBAC, the node authorizer, escalation checks and NodeRestriction.
 
+mod devices;
 mod faults;
 mod network;
 mod volumes;

@@ -52,11 +52,9 @@ impl PodMachine {
             Event::VolumesReady if self.volumes == SetupState::Making => {
                 self.volumes = SetupState::Ready
             }
-            Event::VolumesFailed { message } if self.volumes == SetupState::Making => {
-                self.volumes = SetupState::Absent {
-                    retry_at: now.mono + PART_RETRY,
-                };
-                self.report(Severity::Warning, "FailedMount", message, None);
+            Event::VolumesFailed { message } => self.setup_failed("FailedMount", message, now),
+            Event::DevicesFailed { message } => {
+                self.setup_failed("FailedPrepareDynamicResources", message, now)
             }
             Event::VolumesGone { error: None } => self.volumes = SetupState::Gone,
             Event::VolumesGone { error: Some(cause) } => {
@@ -86,11 +84,17 @@ impl PodMachine {
                 let message = format!("error killing pod: {message}");
                 self.report(Severity::Warning, "FailedKillPod", message, None);
             }
-            Event::VolumesReady
-            | Event::VolumesFailed { .. }
-            | Event::SandboxReady { .. }
-            | Event::SandboxFailed { .. } => {}
+            Event::VolumesReady | Event::SandboxReady { .. } | Event::SandboxFailed { .. } => {}
             other => self.take_container(other, now),
+        }
+    }
+
+    fn setup_failed(&mut self, reason: &'static str, message: String, now: Now) {
+        if self.volumes == SetupState::Making {
+            self.volumes = SetupState::Absent {
+                retry_at: now.mono + PART_RETRY,
+            };
+            self.report(Severity::Warning, reason, message, None);
         }
     }
 

@@ -100,13 +100,6 @@ fn invalid_fields_are_reported() {
             ),
         ),
         (
-            exactly(json!({"adminAccess": true})),
-            format!(
-                "{path}.adminAccess: Forbidden: admin access to devices requires the \
-                 `resource.kubernetes.io/admin-access: true` label on the containing namespace"
-            ),
-        ),
-        (
             beside("constraints", json!({})),
             "spec.devices.constraints[0].matchAttribute: Required value".to_owned(),
         ),

@@ -1,0 +1,61 @@
+//! Admin access to devices, which bypasses their exclusive allocation. Invariant: it can be requested or allocated only
+//! in a namespace with the label `resource.kubernetes.io/admin-access: "true"`.
+
+use corten_api::field::{FieldError, FieldPath};
+use corten_api::rules::devices::ADMIN_ACCESS_LABEL;
+use corten_api::status::Status;
+use serde_json::Value;
+
+use super::Review;
+use crate::registry::{Registry, Target};
+
+/// It reads the namespace consistently, because the label is often set just before.
+pub(super) async fn check_admin_access(
+    registry: &Registry,
+    review: &Review<'_>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), Status> {
+    let target = review.target;
+    let (requests, results) = ("spec.devices.requests", "status.allocation.devices.results");
+    let allocated = |claim: &Value| {
+        first_with_admin_access(&claim["status"]["allocation"]["devices"]["results"])
+    };
+    let requested = |spec: &Value| first_with_admin_access(&spec["devices"]["requests"]);
+    // Specs and allocations are immutable, so only new ones are checked.
+    let (list, position) = match (target.descriptor.resource(), old) {
+        _ if target.descriptor.group() != "resource.k8s.io" => return Ok(()),
+        ("resourceclaims", None) => (requests, requested(&new["spec"])),
+        ("resourceclaimtemplates", None) => (requests, requested(&new["spec"]["spec"])),
+        ("resourceclaims", Some(old)) if allocated(old).is_none() => (results, allocated(new)),
+        _ => return Ok(()),
+    };
+    let Some(position) = position else {
+        return Ok(());
+    };
+    let namespace = registry
+        .item(&Target::of("", "namespaces", "", &target.namespace)?, None)
+        .await?;
+    if namespace.value()["metadata"]["labels"][ADMIN_ACCESS_LABEL] == "true" {
+        return Ok(());
+    }
+    let detail = format!(
+        "admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
+    );
+    let error = FieldError::forbidden(
+        &FieldPath::new(list).index(position).child("adminAccess"),
+        detail,
+    );
+    Err(Status::invalid(
+        &target.group_kind(),
+        new["metadata"]["name"].as_str().unwrap_or_default(),
+        &[error],
+    ))
+}
+
+fn first_with_admin_access(entries: &Value) -> Option<usize> {
+    entries
+        .as_array()?
+        .iter()
+        .position(|entry| entry["adminAccess"] == true || entry["exactly"]["adminAccess"] == true)
+}

@@ -1,0 +1,188 @@
+//! Creates a pod's claims from templates and records their names in its status. For a pod that bypassed the scheduler,
+//! it also reserves allocated claims. Invariant: a claim that was created but not yet recorded is found again.
+
+use std::sync::Arc;
+
+use corten_api::rules::devices::{self, POD_CLAIM_ANNOTATION, PodClaim};
+use corten_api::rules::pod::is_active;
+use corten_client::ObjectName;
+use corten_client::client::Patch;
+use corten_client::events::EventKind;
+use corten_client::object::{Target, controller_reference};
+use corten_client::runner::{Action, Controller, Failed, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
+use serde_json::json;
+
+use super::{BY_POD, Objects, is_bound, uid};
+
+/// With a dash and the generated suffix, the name still fits a label value.
+const PREFIX_BYTES_MAX: usize = 56;
+
+pub(super) struct Generate(pub(super) Objects);
+
+/// An active pod and the objects behind each of its entries.
+pub(super) struct View {
+    pod: Arc<Pod>,
+    entries: Vec<Entry>,
+}
+
+struct Entry {
+    wanted: PodClaim,
+    claim: Option<Arc<ResourceClaim>>,
+    template: Option<Arc<ResourceClaimTemplate>>,
+}
+
+impl Controller for Generate {
+    type Key = ObjectName;
+    type View = Option<View>;
+
+    fn name(&self) -> &'static str {
+        "resource-claim-controller"
+    }
+
+    fn view(&self, key: &ObjectName) -> Option<View> {
+        let Objects {
+            pods,
+            claims,
+            templates,
+        } = &self.0;
+        let pod = pods.get_named(key).filter(|pod| is_active(pod))?;
+        let entries = PodClaim::all_of(&pod).into_iter().map(|wanted| {
+            let named = wanted
+                .claim
+                .as_ref()
+                .and_then(|name| claims.get(&key.namespace, name));
+            let generated = claims
+                .by_index(BY_POD, uid(&pod))
+                .into_iter()
+                .filter(|claim| {
+                    let entry = claim
+                        .metadata
+                        .annotations
+                        .as_ref()
+                        .and_then(|all| all.get(POD_CLAIM_ANNOTATION));
+                    wanted.template.is_some()
+                        && entry == Some(&wanted.entry)
+                        && claim.metadata.namespace == pod.metadata.namespace
+                });
+            let claim = named
+                .into_iter()
+                .chain(generated)
+                .find(|claim| wanted.accepts(claim, uid(&pod)));
+            let template = wanted
+                .template
+                .as_ref()
+                .and_then(|name| templates.get(&key.namespace, name));
+            Entry {
+                wanted,
+                claim,
+                template,
+            }
+        });
+        Some(View {
+            entries: entries.collect(),
+            pod,
+        })
+    }
+
+    fn plan(&self, view: &Option<View>, _now: Timestamp) -> Plan {
+        Plan::of(view.iter().flat_map(|view| {
+            view.entries
+                .iter()
+                .flat_map(|entry| entry.actions(&view.pod))
+        }))
+    }
+
+    fn after_failure(&self, view: &Option<View>, failed: &[Failed], _now: Timestamp) -> Plan {
+        let refused = failed
+            .iter()
+            .filter(|failed| failed.action.starts_with("create"));
+        Plan::of(
+            view.iter()
+                .zip(refused)
+                .map(|(view, failed)| warning(&view.pod, failed.error.to_string())),
+        )
+    }
+}
+
+impl Entry {
+    fn actions(&self, pod: &Pod) -> Vec<Action> {
+        let key = ObjectName::of(pod);
+        match (&self.claim, &self.template, &self.wanted.template) {
+            (Some(claim), ..) if claim.metadata.name != self.wanted.claim => {
+                let status =
+                    json!({"name": self.wanted.entry, "resourceClaimName": claim.metadata.name});
+                vec![Action::Patch {
+                    target: Target::of::<Pod>()
+                        .in_namespace(&key.namespace)
+                        .named(&key.name)
+                        .sub("status"),
+                    patch: Patch::Strategic(
+                        json!({"metadata": {"uid": uid(pod)}, "status": {"resourceClaimStatuses": [status]}}),
+                    ),
+                }]
+            }
+            (Some(claim), ..) if is_bound(pod) && can_reserve(claim, pod) => {
+                let mut reserved = ResourceClaim::clone(claim);
+                devices::reserve(&mut reserved, &key.name, uid(pod));
+                vec![Action::update_status(&reserved)]
+            }
+            (None, Some(template), _) => {
+                // A recorded claim that is missing may only be missing from the cache.
+                let recorded = self.wanted.claim.iter();
+                let gone =
+                    recorded.map(|name| Action::expect_gone::<ResourceClaim>(&key.namespace, name));
+                gone.chain([Action::create(&instantiate(
+                    template,
+                    pod,
+                    &self.wanted.entry,
+                ))])
+                .collect()
+            }
+            (None, None, Some(name)) => vec![warning(
+                pod,
+                format!("resource claim template {name:?} not found"),
+            )],
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn can_reserve(claim: &ResourceClaim, pod: &Pod) -> bool {
+    devices::allocation(claim).is_some()
+        && claim.metadata.deletion_timestamp.is_none()
+        && devices::consumers(claim).len() < devices::CONSUMERS_MAX
+        && !devices::is_reserved_for(claim, uid(pod))
+}
+
+fn instantiate(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
+    let owner = controller_reference(pod);
+    let prefix = format!("{}-{entry}", owner.name);
+    let mut metadata = template.spec.metadata.clone().unwrap_or_default();
+    metadata.generate_name = Some(format!(
+        "{}-",
+        crate::truncated(&prefix, PREFIX_BYTES_MAX).trim_end_matches('.')
+    ));
+    metadata.namespace.clone_from(&pod.metadata.namespace);
+    metadata.owner_references = Some(vec![owner]);
+    metadata
+        .annotations
+        .get_or_insert_default()
+        .insert(POD_CLAIM_ANNOTATION.to_owned(), entry.to_owned());
+    ResourceClaim {
+        metadata,
+        spec: template.spec.spec.clone(),
+        status: None,
+    }
+}
+
+fn warning(pod: &Pod, message: String) -> Action {
+    Action::event(
+        pod,
+        EventKind::Warning,
+        "FailedResourceClaimCreation",
+        message,
+    )
+}

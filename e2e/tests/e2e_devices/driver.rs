@@ -1,0 +1,127 @@
+//! A DRA driver for the test. A prepared claim gives containers the variable `CLAIM` and the device `/dev/widget`.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use anyhow::Result;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_node_agent::plugins;
+use corten_proto::plugins::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
+use corten_proto::plugins::registration::registration_server::{Registration, RegistrationServer};
+use corten_proto::plugins::{dra, registration};
+use serde_json::json;
+use tokio::runtime::Runtime;
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::{Request, Response, Status};
+
+pub(crate) const NAME: &str = "widgets.example.com";
+const CDI_KIND: &str = "example.com/widget";
+
+type Reply<T> = Result<Response<T>, Status>;
+
+pub(crate) struct Driver {
+    cdi_dir: PathBuf,
+    calls: Mutex<Vec<String>>,
+    /// Set once the agent has answered the registration.
+    pub(crate) registered: OnceLock<()>,
+}
+
+impl Driver {
+    /// Serves until the runtime is dropped.
+    pub(crate) fn serve(socket: &Path, cdi_dir: &Path) -> Result<(Arc<Driver>, Runtime)> {
+        std::fs::create_dir_all(cdi_dir)?;
+        let driver = Arc::new(Driver {
+            cdi_dir: cdi_dir.to_owned(),
+            calls: Mutex::default(),
+            registered: OnceLock::new(),
+        });
+        let runtime = Runtime::new()?;
+        let _entered = runtime.enter();
+        let server = tonic::transport::Server::builder()
+            .add_service(DraPluginServer::from_arc(driver.clone()))
+            .add_service(RegistrationServer::from_arc(driver.clone()));
+        spawn(
+            "driver",
+            TaskKind::Background,
+            server.serve_with_incoming(UnixListenerStream::new(plugins::listen(socket)?)),
+        );
+        Ok((driver, runtime))
+    }
+
+    /// `prepare CLAIM` and `unprepare CLAIM`, in order.
+    pub(crate) fn calls(&self) -> Vec<String> {
+        self.calls.lock().expect("no holder panics").clone()
+    }
+
+    /// Returns the claim's CDI spec file.
+    fn record(&self, verb: &str, claim: &dra::Claim) -> PathBuf {
+        self.calls
+            .lock()
+            .expect("no holder panics")
+            .push(format!("{verb} {}", claim.name));
+        self.cdi_dir.join(format!("{}.json", claim.uid))
+    }
+}
+
+#[tonic::async_trait]
+impl Registration for Driver {
+    async fn get_info(
+        &self,
+        _: Request<registration::InfoRequest>,
+    ) -> Reply<registration::PluginInfo> {
+        Ok(Response::new(registration::PluginInfo {
+            r#type: "DRAPlugin".into(),
+            name: NAME.into(),
+            endpoint: String::new(),
+            supported_versions: vec!["v1.DRAPlugin".into()],
+        }))
+    }
+
+    async fn notify_registration_status(
+        &self,
+        _: Request<registration::RegistrationStatus>,
+    ) -> Reply<registration::RegistrationStatusResponse> {
+        self.registered.get_or_init(|| ());
+        Ok(Response::new(Default::default()))
+    }
+}
+
+#[tonic::async_trait]
+impl DraPlugin for Driver {
+    async fn node_prepare_resources(
+        &self,
+        request: Request<dra::NodePrepareResourcesRequest>,
+    ) -> Reply<dra::NodePrepareResourcesResponse> {
+        let mut response = dra::NodePrepareResourcesResponse::default();
+        for claim in request.into_inner().claims {
+            let edits = json!({"env": [format!("CLAIM={}", claim.name)],
+                "deviceNodes": [{"path": "/dev/widget", "hostPath": "/dev/zero"}],
+                "mounts": [{"hostPath": self.cdi_dir, "containerPath": "/specs", "options": ["ro", "bind"]}]});
+            let spec = json!({"cdiVersion": "0.5.0", "kind": CDI_KIND, "devices": [{"name": claim.uid, "containerEdits": edits}]});
+            std::fs::write(self.record("prepare", &claim), spec.to_string())?;
+            let device = dra::Device {
+                cdi_device_ids: vec![format!("{CDI_KIND}={}", claim.uid)],
+                ..Default::default()
+            };
+            response
+                .claims
+                .entry(claim.uid)
+                .or_default()
+                .devices
+                .push(device);
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn node_unprepare_resources(
+        &self,
+        request: Request<dra::NodeUnprepareResourcesRequest>,
+    ) -> Reply<dra::NodeUnprepareResourcesResponse> {
+        let mut response = dra::NodeUnprepareResourcesResponse::default();
+        for claim in request.into_inner().claims {
+            std::fs::remove_file(self.record("unprepare", &claim))?;
+            response.claims.insert(claim.uid, Default::default());
+        }
+        Ok(Response::new(response))
+    }
+}

@@ -1,0 +1,234 @@
+//! Dynamic Resource Allocation with kubectl, containers and a driver on one node, which has a small and a large device.
+
+mod driver;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten::lab::Shape;
+use corten::roles::Role;
+use corten_e2e::cluster::Cluster;
+use corten_e2e::image::web;
+use corten_e2e::wait::until;
+use serde_json::{Value, json};
+
+use self::driver::Driver;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const LARGE: &str = "device.capacity[device.driver].memory.isGreaterThan(quantity('2Gi'))";
+
+#[test]
+fn claimed_devices_reach_their_containers_and_are_released() -> Result<()> {
+    let cluster = Cluster::prepare(
+        "devices",
+        Shape {
+            members: 1,
+            nodes: 1,
+            segments: 1,
+        },
+    )?;
+    let cdi = cluster.dir().join("cdi");
+    cluster
+        .lab()
+        .override_setting("h1", Role::NodeAgent, &format!("cdi_spec_dirs = [{cdi:?}]"))?;
+    let cluster = &cluster.run()?;
+    cluster.push(&web("1"), "web:1")?;
+    let socket = cluster
+        .layout("h1")?
+        .data_dir()
+        .join("node/kubelet/plugins_registry/widgets.sock");
+    let (driver, _server) = Driver::serve(&socket, &cdi)?;
+    until("the driver is registered", TIMEOUT, || {
+        driver.registered.get().ok_or_else(String::new)
+    })?;
+    let class = json!({"selectors": [{"cel": {"expression": format!("device.driver == '{}'", driver::NAME)}}]});
+    create(
+        cluster,
+        &[object("DeviceClass", "widget", class), slice(driver::NAME)],
+    )?;
+
+    a_shared_claim_stays_prepared_until_its_last_pod_is_gone(cluster, &driver)?;
+    a_completed_pod_gives_up_its_generated_claim(cluster, &driver)?;
+    a_claim_left_on_another_node_is_allocated_again(cluster)?;
+    bad_claims_are_refused(cluster)?;
+    // The restarted agent deletes the slice of the absent driver after 30 s.
+    shows(
+        cluster,
+        "get resourceslices -o jsonpath=[{.items[*].spec.driver}]",
+        &format!("[{}]", driver::NAME),
+    )
+}
+
+fn a_shared_claim_stays_prepared_until_its_last_pod_is_gone(
+    cluster: &Cluster,
+    driver: &Driver,
+) -> Result<()> {
+    let [a, b] = ["a", "b"].map(|name| pod(name, "resourceClaimName", "shared"));
+    create(
+        cluster,
+        &[object("ResourceClaim", "shared", request(LARGE)), a, b],
+    )?;
+    cluster.ready(&["a", "b"], TIMEOUT)?;
+    create(cluster, &[slice("absent.example.com")])?;
+    ensure!(
+        cluster
+            .shell(
+                "a",
+                "test -c /dev/widget && test -f /specs/*.json && echo $CLAIM"
+            )?
+            .trim()
+            == "shared"
+    );
+    ensure!(
+        cluster.field(
+            "resourceclaim",
+            "shared",
+            "/status/allocation/devices/results/0/device"
+        )? == "large"
+    );
+    cluster.lab().kill_host("h1", Some(Role::NodeAgent))?;
+    cluster.lab().start_host("h1", Some(Role::NodeAgent))?;
+
+    let mut job = pod("job", "resourceClaimTemplateName", "large");
+    job["spec"]["containers"][0]["command"] = json!(["sh", "-c", "test -c /dev/widget"]);
+    create(
+        cluster,
+        &[
+            job,
+            object(
+                "ResourceClaimTemplate",
+                "large",
+                json!({"spec": request(LARGE)}),
+            ),
+        ],
+    )?;
+    shows(
+        cluster,
+        "get pod job -o jsonpath={.status.conditions}",
+        "1 cannot allocate all claims",
+    )?;
+    kubectl(cluster, "delete pod a --timeout=120s")?;
+    kubectl(cluster, "delete resourceclaim shared --wait=false")?;
+    shows(
+        cluster,
+        "get resourceclaim shared -o jsonpath=[{.status.reservedFor[*].name}]",
+        "[b]",
+    )?;
+    ensure!(driver.calls() == ["prepare shared"]);
+    kubectl(cluster, "delete pod b --timeout=120s")?;
+    ensure!(driver.calls()[..2] == ["prepare shared", "unprepare shared"]);
+    Ok(())
+}
+
+fn a_completed_pod_gives_up_its_generated_claim(cluster: &Cluster, driver: &Driver) -> Result<()> {
+    shows(cluster, "get pod job", "Completed")?;
+    shows(
+        cluster,
+        "get resourceclaims -o jsonpath=[{.items[*].metadata.name}]",
+        "[]",
+    )?;
+    until("the job's claim is unprepared", TIMEOUT, || {
+        match &driver.calls()[..] {
+            [_, _, _, last] if last.starts_with("unprepare job-widget-") => Ok(()),
+            calls => Err(format!("{calls:?}")),
+        }
+    })
+}
+
+/// Sets up what a binding that failed after the allocation leaves behind.
+fn a_claim_left_on_another_node_is_allocated_again(cluster: &Cluster) -> Result<()> {
+    let (mut pod, mut claim) = (
+        pod("moved", "resourceClaimName", "left"),
+        object("ResourceClaim", "left", request(LARGE)),
+    );
+    pod["spec"]["schedulingGates"] = json!([{"name": "test"}]);
+    claim["metadata"]["finalizers"] = json!(["resource.kubernetes.io/delete-protection"]);
+    create(cluster, &[pod, claim])?;
+    let consumer = json!({"resource": "pods", "name": "moved", "uid": cluster.field("pod", "moved", "/metadata/uid")?});
+    let term =
+        json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["gone"]}]});
+    let patch = json!({"status": {"reservedFor": [consumer], "allocation": {"nodeSelector": {"nodeSelectorTerms": [term]}}}});
+    kubectl(
+        cluster,
+        &format!("patch resourceclaim left --subresource=status -p {patch}"),
+    )?;
+    kubectl(
+        cluster,
+        r#"patch pod moved -p {"spec":{"schedulingGates":null}}"#,
+    )?;
+    cluster.ready(&["moved"], TIMEOUT)
+}
+
+fn bad_claims_are_refused(cluster: &Cluster) -> Result<()> {
+    let refused = |spec: &Value, why: &str| {
+        let result = create(cluster, &[object("ResourceClaim", "bad", spec.clone())]);
+        ensure!(format!("{result:?}").contains(why), "{result:?}");
+        Ok(())
+    };
+    refused(&request("device.vendor == 'a'"), "undefined field 'vendor'")?;
+    let mut admin = request("true");
+    admin["devices"]["requests"][0]["exactly"]["adminAccess"] = json!(true);
+    refused(&admin, "admin access to devices requires")?;
+    kubectl(
+        cluster,
+        "label namespace default resource.kubernetes.io/admin-access=true",
+    )?;
+    create(cluster, &[object("ResourceClaim", "admin", admin)])?;
+    kubectl(
+        cluster,
+        "create quota widgets --hard=widget.deviceclass.resource.k8s.io/devices=2",
+    )?;
+    shows(cluster, "get quota widgets", "2/2")?;
+    refused(&request("true"), "exceeded quota")
+}
+
+fn kubectl(cluster: &Cluster, line: &str) -> Result<String> {
+    cluster.kubectl(&Vec::from_iter(line.split(' ')))
+}
+
+/// Waits until kubectl's output contains `text`.
+fn shows(cluster: &Cluster, line: &str, text: &str) -> Result<()> {
+    until(&format!("{line} shows {text}"), TIMEOUT, || {
+        match kubectl(cluster, line) {
+            Ok(output) if output.contains(text) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+}
+
+fn create(cluster: &Cluster, objects: &[Value]) -> Result<()> {
+    let stream: String = objects.iter().map(Value::to_string).collect();
+    cluster
+        .kubectl_with(&["create", "--validate=false", "-f", "-"], &stream)
+        .map(drop)
+}
+
+fn object(kind: &str, name: &str, spec: Value) -> Value {
+    let version = if kind == "Pod" {
+        "v1"
+    } else {
+        "resource.k8s.io/v1"
+    };
+    json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec})
+}
+
+fn slice(driver: &str) -> Value {
+    let device = |name, memory| json!({"name": name, "capacity": {"memory": {"value": memory}}});
+    let spec = json!({"driver": driver, "nodeName": "h1", "devices": [device("small", "1Gi"), device("large", "4Gi")],
+        "pool": {"name": "h1", "generation": 1, "resourceSliceCount": 1}});
+    object("ResourceSlice", driver, spec)
+}
+
+fn request(expression: &str) -> Value {
+    let exactly =
+        json!({"deviceClassName": "widget", "selectors": [{"cel": {"expression": expression}}]});
+    json!({"devices": {"requests": [{"name": "one", "exactly": exactly}]}})
+}
+
+/// `source` is the field of `spec.resourceClaims` that holds `claim`.
+fn pod(name: &str, source: &str, claim: &str) -> Value {
+    let container = json!({"name": "main", "image": "registry.test/web:1", "resources": {"claims": [{"name": "widget"}]}});
+    let spec = json!({"containers": [container], "resourceClaims": [{"name": "widget", source: claim}],
+        "restartPolicy": "Never", "terminationGracePeriodSeconds": 1});
+    object("Pod", name, spec)
+}

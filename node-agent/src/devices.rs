@@ -1,0 +1,283 @@
+//! Dynamic Resource Allocation on the node: has drivers prepare a pod's claims before its first container, and
+//! unprepare each after its last pod. Invariant: a claim's checkpoint is on disk before its driver is called, and is
+//! removed only after the driver has unprepared it.
+
+mod cdi;
+mod drivers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use corten_api::rules::devices::{PodClaim, allocation, is_reserved_for, refers_to, results};
+use corten_base::shutdown::Shutdown;
+use corten_client::Client;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use serde::{Deserialize, Serialize};
+
+use self::drivers::Drivers;
+use crate::config::Config;
+use crate::plugins::Handler;
+use crate::supervisor::record::{boot_id, read_json, write_json, write_json_durably};
+use crate::traits::PodRef;
+
+/// In the pod's directory: the prepared devices by entry of `spec.resourceClaims`.
+const POD_FILE: &str = "devices.json";
+
+/// The ResourceClaims of this node's pods.
+pub struct Devices {
+    client: Client,
+    drivers: Arc<Drivers>,
+    /// Holds one [`Checkpoint`] per claim and driver.
+    dir: PathBuf,
+    cdi_dirs: Vec<PathBuf>,
+}
+
+/// What one driver may have prepared for one claim.
+#[derive(Serialize, Deserialize)]
+struct Checkpoint {
+    driver: String,
+    namespace: String,
+    name: String,
+    uid: String,
+    /// `pool/device` of the driver's part of the allocation, without admin access.
+    allocated: Vec<String>,
+    /// The UIDs of the pods that use it.
+    pods: BTreeSet<String>,
+    prepared: Option<ThisBoot<Vec<Device>>>,
+}
+
+/// A prepared device.
+#[derive(Clone, Serialize, Deserialize)]
+struct Device {
+    /// The requests that it serves; empty means all.
+    requests: Vec<String>,
+    cdi_ids: Vec<String>,
+}
+
+/// A driver's work, such as its CDI files, does not survive a reboot.
+#[derive(Serialize, Deserialize)]
+struct ThisBoot<T> {
+    boot_id: String,
+    value: T,
+}
+
+impl Devices {
+    /// Also starts the task that deletes the ResourceSlices of absent drivers.
+    pub fn start(config: &Config, node: &str, client: &Client, stop: &Shutdown) -> Arc<Self> {
+        Arc::new(Devices {
+            client: client.clone(),
+            drivers: Drivers::start(node, client, stop),
+            dir: config.data_dir.join("devices"),
+            cdi_dirs: config.cdi_spec_dirs.clone(),
+        })
+    }
+
+    /// Registers plugins of type `DRAPlugin`.
+    pub fn plugin_handler(&self) -> Arc<dyn Handler> {
+        self.drivers.clone()
+    }
+
+    /// Prepares all claims of the pod. After one success, it needs neither API server nor drivers until a reboot.
+    pub async fn prepare(&self, pod: &Pod, pod_dir: &Path) -> Result<(), String> {
+        let has_claims = pod
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.resource_claims.is_some());
+        let (entries, pod) = (PodClaim::all_of(pod), PodRef::of(pod));
+        if !has_claims || prepared_for(pod_dir).is_some() {
+            return Ok(());
+        }
+        let mut by_entry = BTreeMap::new();
+        for entry in entries {
+            let mut devices = Vec::new();
+            for part in Checkpoint::all_of(&self.reserved_claim(&pod, &entry).await?) {
+                devices.extend(self.acquire(part, &pod.uid).await?);
+            }
+            by_entry.insert(entry.entry, devices);
+        }
+        write_json(&pod_dir.join(POD_FILE), &ThisBoot::new(by_entry))
+            .map_err(|error| error.to_string())
+    }
+
+    /// Ends the pod's use of its claims. It needs no API object, and can be repeated.
+    pub async fn unprepare(&self, pod_uid: &str) -> Result<(), String> {
+        let mut result = Ok(());
+        for (path, held) in self.checkpoints() {
+            if held.pods.contains(pod_uid) {
+                result = result.and(self.release(&held.driver, &path, pod_uid).await);
+            }
+        }
+        result
+    }
+
+    /// Adds the devices that the container names in `resources.claims` to its OCI configuration.
+    pub fn inject(
+        &self,
+        pod_dir: &Path,
+        container: &Container,
+        config: &mut serde_json::Value,
+    ) -> Result<(), String> {
+        let mut ids = Vec::new();
+        for wanted in container
+            .resources
+            .iter()
+            .flat_map(|resources| resources.claims.iter().flatten())
+        {
+            let mut prepared =
+                prepared_for(pod_dir).ok_or("the pod's resource claims are not prepared")?;
+            let request = wanted.request.as_deref().unwrap_or_default();
+            let serves = |device: &Device| {
+                request.is_empty()
+                    || device.requests.is_empty()
+                    || device.requests.iter().any(|it| refers_to(request, it))
+            };
+            ids.extend(
+                prepared
+                    .remove(&wanted.name)
+                    .into_iter()
+                    .flatten()
+                    .filter(serves)
+                    .flat_map(|it| it.cdi_ids),
+            );
+        }
+        cdi::inject(&self.cdi_dirs, &ids, config)
+    }
+
+    fn checkpoints(&self) -> Vec<(PathBuf, Checkpoint)> {
+        let files = std::fs::read_dir(&self.dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        let complete = files.filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "json")
+        });
+        complete
+            .filter_map(|path| read_json(&path).ok().map(|held| (path, held)))
+            .collect()
+    }
+
+    async fn reserved_claim(
+        &self,
+        pod: &PodRef,
+        entry: &PodClaim,
+    ) -> Result<ResourceClaim, String> {
+        let name = entry
+            .claim
+            .as_ref()
+            .ok_or_else(|| format!("the ResourceClaim for {:?} is not created yet", entry.entry))?;
+        match self.client.get(&pod.namespace, name).await {
+            Ok(claim) if entry.accepts(&claim, &pod.uid) && is_reserved_for(&claim, &pod.uid) => {
+                Ok(claim)
+            }
+            Ok(_) => Err(format!("ResourceClaim {name} is not reserved for this pod")),
+            Err(error) => Err(format!("reading ResourceClaim {name}: {error}")),
+        }
+    }
+
+    async fn acquire(&self, new: Checkpoint, pod_uid: &str) -> Result<Vec<Device>, String> {
+        let _serialized = self.drivers.lock(&new.driver).await;
+        // Before the checkpoint: a pod whose driver never ran must remain deletable.
+        let connection = self.drivers.connection(&new.driver)?;
+        let path = self.dir.join(format!("{}_{}.json", new.uid, new.driver));
+        // The API frees a device as soon as its pod has ended or was force-deleted, which may be before it is unprepared.
+        if self.checkpoints().iter().any(|(_, old)| old.blocks(&new)) {
+            return Err(format!(
+                "ResourceClaim {} waits until an earlier allocation is unprepared",
+                new.name
+            ));
+        }
+        let mut held = read_json(&path).unwrap_or(new);
+        if held.pods.insert(pod_uid.to_owned()) {
+            held.save(&path).await?;
+        }
+        if let Some(devices) = held.prepared.take().and_then(ThisBoot::valid) {
+            return Ok(devices);
+        }
+        let devices = connection.prepare(&held).await?;
+        held.prepared = Some(ThisBoot::new(devices.clone()));
+        held.save(&path).await.map(|()| devices)
+    }
+
+    async fn release(&self, driver: &str, path: &Path, pod_uid: &str) -> Result<(), String> {
+        let _serialized = self.drivers.lock(driver).await;
+        let mut held: Checkpoint = read_json(path).map_err(|error| error.to_string())?;
+        if held.pods.iter().any(|pod| pod != pod_uid) {
+            held.pods.remove(pod_uid);
+            return held.save(path).await;
+        }
+        // A call that fails may have undone a part, so the next pod must prepare again.
+        if held.prepared.take().is_some() {
+            held.save(path).await?;
+        }
+        self.drivers.connection(driver)?.unprepare(&held).await?;
+        std::fs::remove_file(path).map_err(|error| error.to_string())
+    }
+}
+
+impl Checkpoint {
+    /// One for each driver in the claim's allocation.
+    fn all_of(claim: &ResourceClaim) -> Vec<Checkpoint> {
+        let mut by_driver: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for result in allocation(claim).map(results).unwrap_or_default() {
+            by_driver.entry(&result.driver).or_default().extend(
+                (result.admin_access != Some(true))
+                    .then(|| format!("{}/{}", result.pool, result.device)),
+            );
+        }
+        let each = by_driver.into_iter().map(|(driver, allocated)| Checkpoint {
+            driver: driver.to_owned(),
+            namespace: claim.metadata.namespace.clone().unwrap_or_default(),
+            name: claim.metadata.name.clone().unwrap_or_default(),
+            uid: claim.metadata.uid.clone().unwrap_or_default(),
+            allocated,
+            pods: BTreeSet::new(),
+            prepared: None,
+        });
+        each.collect()
+    }
+
+    /// Whether this is another allocation of the same claim, or of one of the same devices.
+    fn blocks(&self, new: &Checkpoint) -> bool {
+        self.driver == new.driver
+            && match self.uid == new.uid {
+                true => self.allocated != new.allocated,
+                false => self
+                    .allocated
+                    .iter()
+                    .any(|device| new.allocated.contains(device)),
+            }
+    }
+
+    async fn save(&self, path: &Path) -> Result<(), String> {
+        let (target, content) = (path.to_owned(), serde_json::json!(self));
+        let written = tokio::task::spawn_blocking(move || {
+            target.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+            write_json_durably(&target, &content)
+        });
+        let written = written.await.unwrap_or_else(|panic| Err(panic.into()));
+        written.map_err(|error| format!("writing {}: {error}", path.display()))
+    }
+}
+
+impl<T> ThisBoot<T> {
+    fn new(value: T) -> Self {
+        ThisBoot {
+            boot_id: boot_id(),
+            value,
+        }
+    }
+
+    fn valid(self) -> Option<T> {
+        (self.boot_id == boot_id()).then_some(self.value)
+    }
+}
+
+fn prepared_for(pod_dir: &Path) -> Option<BTreeMap<String, Vec<Device>>> {
+    read_json(&pod_dir.join(POD_FILE))
+        .ok()
+        .and_then(ThisBoot::valid)
+}

@@ -1,0 +1,101 @@
+//! The scheduler's copy of ResourceClaims, ResourceSlices and DeviceClasses, with the allocations that it has assumed.
+//! Invariant: a device in a stored or assumed allocation is not allocated again, except for admin access.
+
+pub mod filter;
+mod inventory;
+mod request;
+mod search;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use corten_api::rules::devices::allocation;
+use corten_client::ObjectName;
+use corten_client::cache::Change;
+use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+
+use self::inventory::Slice;
+
+/// A watch event.
+pub enum Update {
+    Claim(Change<ResourceClaim>),
+    Slice(Change<ResourceSlice>),
+    Class(Change<DeviceClass>),
+}
+
+/// What must be written to one claim before its pod is bound.
+#[derive(Clone, Debug)]
+pub struct Reservation {
+    pub claim: Arc<ResourceClaim>,
+    /// New, or the one that the claim has.
+    pub allocation: AllocationResult,
+}
+
+/// The objects of `resource.k8s.io`.
+#[derive(Clone, Debug, Default)]
+pub struct Devices {
+    claims: HashMap<ObjectName, Arc<ResourceClaim>>,
+    classes: HashMap<String, Arc<DeviceClass>>,
+    /// Ordered by name, so that allocations are reproducible.
+    slices: BTreeMap<String, Slice>,
+    /// Allocations that no watch event has shown yet, with the UID of the pod that writes them.
+    assumed: HashMap<ObjectName, (String, AllocationResult)>,
+}
+
+impl Devices {
+    /// Applies a watch event.
+    pub fn apply(&mut self, update: Update) {
+        match update {
+            Update::Claim(change) => {
+                let (name, claim) = (ObjectName::of(&**change.object()), change.object());
+                if change.is_removed() || allocation(claim).is_some() {
+                    self.assumed.remove(&name);
+                }
+                match change.is_removed() {
+                    true => self.claims.remove(&name),
+                    false => self.claims.insert(name, claim.clone()),
+                };
+            }
+            Update::Slice(Change::Deleted(slice)) => {
+                drop(self.slices.remove(&ObjectName::of(&*slice).name))
+            }
+            Update::Slice(change) => {
+                let slice = change.object();
+                self.slices
+                    .insert(ObjectName::of(&**slice).name, Slice::new(slice));
+            }
+            Update::Class(Change::Deleted(class)) => {
+                drop(self.classes.remove(&ObjectName::of(&*class).name))
+            }
+            Update::Class(change) => {
+                let class = change.object();
+                self.classes
+                    .insert(ObjectName::of(&**class).name, class.clone());
+            }
+        }
+    }
+
+    /// Holds the devices of new allocations while the pod's pre-bind step writes them.
+    pub fn assume(&mut self, pod_uid: &str, reservations: &[Reservation]) {
+        for new in reservations
+            .iter()
+            .filter(|it| allocation(&it.claim).is_none())
+        {
+            self.assumed.insert(
+                ObjectName::of(&*new.claim),
+                (pod_uid.to_owned(), new.allocation.clone()),
+            );
+        }
+    }
+
+    /// After the pod's pre-bind step, frees the allocations that were not written. The written ones stay until their
+    /// watch event is applied. Returns whether any were freed.
+    pub fn finish(&mut self, pod_uid: &str, is_written: impl Fn(&ObjectName) -> bool) -> bool {
+        let before = self.assumed.len();
+        self.assumed
+            .retain(|claim, (pod, _)| pod != pod_uid || is_written(claim));
+        self.assumed.len() < before
+    }
+}

@@ -1,0 +1,204 @@
+//! A backtracking search for devices on one node that satisfy all requests of a pod. The first solution wins.
+//! Invariant: it is bounded by steps instead of time, so the same input always gives the same result.
+
+use std::collections::HashMap;
+
+use corten_api::rules::devices::DEVICES_MAX;
+use corten_api::rules::devices::selector::attribute;
+use corten_cel::{Budget, RUNTIME_BUDGET};
+
+use super::filter::Conflict;
+use super::inventory::{Candidate, DeviceId, Reachable};
+use super::request::{Alternative, Request};
+
+/// A step looks at one device. No other pod is scheduled meanwhile, so both limits are fractions of a second.
+const NODE_STEPS_MAX: usize = 200_000;
+const ATTEMPT_STEPS_MAX: usize = 5_000_000;
+/// The devices of all claims of a pod. It bounds the recursion.
+const PICKS_MAX: usize = 256;
+
+/// A device chosen for a request.
+#[derive(Clone, Copy)]
+pub(super) struct Pick<'d> {
+    pub(super) alternative: &'d Alternative<'d>,
+    pub(super) candidate: Candidate<'d>,
+}
+
+/// The state of one scheduling attempt, shared by its nodes.
+pub(super) struct Search<'d> {
+    requests: &'d [Request<'d>],
+    /// Selector results by claim, request name and device.
+    selected: HashMap<(usize, &'d str, DeviceId<'d>), bool>,
+    budget: Budget,
+    steps: usize,
+    step_limit: usize,
+    /// The solution, after a successful [`Search::run`].
+    pub(super) picks: Vec<Pick<'d>>,
+}
+
+/// The sum of the positions of the chosen alternatives, or `None` for a dead end.
+type Found = Result<Option<usize>, Conflict>;
+
+/// The request that is being filled.
+struct Goal<'g, 'd> {
+    node: &'g Reachable<'d>,
+    alternative: &'d Alternative<'d>,
+    later: &'d [Request<'d>],
+}
+
+impl<'d> Search<'d> {
+    pub(super) fn new(requests: &'d [Request<'d>]) -> Self {
+        Search {
+            requests,
+            selected: HashMap::new(),
+            budget: Budget::new(RUNTIME_BUDGET),
+            steps: 0,
+            step_limit: 0,
+            picks: Vec::new(),
+        }
+    }
+
+    /// Returns how far the solution is from the preferred alternatives: 0 is best.
+    pub(super) fn run(&mut self, node: &Reachable<'d>) -> Result<usize, Conflict> {
+        self.picks.clear();
+        self.step_limit = ATTEMPT_STEPS_MAX.min(self.steps + NODE_STEPS_MAX);
+        self.satisfy(node, self.requests)?
+            .ok_or(Conflict::NoDevices)
+    }
+
+    fn satisfy(&mut self, node: &Reachable<'d>, requests: &'d [Request<'d>]) -> Found {
+        let Some((request, later)) = requests.split_first() else {
+            return Ok(Some(0));
+        };
+        for (rank, alternative) in request.iter().enumerate() {
+            let matching = self.matching(node, alternative)?;
+            let count = alternative
+                .count
+                .unwrap_or(if node.partial { 0 } else { matching.len() });
+            let in_claim = self
+                .picks
+                .iter()
+                .filter(|pick| pick.alternative.claim == alternative.claim)
+                .count();
+            let room = (DEVICES_MAX - in_claim).min(PICKS_MAX - self.picks.len());
+            if (1..=room).contains(&count)
+                && let Some(ranks) = self.choose(
+                    &Goal {
+                        node,
+                        alternative,
+                        later,
+                    },
+                    &matching,
+                    count,
+                )?
+            {
+                return Ok(Some(rank + ranks));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Tries each combination of `count` of the candidates once.
+    fn choose(&mut self, goal: &Goal<'_, 'd>, candidates: &[Candidate<'d>], count: usize) -> Found {
+        if count == 0 {
+            return self.satisfy(goal.node, goal.later);
+        }
+        self.spend(candidates.len())?;
+        let pick = |candidate| Pick {
+            alternative: goal.alternative,
+            candidate,
+        };
+        let open: Vec<_> = candidates
+            .iter()
+            .copied()
+            .filter(|candidate| self.allows(pick(*candidate)))
+            .collect();
+        for first in 0..(open.len() + 1).saturating_sub(count) {
+            self.picks.push(pick(open[first]));
+            if let Some(ranks) = self.choose(goal, &open[first + 1..], count - 1)? {
+                return Ok(Some(ranks));
+            }
+            self.picks.pop();
+        }
+        Ok(None)
+    }
+
+    /// Whether the device is free, and agrees with the earlier picks under each shared constraint.
+    fn allows(
+        &self,
+        Pick {
+            alternative,
+            candidate,
+        }: Pick<'d>,
+    ) -> bool {
+        let value = |of: &Candidate<'d>, name| attribute(&of.slice.driver, of.device, name);
+        let compatible = |earlier: &Pick<'d>| {
+            let (other, distinct) = (earlier.alternative, earlier.candidate.id != candidate.id);
+            if other.claim != alternative.claim {
+                return distinct || other.admin_access || alternative.admin_access;
+            }
+            let mut shared = alternative
+                .constraints
+                .iter()
+                .filter(|it| other.constraints.contains(it));
+            distinct
+                && shared
+                    .all(|(_, name)| value(&earlier.candidate, name) == value(&candidate, name))
+        };
+        (alternative.admin_access || !candidate.in_use)
+            && alternative
+                .constraints
+                .iter()
+                .all(|(_, name)| value(&candidate, name).is_some())
+            && self.picks.iter().all(compatible)
+    }
+
+    fn matching(
+        &mut self,
+        node: &Reachable<'d>,
+        alternative: &'d Alternative<'d>,
+    ) -> Result<Vec<Candidate<'d>>, Conflict> {
+        self.spend(node.devices.len())?;
+        let mut matching = Vec::new();
+        // Devices in use matter for "all": one of them makes it impossible.
+        let with_used = alternative.admin_access || alternative.count.is_none();
+        for candidate in node
+            .devices
+            .iter()
+            .filter(|candidate| with_used || !candidate.in_use)
+        {
+            let key = (alternative.claim, &*alternative.name, candidate.id);
+            let selected = match self.selected.get(&key) {
+                Some(known) => *known,
+                None => self.select(alternative, candidate)?,
+            };
+            self.selected.insert(key, selected);
+            matching.extend(selected.then_some(*candidate));
+        }
+        Ok(matching)
+    }
+
+    fn select(
+        &mut self,
+        alternative: &Alternative<'_>,
+        candidate: &Candidate<'_>,
+    ) -> Result<bool, Conflict> {
+        let mut results = alternative
+            .selectors
+            .iter()
+            .map(|it| it.matches(candidate.selectable, &mut self.budget));
+        results.find(|result| *result != Ok(true)).unwrap_or(Ok(true)).map_err(|error| {
+            let (request, (driver, pool, device)) = (&alternative.name, candidate.id);
+            Conflict::Claim(format!("request {request}: CEL runtime error on device {driver}/{pool}/{device}: {error}").into())
+        })
+    }
+
+    fn spend(&mut self, steps: usize) -> Result<(), Conflict> {
+        self.steps += steps;
+        if self.steps > self.step_limit {
+            Err(Conflict::SearchLimit)
+        } else {
+            Ok(())
+        }
+    }
+}
