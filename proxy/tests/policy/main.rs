@@ -246,7 +246,7 @@ fn revoking_cuts_open_connections_but_not_those_that_the_pod_opened() {
 #[test]
 fn a_pod_sends_only_from_its_own_address_and_receives_only_at_it() {
     let mut node = Node::new();
-    node.inside(1, || shell("ip address add fe80::b/64 dev eth0"));
+    node.inside(1, || shell("ip address add fe80::b/64 dev eth0 nodad"));
     let link = node.inside(2, || shell("ip address add 10.244.1.99 dev eth0; ip address add fd00:1::99 dev eth0 nodad; ip -o link show eth0 | cut -d: -f1"));
     reaches(&node, 2, 1, true);
     let server = node.udp(1, (Ipv6Addr::UNSPECIFIED, 80));

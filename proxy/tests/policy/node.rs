@@ -98,7 +98,7 @@ impl Node {
              sysctl -qw net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1
              for n in 0 1; do
                ip link add br$n address 02:00:00:00:00:0$n up type bridge
-               ip address add 10.244.$n.1/24 dev br$n; ip address add fd00:$n::1/64 dev br$n
+               ip address add 10.244.$n.1/24 dev br$n; ip address add fd00:$n::1/64 dev br$n nodad
              done",
         );
         for (index, name) in NAMES.iter().enumerate() {
@@ -112,7 +112,7 @@ impl Node {
                 "ip link add {veth} master br{n} up type veth peer name eth0 netns {path}"
             ));
             node.inside(index, || shell(&format!(
-                "ip link set eth0 up; ip address add {v4}/24 dev eth0; ip address add {v6}/64 dev eth0
+                "ip link set eth0 up; ip address add {v4}/24 dev eth0; ip address add {v6}/64 dev eth0 nodad
                  ip route add default via 10.244.{n}.1; ip route add default via fd00:{n}::1"
             )));
         }
