@@ -94,18 +94,16 @@ impl Proxy {
         &self.admin
     }
 
-    /// Returns the histogram of sync durations, from 1 ms to 16 s.
-    fn register_metrics(&self) -> Histogram {
-        let durations = Histogram::new(exponential_buckets(0.001, 2.0, 15));
+    /// Registers the client's metrics, and the durations of syncs from 1 ms to 16 s.
+    fn register_metrics(&self) -> crate::sync::Durations {
+        let histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
+        let (apply, programming) = (histogram(), histogram());
         self.admin.with_registry(|registry| {
             self.client.register_metrics(registry);
-            registry.register(
-                "kubeproxy_sync_proxy_rules_duration_seconds",
-                "Time to compute and apply the Service rules",
-                durations.clone(),
-            );
+            registry.register("kubeproxy_sync_proxy_rules_duration_seconds", "Time to compute and apply the Service rules", apply.clone());
+            registry.register("kubeproxy_network_programming_duration_seconds", "Time from the watch event of a Service or EndpointSlice until its rules are in the kernel", programming.clone());
         });
-        durations
+        crate::sync::Durations { apply, programming }
     }
 
     /// Runs until `shutdown`. Rules stay in the kernel afterwards.

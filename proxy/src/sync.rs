@@ -63,14 +63,24 @@ pub struct Sync {
     pub slices: Cache<EndpointSlice>,
     /// Publishes whether the kernel's rules are up to date.
     pub synced: watch::Sender<bool>,
-    /// Duration of each sync, in seconds.
-    pub durations: Histogram,
+    /// How long syncs take.
+    pub durations: Durations,
+}
+
+/// Histograms, in seconds.
+pub struct Durations {
+    /// One attempt to apply the rules.
+    pub apply: Histogram,
+    /// From a change until it is applied, with batching and retries.
+    pub programming: Histogram,
 }
 
 #[derive(Default)]
 struct State {
     tables: BTreeMap<Family, TableState>,
     dirty: BTreeSet<ObjectName>,
+    /// When the oldest change that is not applied yet was seen.
+    changed: Option<tokio::time::Instant>,
     health: HealthPorts,
 }
 
@@ -109,9 +119,16 @@ impl Sync {
         loop {
             let started = tokio::time::Instant::now();
             let applied = self.apply(&mut state).await;
-            self.durations.observe(started.elapsed().as_secs_f64());
+            self.durations
+                .apply
+                .observe(started.elapsed().as_secs_f64());
             let retry = if applied {
                 backoff.reset();
+                if let Some(since) = state.changed.take() {
+                    self.durations
+                        .programming
+                        .observe(since.elapsed().as_secs_f64());
+                }
                 None
             } else {
                 Some(backoff.next_delay())
@@ -138,6 +155,9 @@ impl Sync {
                 () = self.rebuild_due(&mut rebuild, &mut checks) => for table in state.tables.values_mut() {
                     (table.applied, table.followed) = (None, None);
                 },
+            }
+            if !state.dirty.is_empty() {
+                state.changed.get_or_insert_with(tokio::time::Instant::now);
             }
             tokio::time::sleep(SETTLE).await;
             drain(&mut state.dirty, &mut services, named);
