@@ -9,15 +9,9 @@ use super::{Context, Target};
 
 /// Sets a new object's type, namespace, UID and creation time, and clears server-owned metadata.
 pub(super) fn assign(context: &Context, target: &Target, object: &mut Value) -> Result<(), Status> {
-    if !matches!(meta::resource_version(object), "" | "0") {
-        return Err(Status::bad_request(
-            "resourceVersion should not be set on objects to be created",
-        ));
-    }
     check_namespace(target, object)?;
     meta::set_gvk(object, &target.gvk());
     meta::set_namespace(object, target.namespace.clone());
-    meta::set_revision(object, None);
     let metadata = meta::metadata_mut(object);
     for owned in [
         "deletionTimestamp",
@@ -28,6 +22,16 @@ pub(super) fn assign(context: &Context, target: &Target, object: &mut Value) -> 
     }
     meta::set_uid(object, &Uid::random());
     meta::set_creation_timestamp(object, context.now);
+    Ok(())
+}
+
+/// Fails with 400 if a new object has a resourceVersion.
+pub(super) fn check_no_revision(object: &Value) -> Result<(), Status> {
+    if !matches!(meta::resource_version(object), "" | "0") {
+        return Err(Status::bad_request(
+            "resourceVersion should not be set on objects to be created",
+        ));
+    }
     Ok(())
 }
 

@@ -126,6 +126,10 @@ impl Write<'_> {
         registry
             .validate_dynamic(self.attributes(owners), &object)
             .await?;
+        if old.is_none() {
+            // As late as upstream: a webhook may remove it, and a denial takes precedence.
+            identity::check_no_revision(&object)?;
+        }
 
         // Quota is the last admission step because it writes to the store. A subresource can raise usage too.
         if self.charge_quota {

@@ -1,6 +1,7 @@
 //! Admission webhooks, admission policies and aggregation, against HTTPS servers in this process.
 
 mod aggregation;
+mod endpoints;
 mod policies;
 mod remote;
 mod webhooks;

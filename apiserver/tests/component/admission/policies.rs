@@ -102,6 +102,29 @@ async fn a_policy_decides_by_its_expressions() {
 }
 
 #[tokio::test]
+async fn a_denial_precedes_the_complaint_about_a_resource_version() {
+    let api = start().await;
+    let object = json!({"metadata": {"name": "c", "resourceVersion": "1"}});
+    expect(
+        &post(&api, CONFIG_MAPS, object.clone()).await,
+        400,
+        "resourceVersion should not be set",
+    );
+    configure(
+        &api,
+        VALIDATING,
+        policy("configmaps", must("false")),
+        json!({}),
+    )
+    .await;
+    expect(
+        &post(&api, CONFIG_MAPS, object).await,
+        422,
+        "denied request",
+    );
+}
+
+#[tokio::test]
 async fn every_failure_is_warned_of_and_audited() {
     let api = start().await;
     let spec = json!({
