@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use corten_e2e::Cluster;
 use corten_e2e::cluster::step;
@@ -48,7 +48,7 @@ printf 'HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: application/json\r
 
 #[test]
 fn extensions_in_pods_admit_and_serve() {
-    let cluster = Cluster::start("admit", 1, 1).expect("a cluster");
+    let cluster = Cluster::start("admit", 1, 2).expect("a cluster");
     // A panic makes the cluster print its logs.
     scenario(&cluster).expect("the scenario");
 }
@@ -110,8 +110,30 @@ fn scenario(cluster: &Cluster) -> Result<()> {
         "get apiservice v1.tea.example.org",
         "False (MissingEndpoints)",
     )?;
-    cluster.kubectl(&["delete", "validatingwebhookconfiguration/guard"])?;
-    shows("create quota q", "created")
+    follow_runbook(cluster, "Find the webhook")?;
+    follow_runbook(cluster, "What to do")?;
+    shows("create quota q", "created")?;
+    follow_runbook(cluster, "Afterwards")?;
+    shows("create quota r --dry-run=server", "failed calling webhook")
+}
+
+/// Runs the commands of a section.
+fn follow_runbook(cluster: &Cluster, heading: &str) -> Result<()> {
+    let mut sections = include_str!("../../docs/runbooks/webhook-blocks-cluster.md").split("\n## ");
+    let section = sections
+        .find(|section| section.starts_with(heading))
+        .context("no such heading")?;
+    for command in section
+        .lines()
+        .filter_map(|line| line.strip_prefix("    h1# "))
+    {
+        let mut bash = cluster.lab().on_host("h1", "bash")?;
+        bash.args(["-eo", "pipefail", "-c", &format!("cd; {command}")])
+            .env("HOME", cluster.dir())
+            .env("KUBECONFIG", cluster.layout("h1")?.kubeconfig());
+        corten_e2e::machine::output(&mut bash).context(command)?;
+    }
+    Ok(())
 }
 
 fn deploy(cluster: &Cluster) -> Result<()> {
@@ -141,7 +163,7 @@ fn deploy(cluster: &Cluster) -> Result<()> {
     let items = json!([
         {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata},
         {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {
-            "serviceAccountName": "tea",
+            "serviceAccountName": "tea", "nodeName": "h2",
             "containers": [{"name": "c", "image": "registry.test/tea:1", "volumeMounts": [{"name": "ca", "mountPath": "/ca"}]}],
             "volumes": [{"name": "ca", "configMap": {"name": "extension-apiserver-authentication"}}]}},
         {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"selector": {"app": "tea"},
