@@ -50,7 +50,7 @@ async fn with_servers(
     let build = exe.ancestors().nth(2).context("no build directory")?;
     let logs = build.join(logs);
     fs::create_dir_all(&logs)?;
-    println!("server logs: {}", logs.display());
+    eprintln!("server logs: {}", logs.display());
 
     let data = tempfile::tempdir()?;
     let pki = Pki::make(data.path())?;

@@ -113,6 +113,10 @@ fn converted<'a>(
         let (schema, object) = conversions.get(object, api_version)?;
         return Some((ObjectType::Custom(schema), object));
     }
+    converted_built_in(object, api_version)
+}
+
+fn converted_built_in(object: &Value, api_version: &str) -> Option<(ObjectType<'static>, Value)> {
     let kinds = kinds::registry();
     let from = meta::gvk(object)?;
     let from = kinds.type_meta(&from.api_version(), &from.kind)?;
@@ -164,7 +168,7 @@ mod tests {
         force: bool,
     ) -> Result<(Value, Managers), Vec<Conflict>> {
         let version = config["apiVersion"].as_str().expect("it says so");
-        let (ty, old) = converted(&live.0, version).expect("a version");
+        let (ty, old) = converted_built_in(&live.0, version).expect("a version");
         let writer = writer(by, Operation::Apply, version);
         let applied = apply(ty, &old, config, live.1.clone(), &writer, force, NOW)?;
         Ok((applied.object, applied.managers))
@@ -210,7 +214,7 @@ mod tests {
     #[test]
     fn a_write_in_another_version_takes_the_field() {
         let (live, managers) = made(&autoscaler(V2, json!({"metrics": cpu(50)})));
-        let (ty, old) = converted(&live, V1).expect("a version");
+        let (ty, old) = converted_built_in(&live, V1).expect("a version");
         let mut new = old.clone();
         new["spec"]["targetCPUUtilizationPercentage"] = 60.into();
         let writer = writer("edit", Operation::Update, V1);

@@ -188,7 +188,7 @@ async fn measure(server: &Server, services: usize, queries: usize, exists: bool)
         anyhow::Ok(tally)
     };
     let mut all = Tally::default();
-    for tally in try_join_all((0..CLIENTS).map(|index| client(index))).await? {
+    for tally in try_join_all((0..CLIENTS).map(client)).await? {
         all.add(tally);
     }
     Ok(Turn {

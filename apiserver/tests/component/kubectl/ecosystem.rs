@@ -46,7 +46,7 @@ async fn install(module: &str, directory: &str) -> (Cluster, PathBuf) {
             .await
             .contains("FIELDS:")
     );
-    println!("{module}: {} definitions", names.len());
+    eprintln!("{module}: {} definitions", names.len());
     (cluster, root)
 }
 
@@ -118,7 +118,7 @@ async fn check_examples(cluster: &Cluster, directory: &Path, group: &str, valid:
         };
         wrong.extend((!holds).then_some((file, codes)));
     }
-    println!("{group}: {count} example files, valid: {valid}");
+    eprintln!("{group}: {count} example files, valid: {valid}");
     assert!(count > 0 && wrong.is_empty(), "{wrong:?}");
 }
 
