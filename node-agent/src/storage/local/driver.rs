@@ -315,6 +315,7 @@ fn bind_device(volume: &Volume, target: &Path) -> io::Result<()> {
             "an earlier user still has the device open",
         ));
     }
+    device.pin()?;
     std::fs::File::create(target)?;
     Ok(mount_bind(&device.path, target)?)
 }

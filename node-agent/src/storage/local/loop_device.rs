@@ -71,7 +71,21 @@ impl LoopDevice {
         run(losetup(&["--set-capacity"]).arg(&self.path), &[0]).map(drop)
     }
 
+    /// Keeps the device open until [`LoopDevice::detach`], also across restarts of the agent, by a second loop device on
+    /// top of it. A container knows its device only by number, and the kernel reuses the number of one that is not open.
+    pub(super) fn pin(&self) -> io::Result<()> {
+        if !self.is_pinned()? {
+            run(losetup(&["--find", "--read-only"]).arg(&self.path), &[0])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_pinned(&self) -> io::Result<bool> {
+        Ok(Self::find(&self.path)?.is_some())
+    }
+
     pub(super) fn detach(self) -> io::Result<()> {
+        Self::find(&self.path)?.map_or(Ok(()), Self::detach)?;
         run(losetup(&["--detach"]).arg(&self.path), &[0]).map(drop)
     }
 }
@@ -120,4 +134,22 @@ fn losetup(args: &[&str]) -> Command {
     let mut command = Command::new("losetup");
     command.args(args);
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pinned_device_keeps_its_file_until_the_agent_detaches_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(1 << 20).unwrap();
+        let device = LoopDevice::attach(file.path()).unwrap();
+        device.pin().unwrap();
+        run(losetup(&["--detach"]).arg(&device.path), &[0]).unwrap();
+        drop(device);
+        let device = LoopDevice::find(file.path()).unwrap().expect("attached");
+        assert!(device.is_pinned().unwrap());
+        device.detach().unwrap();
+    }
 }

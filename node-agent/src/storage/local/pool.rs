@@ -229,6 +229,14 @@ impl Volume {
     /// Deletes the data. It writes nothing, so it works on a full disk. A pod that was deleted by force keeps its
     /// device until it has stopped.
     pub(super) fn delete(&self) -> io::Result<()> {
+        if let Some(device) = LoopDevice::find(&self.image())?
+            && device.is_pinned()?
+        {
+            return Err(io::Error::new(
+                ErrorKind::ResourceBusy,
+                "a pod still has the block device",
+            ));
+        }
         self.detach()?;
         let files = [self.image()]
             .into_iter()
