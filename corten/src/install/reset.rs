@@ -246,8 +246,13 @@ fn remove_state(layout: &Layout) -> Result<()> {
     let state = [layout.data_dir(), layout.run_dir(), layout.pod_log_dir()]
         .into_iter()
         .flat_map(entries);
-    let holds_volumes =
-        |dir: &Path| entries(dir.to_owned()).any(|it| it.extension() == Some("img".as_ref()));
+    // The agent's directory has unpacked images, in which any file name can occur.
+    let node_dir = layout.data_dir().join("node");
+    let volume_dir = std::fs::read_link(node_dir.join("volume-dir")).unwrap_or_default();
+    let holds_volumes = |path: &Path| match path == node_dir {
+        true => volume_dir.starts_with(path),
+        false => has_volume_files(path),
+    };
     // host.toml goes last, as it marks the reset as unfinished.
     let settings = [
         layout.links_dir(),
@@ -263,9 +268,41 @@ fn remove_state(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
+/// Whether the path is a local volume's file or has one below it. A directory that cannot be read may have one.
+fn has_volume_files(path: &Path) -> bool {
+    if path.is_symlink() || !path.is_dir() {
+        return path.extension() == Some("img".as_ref());
+    }
+    std::fs::read_dir(path).map_or(true, |entries| {
+        entries
+            .flatten()
+            .any(|entry| has_volume_files(&entry.path()))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn volumes_stay_wherever_they_are_in_the_data_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        let files = [
+            "volumes/a.img",
+            "disk1/volumes/a.img",
+            "node/images/a.img",
+            "store/a",
+        ];
+        let files = files.map(|name| layout.data_dir().join(name));
+        for file in &files {
+            corten_base::pki::write_public(file, "").unwrap();
+        }
+        remove_state(&layout).unwrap();
+        assert_eq!(files.map(|file| file.exists()), [true, true, false, false]);
+    }
 
     #[test]
     fn backup_paths_in_emptied_directories_are_detected() {
