@@ -375,7 +375,8 @@ fn plan_deletion(
     set_propagation(&mut new, wanted);
     let grace = match graceful {
         GracefulDelete::Immediate => 0,
-        GracefulDelete::After { seconds } => seconds,
+        // A longer time could end beyond the range of timestamps.
+        GracefulDelete::After { seconds } => seconds.min(i32::MAX.into()),
     };
     meta::set_deletion(&mut new, now + SignedDuration::from_secs(grace), grace);
     descriptor.strategy().prepare_for_delete(&mut new, now);

@@ -90,10 +90,13 @@ impl Crypt {
         .into())
     }
 
-    /// Has the KMS unwrap the value's seed, if it is new. Must precede [`Crypt::open`]. Fails only if a retry may help.
+    /// Has the KMS unwrap the value's seed, if it is new. Must precede [`Crypt::open`]. Fails if the value's key is
+    /// missing: to skip the value would make the Secret look deleted.
     pub(super) async fn prepare(&self, value: &[u8]) -> Result<(), CryptError> {
         match (&self.kms, split(value).0) {
             (Some(kms), Provider::Kms(wrapped)) => Box::pin(kms.unwrap_seed(wrapped)).await,
+            (None, Provider::Kms(_)) => Err(CryptError::NoKey),
+            (_, Provider::RootKey(id)) => self.root_key(id).map(drop).ok_or(CryptError::NoKey),
             _ => Ok(()),
         }
     }
@@ -104,13 +107,17 @@ impl Crypt {
         let secret = match provider {
             Provider::Plaintext => return Ok(value),
             Provider::V1 => return self.open_v1(key, data),
-            Provider::RootKey(id) => self.root_keys.as_ref().and_then(|keys| keys.find(id)),
+            Provider::RootKey(id) => self.root_key(id),
             Provider::Kms(wrapped) => self.kms.as_ref().and_then(|kms| kms.seed(wrapped)),
             Provider::Unknown => None,
         };
         let (salt, data) = data.split_first_chunk().ok_or(CryptError::Authentication)?;
         let cipher = derive(&secret.ok_or(CryptError::NoKey)?, salt);
         decrypt(&cipher, &[0; NONCE_LEN], key, data).ok_or(CryptError::Authentication)
+    }
+
+    fn root_key(&self, id: &str) -> Option<KeyBytes> {
+        self.root_keys.as_ref()?.find(id)
     }
 
     fn open_v1(&self, key: &str, data: &[u8]) -> Result<Bytes, CryptError> {
@@ -217,6 +224,13 @@ mod tests {
             assert!(crypt(&[1]).open(KEY, sealed.slice(..length)).is_err());
         }
         assert!(Crypt::from_base64("c2hvcnQ=").is_err() && Crypt::from_base64("").is_err());
+    }
+
+    #[tokio::test]
+    async fn a_missing_key_fails_the_read_instead_of_hiding_the_secret() {
+        let sealed = crypt(&[1]).seal(KEY, &VALUE.into()).unwrap();
+        assert!(crypt(&[2]).prepare(&sealed).await.is_err());
+        assert!(crypt(&[2, 1]).prepare(&sealed).await.is_ok());
     }
 
     #[test]

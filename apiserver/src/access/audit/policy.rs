@@ -190,7 +190,8 @@ pub(super) fn is_routine(user: Option<&User>, info: &RequestInfo, code: u16) -> 
             || user.name.starts_with("system:") && !user.name.starts_with("system:serviceaccount:")
     });
     let heartbeat = matches!(info.resource.as_str(), "leases" | "events") || info.is_read_only();
-    component && heartbeat && !matches!(code, 401 | 403)
+    let sensitive = info.resource == "secrets" || info.is_long_running() && info.verb != "watch";
+    component && heartbeat && !sensitive && !matches!(code, 401 | 403)
 }
 
 fn empty_or_any<T>(list: &[T], matches: impl Fn(&T) -> bool) -> bool {

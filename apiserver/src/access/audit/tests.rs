@@ -99,6 +99,8 @@ fn without_a_policy_routine_requests_are_not_logged() {
         ("jane", "GET /api/v1/pods", 200, 1),
         ("jane", lease, 200, 1),
         (scheduler, lease, 200, 0),
+        (scheduler, "GET /api/v1/secrets", 200, 1),
+        (scheduler, "GET /api/v1/namespaces/a/pods/p/exec", 101, 1),
         (scheduler, "GET /api/v1/pods", 200, 0),
         (scheduler, "GET /api/v1/pods", 403, 1),
         (

@@ -5,6 +5,8 @@
 mod claims;
 mod keys;
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use jiff::Timestamp;
@@ -31,7 +33,7 @@ pub struct Configuration {
 struct Issuer {
     url: String,
     audiences: Vec<String>,
-    keys: keys::KeySet,
+    keys: Arc<keys::KeySet>,
     mapper: claims::Mapper,
 }
 
@@ -168,7 +170,7 @@ impl Issuer {
             url.trim_end_matches('/')
         );
         let keys = keys::KeySet::new(&url, discovery_url.unwrap_or(well_known), trust);
-        let keys = keys.map_err(|error| format!("issuer: {error}"))?;
+        let keys = Arc::new(keys.map_err(|error| format!("issuer: {error}"))?);
         Ok(Self {
             url,
             audiences,

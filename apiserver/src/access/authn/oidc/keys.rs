@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use aws_lc_rs::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublicKey};
+use corten_base::tasks::{TaskKind, spawn};
 use serde_json::Value;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use crate::outbound::{self, Client, Destination, Options, Trust};
@@ -26,7 +27,7 @@ pub(super) struct KeySet {
     trust: Trust,
     keys: ArcSwap<Vec<Value>>,
     /// When the last fetch ended. Locked during a fetch, so that concurrent requests share it.
-    fetched: Mutex<Option<Instant>>,
+    fetched: Arc<Mutex<Option<Instant>>>,
 }
 
 impl KeySet {
@@ -40,14 +41,14 @@ impl KeySet {
             discovery_url,
             trust,
             keys: ArcSwap::default(),
-            fetched: Mutex::default(),
+            fetched: Arc::default(),
         };
         set.client(&set.discovery_url)?;
         Ok(set)
     }
 
     pub(super) async fn verify(
-        &self,
+        self: &Arc<Self>,
         header: &Value,
         signed: &[u8],
         signature: &[u8],
@@ -59,14 +60,17 @@ impl KeySet {
                 .any(|key| verify(key, header, signed, signature).is_some())
         };
         // One request pays for the periodic refresh; the others go on with the known keys.
-        if let Ok(mut fetched) = self.fetched.try_lock() {
-            self.refresh(&mut fetched, REFRESH_INTERVAL).await;
+        if let Ok(fetched) = Arc::clone(&self.fetched).try_lock_owned() {
+            self.refresh(fetched, REFRESH_INTERVAL).await;
         }
         if is_valid() {
             return Ok(());
         }
-        self.refresh(&mut *self.fetched.lock().await, FETCH_INTERVAL_MIN)
-            .await;
+        self.refresh(
+            Arc::clone(&self.fetched).lock_owned().await,
+            FETCH_INTERVAL_MIN,
+        )
+        .await;
         match is_valid() {
             true => Ok(()),
             false if self.keys.load().is_empty() => {
@@ -76,19 +80,26 @@ impl KeySet {
         }
     }
 
-    async fn refresh(&self, fetched: &mut Option<Instant>, age_max: Duration) {
+    async fn refresh(
+        self: &Arc<Self>,
+        mut fetched: OwnedMutexGuard<Option<Instant>>,
+        age_max: Duration,
+    ) {
         if fetched.is_some_and(|at| at.elapsed() < age_max) {
             return;
         }
-        match self.fetch().await {
-            Ok(keys) => self.keys.store(Arc::new(keys)),
-            Err(error) => tracing::warn!(
-                error,
-                issuer = self.issuer,
-                "cannot fetch the OIDC issuer's keys"
-            ),
-        }
-        *fetched = Some(Instant::now());
+        // In a task of its own, so that a client that disconnects does not cancel it.
+        let set = Arc::clone(self);
+        let task = spawn("oidc-keys", TaskKind::Background, async move {
+            match set.fetch().await {
+                Ok(keys) => set.keys.store(Arc::new(keys)),
+                Err(error) => {
+                    tracing::warn!(error, set.issuer, "cannot fetch the OIDC issuer's keys")
+                }
+            }
+            *fetched = Some(Instant::now());
+        });
+        drop(task.await);
     }
 
     async fn fetch(&self) -> Result<Vec<Value>, String> {
