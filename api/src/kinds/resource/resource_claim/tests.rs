@@ -53,7 +53,6 @@ fn defaults_and_disabled_fields() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one table of mistakes")]
 fn invalid_fields_are_reported() {
     let none: Vec<String> = vec![];
     assert_eq!(create(&ResourceClaim, one()), none);
