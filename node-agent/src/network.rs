@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use corten_api::rules::ip::{Family, nth};
-use corten_base::command::run;
+use corten_base::command::{CommandError, run};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 
@@ -276,10 +276,26 @@ impl PodNetwork for BridgeNetwork {
         links::remove(&links::veth_name(sandbox_id))
             .await
             .map_err(failed)?;
-        self.pools()
-            .iter()
-            .try_for_each(|pool| pool.release(sandbox_id))
-            .map_err(failed)
+        for pool in self.pools() {
+            if let Some(lease) = pool.find(sandbox_id) {
+                forget_connections(lease.ip).await;
+            }
+            pool.release(sandbox_id).map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Deletes the conntrack entries of a pod. NetworkPolicies let replies pass, so the next pod with this address would
+/// inherit its connections.
+async fn forget_connections(ip: IpAddr) {
+    let address = ip.to_string();
+    for end in ["--orig-src", "--reply-src"] {
+        match run("conntrack", &["-D", end, &address], "").await {
+            // It exits with 1 when there was no entry.
+            Ok(_) | Err(CommandError::Failed { .. }) => {}
+            Err(error) => tracing::warn!(%ip, %error, "cannot delete a pod's conntrack entries"),
+        }
     }
 }
 
@@ -339,6 +355,36 @@ mod tests {
             let held = network.host_ports.lock().await;
             assert_eq!(held.len(), 2, "{held:?}");
             assert!(held.contains_key("c"));
+        });
+    }
+
+    // The peer of an earlier pod could go on sending "replies" to an isolated pod with the same address.
+    #[test]
+    fn a_released_address_keeps_no_connections() {
+        alone(async {
+            let dir = tempfile::tempdir().expect("temp dir");
+            std::fs::write(dir.path().join(CIDR_FILE), "10.244.0.0/24").expect("saved");
+            let network = BridgeNetwork::new(NetworkConfig {
+                state_dir: dir.path().to_owned(),
+                bridge: "none".to_owned(),
+                table: "test".to_owned(),
+                mtu: 1450,
+            });
+            let [gone, stays] = ["gone", "stays"].map(|sandbox| {
+                let ip = network.pools()[0].acquire(sandbox);
+                ip.expect("an address").to_string()
+            });
+            for ip in [gone.as_str(), stays.as_str()] {
+                for (from, to) in [(ip, "192.0.2.1"), ("192.0.2.1", ip)] {
+                    let line = format!("-I -p udp -s {from} -d {to} --sport 1 --dport 2 -t 600");
+                    let args: Vec<&str> = line.split(' ').collect();
+                    run("conntrack", &args, "").await.expect("an entry");
+                }
+            }
+            network.teardown("gone", None).await.expect("torn down");
+            let left = run("conntrack", &["-L"], "").await.expect("entries");
+            assert_eq!(left.lines().count(), 2, "{left}");
+            assert!(!left.contains(&gone), "{left}");
         });
     }
 

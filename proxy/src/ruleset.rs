@@ -15,6 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use corten_api::rules::ip::Family;
 use ipnet::IpNet;
+use sha2::{Digest, Sha256};
 
 use crate::model::{Endpoint, Model, PortName, Protocol, ServicePort};
 
@@ -286,13 +287,14 @@ fn hex_ip(ip: IpAddr) -> String {
     }
 }
 
-/// nft names are limited to 128 bytes and a small alphabet, Service names are not: a 64-bit FNV-1a of the full name.
+/// nft names are limited to 128 bytes and a small alphabet, Service names are not: 96 bits of a SHA-256 of the full name.
+/// With a weaker hash, users could choose a name whose chains replace those of another Service.
 fn chain_id(name: &PortName, protocol: Protocol) -> String {
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    for byte in format!("{name}/{protocol}").bytes() {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    format!("{hash:016x}")
+    let digest = Sha256::digest(format!("{name}/{protocol}").as_bytes());
+    let id = digest[..12]
+        .iter()
+        .fold(0_u128, |id, byte| (id << 8) | u128::from(*byte));
+    format!("{id:024x}")
 }
 
 #[cfg(test)]

@@ -351,3 +351,34 @@ fn a_pool_address_serves_only_its_ports_and_a_node_address_keeps_the_others() {
         });
     }
 }
+
+// A pod's host port answered on pool addresses too, before their Services and source ranges.
+#[test]
+fn host_ports_do_not_answer_on_a_pool_address() {
+    on_a_node(|| async {
+        let ip = |subnet: u8, host: u8| IpAddr::from([10, 0, subnet, host]);
+        let (pod, node, pool) = (ip(1, 1), ip(3, 1), ip(3, 9));
+        let lines = [pod, node, pool].map(|ip| format!("address add {ip} dev lo\n"));
+        run("ip", &["-batch", "-"], &lines.concat())
+            .await
+            .expect("addresses");
+        let _pod = TcpListener::bind((pod, 8080)).await.expect("bind");
+        // As the node agent writes them.
+        let host_ports = format!(
+            "add table ip h
+             add chain ip h output {{ type nat hook output priority -101; }}
+             add rule ip h output fib daddr type local tcp dport {{ 80, 81 }} dnat to {pod}:8080
+            "
+        );
+        nft::apply(&host_ports).await.expect("nft takes the script");
+        apply_balancer(Family::V4, ip, node).await;
+        for (address, port, expected) in [
+            (node, 81, "served"),
+            (pool, 80, "waits"),
+            (pool, 81, "refused"),
+        ] {
+            let target = SocketAddr::new(address, port).to_string();
+            assert_eq!(meets(&target).await, expected, "{target}");
+        }
+    });
+}

@@ -25,8 +25,9 @@ use super::rule::{self, Direction};
 use super::snapshot::{Index, Snapshot};
 use super::table::{Table, Tables};
 
-/// Unlike ARP, neighbor discovery between the pods of a bridge passes the IP hooks.
-const NEIGHBOR_DISCOVERY: &str = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept";
+/// Unlike ARP, neighbor discovery between the pods of a bridge passes the IP hooks. A routed packet has a lower hop limit.
+const NEIGHBOR_DISCOVERY: &str =
+    "ip6 hoplimit 255 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept";
 
 /// The tables for the pods of the snapshot's node.
 pub fn compile(snapshot: &Snapshot) -> Tables {
@@ -48,12 +49,27 @@ pub fn compile(snapshot: &Snapshot) -> Tables {
         .bridge
         .chain("prerouting")
         .push("iifname vmap @veths".to_owned());
+    // A pod may run before it is known or after it is deleted. The prefixes spare `veth*` and other programs' names.
+    let unknown = (0..16_u8).map(|digit| format!("iifname \"ve{digit:x}*\" drop"));
+    tables.bridge.chain("prerouting").extend(unknown);
     tables.bridge.set("veths", "ifname : verdict");
     tables.bridge.set("isolated", "ifname");
     for cidr in &snapshot.pod_cidrs {
+        add_tunnel_check(&mut tables.inet, cidr.trunc());
         add_family(&mut tables, snapshot, cidr.trunc());
     }
     tables
+}
+
+/// A node unpacks what arrives at its VXLAN port without asking who sent it, and the packet inside may name any source.
+fn add_tunnel_check(inet: &mut Table, cidr: IpNet) {
+    // The node agent's.
+    const VXLAN_PORT: u16 = 8472;
+    let ip = Family::of(cidr).nft();
+    for hook in ["input", "forward"] {
+        inet.chain(hook)
+            .push(format!("{ip} saddr {cidr} udp dport {VXLAN_PORT} drop"));
+    }
 }
 
 /// The host's end of a pod's interface, as the node agent names it.

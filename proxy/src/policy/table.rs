@@ -80,6 +80,7 @@ impl Table {
             let hook = match name.as_str() {
                 // After DNAT, so that it sees the addresses of pods.
                 "forward" => "{ type filter hook forward priority 0; }",
+                "input" => "{ type filter hook input priority 0; }",
                 // Before br_netfilter, so that a forged packet does not reach connection tracking.
                 "prerouting" => "{ type filter hook prerouting priority -300; }",
                 _ => "",

@@ -28,6 +28,7 @@ impl fmt::Display for Table<'_> {
 pub fn full(table: Table<'_>, rules: &Ruleset, scope: &Scope) -> String {
     let mut script = format!("add table {table}\ndelete table {table}\n");
     script.push_str(&skeleton(table, scope));
+    script.push_str(&before_host_ports(table));
     script.push_str(&diff(table, &Ruleset::default(), rules));
     script
 }
@@ -97,6 +98,29 @@ fn skeleton(table: Table<'_>, scope: &Scope) -> String {
     type filter hook output priority -5; policy accept;
     ct state new jump closed-ports
     ct state new jump unused
+  }}
+}}
+"
+    )
+}
+
+/// The node agent's host ports, at priority -101, take every local address, and a pool address is local on its holder.
+/// So these chains come first. A translation to the same address keeps later chains from translating the other ports.
+fn before_host_ports(table: Table<'_>) -> String {
+    let ip = table.family.nft();
+    format!(
+        "table {table} {{
+  chain announced-ports {{
+    jump dispatch
+    meta l4proto {{ tcp, udp, sctp }} dnat to {ip} daddr
+  }}
+  chain announced-prerouting {{
+    type nat hook prerouting priority -102; policy accept;
+    {ip} daddr @announced jump announced-ports
+  }}
+  chain announced-output {{
+    type nat hook output priority -102; policy accept;
+    {ip} daddr @announced jump announced-ports
   }}
 }}
 "

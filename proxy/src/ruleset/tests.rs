@@ -171,6 +171,16 @@ fn an_address_stays_with_its_service() {
     }
 }
 
+// With FNV-1a, a name with the chains of another namespace's Service could be computed.
+#[test]
+fn chains_are_named_by_a_cryptographic_hash() {
+    // printf default/a:/tcp | sha256sum
+    assert_eq!(
+        chain_id(&name("a"), Protocol::Tcp),
+        "03cfda64072ee745712335b9"
+    );
+}
+
 #[test]
 fn a_changed_service_leaves_the_others_alone() {
     let mut model = Model::from([(name("a"), port(5, &[1, 2])), (name("b"), port(6, &[3]))]);

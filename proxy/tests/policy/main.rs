@@ -193,6 +193,23 @@ fn a_local_address_without_a_pod_is_closed_and_blocks_no_other_pod() {
     reaches(&node, 2, 1, true);
 }
 
+// A pod could reach the tunnel of any node, which believes the source address of the packet inside.
+#[test]
+fn no_pod_reaches_the_tunnel_port_of_its_own_or_another_node() {
+    let mut node = Node::new();
+    node.enforce(&json!([]));
+    for (family, bridge) in ["10.244.0.1", "fd00::1"].into_iter().enumerate() {
+        let client = node.udp(0, (ips(0)[family], 0));
+        for (port, expected) in [(8473, true), (8472, false)] {
+            let own = SocketAddr::new(bridge.parse().unwrap(), port);
+            let server = std::net::UdpSocket::bind(own).unwrap();
+            check(&client, own, &server, expected);
+            let other = SocketAddr::new(ips(4)[family], port);
+            check(&client, other, &node.udp(4, other), expected);
+        }
+    }
+}
+
 #[test]
 fn a_reused_address_has_no_rights_of_its_earlier_pod() {
     let mut node = Node::new();
@@ -212,6 +229,20 @@ fn a_reused_address_has_no_rights_of_its_earlier_pod() {
     node.snapshot.pods.insert(0, info(newer));
     node.enforce(&policies);
     reaches(&node, 3, 1, false);
+}
+
+// The interface of a pod that the proxy did not know, or no longer knew, had no source check.
+#[test]
+fn an_unknown_pod_cannot_send_from_another_address() {
+    let mut node = Node::new();
+    node.inside(2, || shell("ip address add 10.244.1.99 dev eth0"));
+    node.snapshot.pods.remove(2);
+    let to = SocketAddr::new(ips(1)[0], 80);
+    let (client, server) = (node.udp(2, ([10_u8, 244, 1, 99], 0)), node.udp(1, to));
+    check(&client, to, &server, true);
+    node.enforce(&json!([{"ingress": [{"from": [{"ipBlock": {"cidr": "10.244.1.0/24"}}]}]}]));
+    check(&client, to, &server, false);
+    check(&node.udp(4, (ips(4)[0], 0)), to, &server, true);
 }
 
 #[test]
@@ -270,6 +301,36 @@ fn a_pod_sends_only_from_its_own_address_and_receives_only_at_it() {
             );
         }
         node.enforce(&json!([{"ingress": [{"from": [{"ipBlock": {"cidr": "10.244.1.0/24"}}, {"ipBlock": {"cidr": "fd00:1::/64"}}]}]}]));
+    }
+}
+
+// Packets of these ICMPv6 types passed every policy, to and from any address.
+#[test]
+fn neighbor_discovery_is_exempt_only_on_the_bridge() {
+    use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+
+    let mut node = Node::new();
+    let [client, server] = [(3, 1), (1, 3)].map(|(own, peer)| {
+        let raw = node.inside(own, || {
+            socket(
+                AddressFamily::Inet6,
+                SockType::Raw,
+                SockFlag::SOCK_CLOEXEC,
+                SockProtocol::IcmpV6,
+            )
+        });
+        let raw = std::net::UdpSocket::from(raw.unwrap());
+        raw.connect((ips(peer)[1], 0)).unwrap();
+        raw
+    });
+    server.set_read_timeout(Some(DEADLINE)).unwrap();
+    let mut solicitation = [0; 24];
+    solicitation[0] = 135;
+    for expected in [true, false] {
+        client.send(&solicitation).unwrap();
+        server.set_nonblocking(!expected).unwrap();
+        assert_eq!(server.recv(&mut [0; 24]).is_ok(), expected);
+        node.enforce(&json!([{"ingress": []}]));
     }
 }
 

@@ -17,16 +17,20 @@ use std::time::Duration;
 
 use corten_proxy::policy::{PodInfo, Snapshot, Tables, compile, veth_name};
 use nix::sched::{CloneFlags, setns, unshare};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, from_value, json};
 
 pub(crate) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
+/// Until a child process of one test has called exec, it holds the sockets of all others, whose ports then stay in use.
+static ONE_NODE: Mutex<()> = Mutex::new(());
 
 pub(crate) struct Node {
     pub(crate) snapshot: Snapshot,
     pub(crate) applied: Option<Tables>,
     own: File,
     endpoints: [File; 5],
+    _alone: MutexGuard<'static, ()>,
 }
 
 /// The IPv4 and the IPv6 address of an endpoint.
@@ -88,6 +92,7 @@ impl Node {
                 .expect("labels"),
         };
         let node = Self {
+            _alone: ONE_NODE.lock(),
             snapshot,
             applied: None,
             endpoints: NAMES.map(|_| new_namespace()),
@@ -102,7 +107,13 @@ impl Node {
              done",
         );
         for (index, name) in NAMES.iter().enumerate() {
-            let (veth, n, [v4, v6]) = (veth_name(name), index / 3, ips(index));
+            let (n, [v4, v6]) = (index / 3, ips(index));
+            // The second bridge stands for the network: its ports are not pods of this node.
+            let veth = if n == 0 {
+                veth_name(name)
+            } else {
+                format!("veth-{name}")
+            };
             let path = format!(
                 "/proc/{}/fd/{}",
                 std::process::id(),
