@@ -3,6 +3,7 @@
 
 mod access;
 mod gateway;
+mod grpc;
 mod lifecycle;
 
 use std::net::{IpAddr, SocketAddr};
@@ -44,9 +45,10 @@ fn ingresses_and_gateways_are_served_without_interruption() {
         nodes: [0, 1].map(|index| cluster.lab().plan().hosts[index].ip),
         cluster,
     };
-    let scenarios: [fn(&Shop) -> Result<()>; 8] = [
+    let scenarios: [fn(&Shop) -> Result<()>; 9] = [
         three_services_share_a_host,
         certificates_rotate_and_faults_are_events,
+        grpc::calls_streams_and_statuses_pass,
         lifecycle::no_request_fails,
         access::policies_hold_on_every_node,
         gateway::routes_follow_their_grants,

@@ -16,6 +16,8 @@ const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// The ends of regular expressions that stand for "the rest of the path", each with the group that captures it.
 const REST_PATTERNS: [(&str, &str); 3] =
     [("(/|$)(.*)", "/$2"), ("/?(.*)", "/$1"), ("/(.*)", "/$1")];
+/// A path with one of these is a regular expression.
+const OPERATORS: [char; 10] = ['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'];
 
 #[derive(Default)]
 pub(super) struct Annotations<'a> {
@@ -59,7 +61,7 @@ impl<'a> Annotations<'a> {
             .find_map(|(end, group)| Some((path.strip_suffix(end)?, *group)));
         let literal = split.map_or(path, |(literal, _)| literal);
         let prefix = split.and_then(|(_, group)| self.rewrite_target?.strip_suffix(group));
-        if literal.contains(['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'])
+        if literal.contains(OPERATORS)
             || prefix
                 .or(self.rewrite_target)
                 .is_some_and(|target| target.contains('$'))
@@ -73,6 +75,13 @@ impl<'a> Annotations<'a> {
             None => filter.replace_full_path = self.rewrite_target.map(str::to_owned),
         }
         Ok((literal, filter))
+    }
+
+    /// If access is restricted, the literal start of a path that is not served. It must be closed, or its requests would
+    /// take a shorter path without the restriction.
+    pub(super) fn closed_prefix<'p>(&self, path: &'p str) -> Option<&'p str> {
+        let start = path.split(OPERATORS).next()?.trim_end_matches('.');
+        (self.is_closed || self.allowed.is_some()).then_some(start)
     }
 
     /// `None` if the value is invalid.

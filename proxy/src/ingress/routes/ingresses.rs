@@ -131,6 +131,10 @@ impl<'a> Merge<'a> {
                 Ok(parsed) => parsed,
                 Err(why) => {
                     self.builder.warn(&source.owner, "UnsupportedPath", why);
+                    if let Some(prefix) = source.annotations.closed_prefix(written) {
+                        let matches = Match::path(prefix, false);
+                        self.add_route(source, host, rank(host), matches, Action::Refuse(503));
+                    }
                     continue;
                 }
             };

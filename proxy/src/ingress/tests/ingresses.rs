@@ -87,6 +87,23 @@ async fn terminating_endpoints_serve_only_while_none_is_ready() {
 }
 
 #[tokio::test]
+async fn a_restricted_path_that_is_not_supported_stays_closed() {
+    let restricted = [("use-regex", "true"), ("auth-type", "basic")];
+    let fixture = Fixture::new([
+        ingress("open", &["x / Prefix a"], &[]),
+        ingress(
+            "admin",
+            &["x /admin/[0-9]+ ImplementationSpecific a"],
+            &restricted,
+        ),
+    ]);
+    let cases = "
+        GET x /admin/1 -> 503
+        GET x /other -> a /other";
+    fixture.check(cases).await;
+}
+
+#[tokio::test]
 async fn annotations_rewrite_redirect_and_restrict() {
     let annotated = [
         ("strip", "/api(/|$)(.*)", "rewrite-target", "/v1/$2"),
