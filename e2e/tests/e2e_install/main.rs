@@ -36,6 +36,22 @@ fn hosts_are_founded_joined_replaced_and_reset() {
     reset(&cluster).expect("reset");
 }
 
+#[test]
+fn five_servers_outlast_the_loss_of_two() -> Result<()> {
+    let _alone = ONE_LAB.blocking_lock();
+    let cluster = Cluster::install("five", 5, 0, &[])?;
+    voters_are(&cluster, "h5", &["h1", "h2", "h3", "h4", "h5"])?;
+    let h5 = format!("--server=https://{}:6443", cluster.lab().plan().hosts[4].ip);
+    let label = |key| kubectl(&cluster, &format!("{h5} label node h5 {key}=1 --overwrite"));
+    label("before")?;
+    for host in ["h1", "h2"] {
+        cluster.lab().kill_host(host, None)?;
+    }
+    label("after")?;
+    ensure!(kubectl(&cluster, &format!("{h5} get nodes -l before,after -o name"))? == "node/h5\n");
+    Ok(())
+}
+
 fn found(cluster: &Cluster) -> Result<()> {
     refusals::of_init(cluster)?;
     let vip = format!("--vip={}/24", vip::address(cluster));
