@@ -198,6 +198,7 @@ fn dry_run(options: &Options) -> Result<Tests> {
         .args(["--ginkgo.dry-run", "--ginkgo.silence-skips"])
         .arg(format!("--ginkgo.label-filter={}", options.labels))
         .args(name_filters(options, "--ginkgo."))
+        .arg(driver_flag(options))
         .arg(format!("--ginkgo.json-report={}", report.display()))
         .current_dir(&dir)
         .output()
@@ -279,6 +280,8 @@ fn suite_args(options: &Options, cluster: &Cluster) -> Vec<String> {
     vec![
         format!("--kubeconfig={}", cluster.lab().kubeconfig().display()),
         "--provider=local".to_owned(),
+        format!("--num-nodes={}", options.nodes),
+        driver_flag(options),
         format!("--kube-api-content-type={}", options.content.media_type()),
         format!(
             "--kubectl-path={}",
@@ -287,6 +290,12 @@ fn suite_args(options: &Options, cluster: &Cluster) -> Vec<String> {
         "--dump-logs-on-failure=false".to_owned(),
         "--disable-log-dump=true".to_owned(),
     ]
+}
+
+/// Adds upstream's storage tests for the built-in volume driver.
+fn driver_flag(options: &Options) -> String {
+    let definition = options.project.join("e2e/conformance/local-driver.yaml");
+    format!("--storage.testdriver={}", definition.display())
 }
 
 /// Tests call kubectl by its name, too.

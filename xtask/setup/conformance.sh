@@ -9,19 +9,20 @@ mkdir -p "$out"
 "$CORTEN_ROOT/xtask/setup/kubectl.sh"
 "$CORTEN_ROOT/xtask/setup/conformance-images.sh"
 ln -sf "$CORTEN_CACHE/bin/kubectl" "$out/kubectl"
-[ "$(cat "$out/version" 2>/dev/null)" = "$version" ] && [ -e "$out/localhost.key" ] && exit 0
+[ "$(cat "$out/version" 2>/dev/null)" = "$version" ] && [ -e "$out/consume-cpu" ] && exit 0
 . "$(dirname "$0")/go.sh"
 step "building upstream's suite $version (ten minutes or more, once)"
 cd "$module"
 export CGO_ENABLED=0 GOFLAGS=-mod=mod
 v=k8s.io/component-base/version
 flags="-s -w -X $v.gitVersion=$version -X $v.gitMajor=1 -X $v.gitMinor=35"
-for name in agnhost nonewprivs; do
-    go build -trimpath -ldflags "-s -w" -o "$out/$name" "k8s.io/kubernetes/test/images/$name"
+for name in agnhost nonewprivs regression-issue-74839 resource-consumer resource-consumer/consume-cpu; do
+    go build -trimpath -ldflags "-s -w" -o "$out/${name##*/}" "k8s.io/kubernetes/test/images/$name"
 done
 # agnhost serves TLS with a certificate that stands beside its sources.
 cp "$(go list -f '{{.Dir}}' k8s.io/kubernetes/test/images/agnhost/porter)"/localhost.{crt,key} "$out/"
 chmod u+w "$out"/localhost.*
+go build -C ../tools/coredns -trimpath -ldflags "-s -w" -o "$out/coredns" .
 go build -trimpath -ldflags "-s -w" -o "$out/ginkgo" github.com/onsi/ginkgo/v2/ginkgo
 go test -c -trimpath -ldflags "$flags" -o "$out/e2e.test" k8s.io/kubernetes/test/e2e
 echo "$version" > "$out/version"

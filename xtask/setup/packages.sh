@@ -12,7 +12,7 @@ for group in "$@"; do
         node) want+=(conmon) ;;
         python) want+=(python3 python3-venv) ;;
         javascript) want+=(nodejs npm) ;;
-        conformance) want+=(bind9-dnsutils netcat-openbsd bash bzip2) ;;
+        conformance) want+=(bind9-dnsutils netcat-openbsd bash bzip2 stress wget) ;;
         *) echo "unknown package group $group" >&2; exit 2 ;;
     esac
 done

@@ -1,6 +1,6 @@
 //! Builds the suite's images from its own programs and Debian packages, and serves them from a registry mirror.
 //!
-//! They contain what the tests use, not upstream's exact bytes. Images that no conformance test needs, or that need
+//! They contain what the tests use, not upstream's exact bytes. Images that no recorded test needs, or that need
 //! another platform, are missing; tests that pull them fail.
 
 use std::path::{Path, PathBuf};
@@ -36,6 +36,15 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
         all.push((test(tag), agnhost(programs)));
     }
     all.push((test("busybox:1.37.0-1"), busybox(programs)));
+    all.push((test("resource-consumer:1.13"), consumer(programs)));
+    all.push((
+        test("regression-issue-74839:1.4"),
+        Recipe {
+            entrypoint: words(&["/server"]),
+            binaries: vec![program(programs, "regression-issue-74839", "server")],
+            ..Recipe::default()
+        },
+    ));
     all.extend(aggregated_server(programs));
     all.push((
         "pause:3.10.1".to_owned(),
@@ -117,6 +126,19 @@ fn busybox(programs: &Path) -> Recipe {
     }
 }
 
+/// Uses CPU and memory on request, for the autoscaler's tests.
+fn consumer(programs: &Path) -> Recipe {
+    Recipe {
+        entrypoint: words(&["/consumer"]),
+        binaries: vec![
+            program(programs, "resource-consumer", "consumer"),
+            program(programs, "consume-cpu", "consume-cpu/consume-cpu"),
+        ],
+        programs: vec!["/usr/bin/stress"],
+        ..Recipe::default()
+    }
+}
+
 /// The two containers of the aggregator test.
 fn aggregated_server(programs: &Path) -> [(String, Recipe); 2] {
     let server = Recipe {
@@ -149,6 +171,7 @@ fn agnhost(programs: &Path) -> Recipe {
         binaries: vec![
             program(programs, "agnhost", "agnhost"),
             program(programs, "agnhost", "agnhost-2"),
+            program(programs, "coredns", "coredns"),
             program(programs, "localhost.crt", "localhost.crt"),
             program(programs, "localhost.key", "localhost.key"),
         ],
@@ -162,6 +185,7 @@ fn agnhost(programs: &Path) -> Recipe {
             "/usr/sbin/ip",
             "/usr/bin/ss",
             "/usr/bin/nc.openbsd",
+            "/usr/bin/wget",
         ],
         links: vec![("usr/bin/nc".to_owned(), "nc.openbsd".to_owned()), bash()],
         users: vec![("user-defined-in-image".to_owned(), 1000)],

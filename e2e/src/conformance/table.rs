@@ -141,6 +141,9 @@ fn print(rows: &BTreeMap<String, Row>) -> String {
 
 /// `[sig-apps] Job ...` belongs to `sig-apps`.
 fn sig(name: &str) -> &str {
+    if name.starts_with("External Storage") {
+        return "sig-storage";
+    }
     let end = name.find(']').unwrap_or(name.len());
     name.get(1..end).unwrap_or(name)
 }
