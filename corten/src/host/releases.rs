@@ -44,6 +44,10 @@ pub fn activate(layout: &Layout, unit: Unit, version: &str) -> Result<()> {
         "release {version} is not installed in {}",
         layout.releases_dir().display()
     );
+    // A rollback must succeed on the full disk that made the upgrade fail.
+    if active(layout, unit).is_ok_and(|current| current == version) {
+        return Ok(());
+    }
     let link = layout.link(unit);
     let replace = || {
         fs::create_dir_all(layout.links_dir())?;

@@ -81,7 +81,8 @@ fn full_disk_and_partition(cluster: &Cluster) -> Result<()> {
     )?;
     wait_for_status(cluster, &format!("{:<13}{}", new.version, old.version))?;
     cluster.lab().cut("h3")?;
-    until("the upgrade halts", 2 * TIMEOUT, || {
+    // A silent host fails its step after 210 s.
+    until("the upgrade halts", 3 * TIMEOUT, || {
         let status = status(cluster);
         status.contains("Halted").then_some(()).ok_or(status)
     })?;
