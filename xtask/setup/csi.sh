@@ -3,5 +3,6 @@
 . "$(dirname "$0")/env.sh"
 . "$(dirname "$0")/go.sh"
 step "building the CSI tools (some minutes, once)"
-cd "$CORTEN_ROOT/e2e/tools/csi"
-CGO_ENABLED=0 go build -trimpath -ldflags "-s -w" -o "$CORTEN_CACHE/bin/" tool
+for module in csi csi-provisioner; do
+    CGO_ENABLED=0 go build -C "$CORTEN_ROOT/e2e/tools/$module" -trimpath -ldflags "-s -w" -o "$CORTEN_CACHE/bin/" tool
+done
