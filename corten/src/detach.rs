@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use nix::errno::Errno;
-use nix::mount::MntFlags;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -193,35 +192,12 @@ fn links(paths: &Paths, node: &str) -> Vec<String> {
     vec![link("br"), "corten-vxlan".to_owned()]
 }
 
-/// Unmounts everything below the directories, the latest mount first.
+/// Unmounts everything at and below the directories, which may be symbolic links or absent.
 fn unmount_below(dirs: &[&Path]) -> Result<()> {
-    let mounts = std::fs::read_to_string("/proc/self/mounts")?;
-    for point in mounts_below(&mounts, dirs) {
-        nix::mount::umount2(&point, MntFlags::MNT_DETACH)
-            .with_context(|| format!("cannot unmount {}", point.display()))?;
+    for dir in dirs.iter().filter_map(|dir| dir.canonicalize().ok()) {
+        corten_node_agent::mounts::unmount_tree(&dir)?;
     }
     Ok(())
-}
-
-/// The mount points at or below `dirs` in the text of `/proc/self/mounts`, the latest first.
-fn mounts_below(mounts: &str, dirs: &[&Path]) -> Vec<PathBuf> {
-    // The kernel lists resolved paths. A volume that is missed here would be deleted through its mount.
-    let dirs: Vec<PathBuf> = dirs
-        .iter()
-        .filter_map(|dir| dir.canonicalize().ok())
-        .collect();
-    mounts
-        .lines()
-        .rev()
-        .filter_map(|line| line.split(' ').nth(1))
-        .map(unescape)
-        .filter(|point| dirs.iter().any(|dir| point.starts_with(dir)))
-        .collect()
-}
-
-/// Decodes spaces and tabs in a path from `/proc/self/mounts`.
-fn unescape(text: &str) -> PathBuf {
-    PathBuf::from(text.replace("\\040", " ").replace("\\011", "\t"))
 }
 
 /// Removes the runtime state of dead containers; the node agent recreates the directory.
@@ -312,18 +288,26 @@ pub fn tail(path: &Path, follow: bool, mut out: impl std::io::Write) -> Result<(
 mod tests {
     use super::*;
 
+    // Under systemd mounts are shared, so one below a bind mount is listed twice and goes with one call.
     #[test]
-    fn mounts_are_found_below_a_symlinked_directory() {
+    fn shared_mounts_below_a_symlinked_directory_are_unmounted() {
+        use nix::mount::{MsFlags, mount};
+
         let temp = tempfile::tempdir().expect("temp dir");
-        let root = temp.path().canonicalize().expect("resolved");
-        let (disk, link) = (root.join("disk"), root.join("link"));
-        std::fs::create_dir(&disk).expect("created");
+        let (disk, link) = (temp.path().join("disk"), temp.path().join("link"));
+        let (pods, volume) = (disk.join("pods"), disk.join("pods/volume"));
+        std::fs::create_dir_all(&volume).expect("created");
         std::os::unix::fs::symlink(&disk, &link).expect("linked");
-        let mounts = format!("a {0}/volume ext4\nb {0}2 ext4\n", disk.display());
-        assert_eq!(
-            mounts_below(&mounts, &[link.as_path()]),
-            [disk.join("volume")]
-        );
+        let apply = |source: &Path, target: &Path, flags| {
+            mount(Some(source), target, Some("tmpfs"), flags, None::<&str>).expect("needs root");
+        };
+        apply(&disk, &disk, MsFlags::MS_BIND);
+        apply(&disk, &disk, MsFlags::MS_SHARED);
+        apply(&pods, &pods, MsFlags::MS_BIND);
+        apply(&volume, &volume, MsFlags::empty());
+        std::fs::write(volume.join("data"), "").expect("written");
+        unmount_below(&[&link]).expect("unmounted");
+        assert!(!volume.join("data").exists());
     }
 
     #[test]
