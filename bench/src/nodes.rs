@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::api::client::{Call, Connection};
-use crate::api::objects;
 use crate::api::servers::ControlPlane;
 use crate::harness::pki::Pki;
 use crate::harness::{Binaries, Side};
@@ -68,7 +67,7 @@ impl Testbed {
         agent_port: impl Fn(usize) -> u16,
     ) -> Result<()> {
         let node = |number: usize| {
-            let (name, zone) = (objects::node_name(number), format!("z{}", number % ZONES));
+            let (name, zone) = (node_name(number), format!("z{}", number % ZONES));
             let size = json!({"cpu": NODE_CORES.to_string(), "memory": "32Gi", "pods": "110"});
             json!({
                 "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}},
@@ -80,7 +79,7 @@ impl Testbed {
         self.create("/api/v1/nodes", count, node).await?;
         // Admission taints new nodes as not ready, and no controller runs here.
         self.call_each(count, |number| {
-            let path = format!("/api/v1/nodes/{}", objects::node_name(number));
+            let path = format!("/api/v1/nodes/{}", node_name(number));
             Call::merge_patch(path, r#"{"spec":{"taints":null}}"#.into())
         })
         .await
@@ -106,4 +105,9 @@ impl Testbed {
             .try_collect()
             .await
     }
+}
+
+/// The name of a node that [`Testbed::add_nodes`] makes.
+pub(crate) fn node_name(number: usize) -> String {
+    format!("node-{number:03}")
 }

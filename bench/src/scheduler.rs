@@ -16,7 +16,7 @@ use crate::harness::process::{Process, free_port};
 use crate::harness::report::{Column, Report, Sample};
 use crate::harness::stats::{Outcome, count};
 use crate::harness::{Binaries, Plan, Side};
-use crate::nodes::{NODE_CORES, Testbed};
+use crate::nodes::{NODE_CORES, Testbed, node_name};
 
 /// Flags of the suite.
 #[derive(clap::Args)]
@@ -168,7 +168,7 @@ async fn prepare(bed: &Testbed, load: Load, pods: usize, fillers: usize) -> Resu
     let filler = |number| {
         let mut pod = pod(Load::Plain, pods + number);
         pod["metadata"]["labels"]["app"] = "filler".into();
-        pod["spec"]["nodeName"] = objects::node_name(number).into();
+        pod["spec"]["nodeName"] = node_name(number).into();
         pod["spec"]["priorityClassName"] = "low".into();
         pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] =
             NODE_CORES.to_string().into();

@@ -150,16 +150,7 @@ pub fn run(options: &Options) -> Result<()> {
     let cluster = Cluster::prepare_stack(&options.lab, shape, options.ip_family)?;
     images::push(&cluster, &options.programs)?;
     let cluster = cluster.run()?;
-    for (host, zone) in cluster
-        .lab()
-        .plan()
-        .hosts
-        .iter()
-        .zip((1..=options.zones).cycle())
-    {
-        let label = format!("topology.kubernetes.io/zone=zone-{zone}");
-        cluster.kubectl(&["label", "node", &host.name, &label])?;
-    }
+    configure(&cluster, options)?;
     let mut outcomes = Vec::new();
     for part in [Part::Parallel, Part::Serial] {
         if tests.selected.iter().any(|test| part.contains(test)) {
@@ -187,6 +178,20 @@ pub fn run(options: &Options) -> Result<()> {
             options.content,
         )?;
     }
+    Ok(())
+}
+
+/// Labels the nodes with zones, and adds an address pool: many tests want a load balancer on the same port.
+fn configure(cluster: &Cluster, options: &Options) -> Result<()> {
+    let plan = cluster.lab().plan();
+    for (host, zone) in plan.hosts.iter().zip((1..=options.zones).cycle()) {
+        let label = format!("topology.kubernetes.io/zone=zone-{zone}");
+        cluster.kubectl(&["label", "node", &host.name, &label])?;
+    }
+    let [a, b, c] = plan.subnet;
+    let pool = format!("--from-literal=default={a}.{b}.{c}.200-{a}.{b}.{c}.240");
+    let create = ["create", "configmap", "load-balancer-pools"];
+    cluster.kubectl(&[&create[..], &["-n", "kube-system", &pool]].concat())?;
     Ok(())
 }
 

@@ -85,9 +85,12 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
         conntrack,
     ));
     let mut names = shell();
-    names
-        .programs
-        .extend(["/usr/bin/dig", "/usr/bin/curl", "/usr/bin/getent"]);
+    names.programs.extend([
+        "/usr/bin/dig",
+        "/usr/bin/curl",
+        "/usr/bin/getent",
+        "/usr/bin/dd",
+    ]);
     names.files.push(hosts_first());
     names.command = words(&["sleep", "1000000"]);
     all.push((test("jessie-dnsutils:1.7"), names));
@@ -122,6 +125,8 @@ fn busybox(programs: &Path) -> Recipe {
     Recipe {
         binaries: vec![program(programs, "ash", "usr/bin/ash")],
         links: vec![("bin/sh".to_owned(), "../usr/bin/ash".to_owned())],
+        // Tests expect `ls` to print group 1000 as a number.
+        users: vec![("nobody".to_owned(), 65534)],
         ..shell()
     }
 }
@@ -175,7 +180,11 @@ fn agnhost(programs: &Path) -> Recipe {
             program(programs, "localhost.crt", "localhost.crt"),
             program(programs, "localhost.key", "localhost.key"),
         ],
-        files: vec![hosts_first()],
+        // The tests expect busybox's wget, which tries once.
+        files: vec![
+            hosts_first(),
+            ("etc/wgetrc".to_owned(), "tries = 1\n".to_owned()),
+        ],
         programs: vec![
             "/usr/bin/curl",
             "/usr/bin/getent",
