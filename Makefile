@@ -94,8 +94,10 @@ e2e-failover: setup-test ## Fenced failover while API servers, store and control
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_scale -- --ignored --nocapture
 
 .PHONY: e2e-ecosystem
-e2e-ecosystem: setup-test ## Apply the CustomResourceDefinitions and examples of other projects
+e2e-ecosystem: setup-test ## Other projects' definitions, examples and operators: cert-manager, Flux, metrics-server, ...
 	@$(ENV); . xtask/setup/go.sh; cargo test --workspace --locked --test component -- --ignored --nocapture ecosystem
+	@$(ENV); CORTEN_ECOSYSTEM="$$(xtask/setup/ecosystem.sh)"; export CORTEN_ECOSYSTEM; \
+	  cargo test --workspace --locked --test cli --test e2e_ecosystem -- --ignored --nocapture --test-threads 1
 
 e2e-chart: setup-test ## The Helm chart's tests, with Helm 3 and the procedures of its runbook
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_chart -- --include-ignored --test-threads=1

@@ -6,14 +6,15 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use serde_json::{Value, json};
 
 use crate::api::client::{Call, Format};
 use crate::api::objects;
 use crate::harness::process::{Process, free_port};
-use crate::harness::report::{Column, Report, Sample};
+use crate::harness::report::{Column, Report, Sample, print_line};
 use crate::harness::stats::{Outcome, count};
 use crate::harness::{Binaries, Plan, Side};
 use crate::nodes::{NODE_CORES, Testbed, node_name};
@@ -63,6 +64,8 @@ const LOADS: [(&str, Load); 4] = [
 
 /// Pods are deleted in this many requests, so that none of them times out.
 const PARTS: usize = 100;
+/// Selects the pods of a turn that have a node.
+const BOUND: &str = "labelSelector=app%3Da&fieldSelector=spec.nodeName!%3D";
 
 struct Turn {
     outcome: Outcome,
@@ -215,9 +218,7 @@ async fn turn(
         crate::api::client::resource_version(&page)?
     );
     let mut writes = bed.admin.open(get(&watch)).await?.into_body();
-    let bound = get(&format!(
-        "{watch}&labelSelector=app%3Da&fieldSelector=spec.nodeName!%3D"
-    ));
+    let bound = get(&format!("{watch}&{BOUND}"));
     let mut bindings = bed.admin.open(bound).await?.into_body();
     let plane_cpu = || anyhow::Ok(bed.plane.api.cpu_seconds()? + bed.plane.store.cpu_seconds()?);
     let (launched, scheduler) = (Instant::now(), start(bed, side)?);
@@ -229,27 +230,12 @@ async fn turn(
     );
     drop(writes);
     let (started, plane_before) = (Instant::now(), plane_cpu()?);
-    let (mut times, mut unread) = (Vec::new(), Vec::new());
-    while times.len() < pods
-        && let Ok(frame) = tokio::time::timeout_at((started + limit).into(), bindings.frame()).await
-    {
-        unread.extend_from_slice(
-            &frame
-                .context("the watch ended")??
-                .into_data()
-                .unwrap_or_default(),
-        );
-        let complete = unread
-            .iter()
-            .rposition(|byte| *byte == b'\n')
-            .map_or(0, |at| at + 1);
-        let lines = unread[..complete].split(|byte| *byte == b'\n');
-        times.extend(
-            lines
-                .filter(|line| line.starts_with(br#"{"type":"ADDED""#))
-                .map(|_| started.elapsed()),
-        );
-        unread.drain(..complete);
+    let mut times = Vec::new();
+    while count_bindings(&mut bindings, &mut times, pods, started, limit).await? {
+        // The server ends a watcher that falls behind. A new watch begins with all pods that are bound by then.
+        times.clear();
+        let again = get(&format!("pods?watch=1&{BOUND}"));
+        bindings = bed.admin.open(again).await?.into_body();
     }
     let outcome = Outcome::new(times, 0, started.elapsed());
     let events: Value = serde_json::from_slice(&bed.admin.call(get("events?limit=1")).await?)?;
@@ -266,6 +252,39 @@ async fn turn(
         peak_mib: scheduler.peak_mib()?,
         events: more + events["items"].as_array().map_or(0, Vec::len),
     })
+}
+
+/// Adds the time of each ADDED event until there are `pods`, or `limit` has passed. True if the watch ended before.
+async fn count_bindings(
+    watch: &mut Incoming,
+    times: &mut Vec<Duration>,
+    pods: usize,
+    started: Instant,
+    limit: Duration,
+) -> Result<bool> {
+    let mut unread = Vec::new();
+    while times.len() < pods
+        && let Ok(frame) = tokio::time::timeout_at((started + limit).into(), watch.frame()).await
+    {
+        let Some(frame) = frame else {
+            print_line(&format!("The watch ended after {} bindings.", times.len()));
+            return Ok(started.elapsed() < limit);
+        };
+        unread.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        let complete = unread
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |at| at + 1);
+        for line in unread[..complete].split(|byte| *byte == b'\n') {
+            if line.starts_with(br#"{"type":"ADDED""#) {
+                times.push(started.elapsed());
+            } else if line.starts_with(br#"{"type":"ERROR""#) {
+                print_line(&String::from_utf8_lossy(line));
+            }
+        }
+        unread.drain(..complete);
+    }
+    Ok(false)
 }
 
 fn start(bed: &Testbed, side: &Binaries) -> Result<Process> {
