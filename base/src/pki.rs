@@ -2,6 +2,7 @@
 //! mode 0600, and every file appears whole (written aside, then renamed).
 
 mod requests;
+mod subject;
 
 use std::io::Write;
 use std::net::IpAddr;
@@ -109,7 +110,7 @@ impl Authority {
         };
         let key = KeyPair::generate().map_err(fail)?;
         let mut params = CertificateParams::default();
-        params.distinguished_name = subject(common_name, &[]);
+        params.distinguished_name = common_name_only(common_name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![
             KeyUsagePurpose::DigitalSignature,
@@ -173,7 +174,7 @@ impl Authority {
         params
             .subject_alt_names
             .extend(request.ips.iter().map(|ip| SanType::IpAddress(*ip)));
-        params.distinguished_name = subject(&request.common_name, &request.organizations);
+        params.distinguished_name = common_name_only(&request.common_name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match request.usage {
             Usage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
@@ -186,8 +187,9 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, request.valid_for);
         let cert = params.signed_by(&key, &self.issuer).map_err(fail)?;
+        let name = subject::encode(&request.common_name, &request.organizations);
         Ok(Issued {
-            cert_pem: cert.pem(),
+            cert_pem: subject::replace(&cert, &name, self.issuer.key()).map_err(fail)?,
             key_pem: key.serialize_pem(),
         })
     }
@@ -224,11 +226,8 @@ pub fn write_public(path: &Path, text: &str) -> Result<(), PkiError> {
     write(path, text, 0o644)
 }
 
-fn subject(common_name: &str, organizations: &[String]) -> DistinguishedName {
+fn common_name_only(common_name: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
-    for organization in organizations {
-        name.push(DnType::OrganizationName, organization.as_str());
-    }
     name.push(DnType::CommonName, common_name);
     name
 }

@@ -152,6 +152,11 @@ fn build_server_config(
             }))
             .with_cert_resolver(material),
     };
+    if auth != ClientAuth::None {
+        // A resumed session keeps its client certificate without verifying it, and can be resumed again without end.
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     config.ignore_client_order = true;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
@@ -181,6 +186,8 @@ pub struct PeerIdentity {
     pub sans: Vec<String>,
     /// SHA-256 of the certificate: names this one among all of the same holder.
     pub fingerprint: [u8; 32],
+    /// When the certificate expires, in seconds since the Unix epoch.
+    pub not_after: i64,
 }
 
 /// Reads the identity out of a (verified) leaf certificate.
@@ -202,14 +209,16 @@ pub fn peer_identity(cert: &CertificateDer<'_>) -> Result<PeerIdentity, TlsError
         }
     }
     Ok(PeerIdentity {
+        // Go reads the last of several.
         common_name: subject
             .iter_common_name()
-            .next()
+            .last()
             .map(&text)
             .unwrap_or_default(),
         organizations: subject.iter_organization().map(&text).collect(),
         sans,
         fingerprint: Sha256::digest(cert).into(),
+        not_after: parsed.validity().not_after.timestamp(),
     })
 }
 

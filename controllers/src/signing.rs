@@ -9,12 +9,15 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use corten_base::pki::{Authority, SigningRequest, Subject};
+use corten_api::kinds::certificates::certificate_signing_request::request_der;
+use corten_base::pki::{Authority, PkiError, SigningRequest, Subject};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
-use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::certificates::v1::{
+    CertificateSigningRequest, CertificateSigningRequestSpec,
+};
 use serde_json::json;
 
 use crate::app::Starter;
@@ -83,8 +86,7 @@ impl Controller for Signing {
             return Plan::nothing();
         };
         let usages = request.spec.usages.clone().unwrap_or_default();
-        let asked = String::from_utf8_lossy(&request.spec.request.0);
-        let signed = SigningRequest::parse(&asked)
+        let signed = parse(&request.spec)
             .map_err(|error| format!("unable to parse csr: {error}"))
             .and_then(|parsed| {
                 signer.check(&parsed.subject(), &usages)?;
@@ -114,6 +116,11 @@ impl Signing {
         let asked = asked.map_or(self.valid_for, Duration::from_secs);
         asked.max(VALID_FOR_MIN).min(self.valid_for)
     }
+}
+
+/// The PKCS#10 request that admission has checked.
+pub(crate) fn parse(spec: &CertificateSigningRequestSpec) -> Result<SigningRequest, PkiError> {
+    SigningRequest::from_der(&request_der(&spec.request.0))
 }
 
 /// Whether this is a valid request for a kubelet client certificate.

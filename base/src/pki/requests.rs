@@ -1,18 +1,27 @@
 //! Signs PKCS#10 certificate signing requests. The CA never sees their private keys.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use rcgen::{
-    CertificateSigningRequestParams, DnType, DnValue, ExtendedKeyUsagePurpose, KeyUsagePurpose,
-    SanType,
+    CertificateParams, DistinguishedName, Error, ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType,
+    SubjectPublicKeyInfo,
+};
+use x509_parser::prelude::{
+    AttributeTypeAndValue, FromDer, GeneralName, ParsedExtension, X509CertificationRequest,
 };
 
-use super::{Authority, PkiError, set_validity};
+use super::{Authority, PkiError, common_name_only, set_validity, subject};
 
 /// A request whose signature has been verified.
 pub struct SigningRequest {
-    params: CertificateSigningRequestParams,
+    /// The whole subject, in DER.
+    name: Vec<u8>,
+    common_name: String,
+    organizations: Vec<String>,
+    alternative_names: Vec<SanType>,
+    key: SubjectPublicKeyInfo,
 }
 
 /// The subject that a request claims.
@@ -33,26 +42,53 @@ pub struct Subject {
 }
 
 impl SigningRequest {
-    /// Reads a request, PEM. One with extensions that certificates of ours do not have is refused.
-    pub fn parse(pem: &str) -> Result<Self, PkiError> {
-        let params = CertificateSigningRequestParams::from_pem(pem).map_err(|source| {
+    /// Reads a request in DER. Of its extensions only the alternative names count. Fails if the subject has several
+    /// common names, or a name or group in another encoding than ASCII or UTF-8: readers would disagree about the user.
+    pub fn from_der(der: &[u8]) -> Result<Self, PkiError> {
+        Self::read(der).map_err(|source| {
             let name = "out of a request".to_owned();
             PkiError::Make { name, source }
-        })?;
-        Ok(Self { params })
+        })
+    }
+
+    fn read(der: &[u8]) -> Result<Self, Error> {
+        let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
+            return Err(Error::CouldNotParseCertificationRequest);
+        };
+        let verified = request.verify_signature();
+        verified.map_err(|_| Error::InvalidCertificationRequestSignature)?;
+        let info = &request.certification_request_info;
+        let mut common_names = texts(info.subject.iter_common_name())?;
+        if common_names.len() > 1 {
+            return Err(Error::X509(
+                "the subject has several common names".to_owned(),
+            ));
+        }
+        let mut alternative_names = Vec::new();
+        for extension in request.requested_extensions().into_iter().flatten() {
+            if let ParsedExtension::SubjectAlternativeName(names) = extension {
+                for name in &names.general_names {
+                    alternative_names.extend(alternative_name(name)?);
+                }
+            }
+        }
+        Ok(Self {
+            name: info.subject.as_raw().to_vec(),
+            common_name: common_names.pop().unwrap_or_default(),
+            organizations: texts(info.subject.iter_organization())?,
+            alternative_names,
+            key: SubjectPublicKeyInfo::from_der(info.subject_pki.raw)?,
+        })
     }
 
     /// Subject and alternative names.
     pub fn subject(&self) -> Subject {
-        let mut subject = Subject::default();
-        for (kind, value) in self.params.params.distinguished_name.iter() {
-            match kind {
-                DnType::CommonName => subject.common_name = text(value),
-                DnType::OrganizationName => subject.organizations.push(text(value)),
-                _ => {}
-            }
-        }
-        for name in &self.params.params.subject_alt_names {
+        let mut subject = Subject {
+            common_name: self.common_name.clone(),
+            organizations: self.organizations.clone(),
+            ..Subject::default()
+        };
+        for name in &self.alternative_names {
             match name {
                 SanType::DnsName(_) => subject.dns_names += 1,
                 SanType::IpAddress(_) => subject.ips += 1,
@@ -71,35 +107,35 @@ impl SigningRequest {
             SanType::IpAddress(ip) => Some(ip.to_string()),
             _ => None,
         };
-        self.params
-            .params
-            .subject_alt_names
-            .iter()
-            .map(text)
-            .collect()
+        self.alternative_names.iter().map(text).collect()
     }
 }
 
-fn text(value: &DnValue) -> String {
-    match value {
-        DnValue::Utf8String(text) => text.clone(),
-        DnValue::PrintableString(text) => text.as_str().to_owned(),
-        DnValue::Ia5String(text) => text.as_str().to_owned(),
-        DnValue::TeletexString(text) => text.as_str().to_owned(),
-        DnValue::BmpString(text) => String::from_utf16_lossy(&utf16(text.as_bytes())),
-        _ => String::new(),
-    }
+fn texts<'a>(
+    attributes: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>,
+) -> Result<Vec<String>, Error> {
+    let texts = attributes.map(|attribute| attribute.as_str().map(str::to_owned));
+    let texts: Result<_, _> = texts.collect();
+    texts.map_err(|_| Error::X509("the subject's CN and O must be ASCII or UTF-8".to_owned()))
 }
 
-fn utf16(bytes: &[u8]) -> Vec<u16> {
-    let pairs = bytes.chunks_exact(2);
-    pairs
-        .map(|pair| u16::from_be_bytes([pair[0], pair[1]]))
-        .collect()
+/// `None` for the types that upstream's signer leaves out too.
+fn alternative_name(name: &GeneralName<'_>) -> Result<Option<SanType>, Error> {
+    Ok(Some(match *name {
+        GeneralName::DNSName(name) => SanType::DnsName(name.try_into()?),
+        GeneralName::RFC822Name(name) => SanType::Rfc822Name(name.try_into()?),
+        GeneralName::URI(name) => SanType::URI(name.try_into()?),
+        GeneralName::IPAddress(octets) => {
+            let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
+            let ip = v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from));
+            SanType::IpAddress(ip.map_err(|_| Error::InvalidIpAddressOctetLength(octets.len()))?)
+        }
+        _ => return Ok(None),
+    }))
 }
 
 /// The usage of a certificate by its name in the Kubernetes API (`certificates.k8s.io/v1`, `KeyUsage`).
-fn add_usage(params: &mut rcgen::CertificateParams, name: &str) {
+fn add_usage(params: &mut CertificateParams, name: &str) {
     let usage = match name {
         "signing" | "digital signature" => Some(KeyUsagePurpose::DigitalSignature),
         "content commitment" => Some(KeyUsagePurpose::ContentCommitment),
@@ -145,30 +181,33 @@ impl Authority {
         usages: &[String],
         valid_for: Duration,
     ) -> Result<String, PkiError> {
-        let name = request.subject().common_name;
-        let mut asked = request.params;
-        let params = &mut asked.params;
-        params.key_usages.clear();
-        params.extended_key_usages.clear();
-        params.custom_extensions.clear();
+        /// An empty sequence.
+        const NO_SUBJECT: [u8; 2] = [0x30, 0];
+        let name = request.common_name;
+        let mut params = CertificateParams::default();
+        // Without a subject, rcgen marks the alternative names as critical.
+        params.distinguished_name = match request.name == NO_SUBJECT {
+            true => DistinguishedName::new(),
+            false => common_name_only(&name),
+        };
+        params.subject_alt_names = request.alternative_names;
         params.is_ca = rcgen::IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         for usage in usages {
-            add_usage(params, usage);
+            add_usage(&mut params, usage);
         }
-        set_validity(params, valid_for);
-        let signed = asked.signed_by(&self.issuer);
-        let signed = signed.map_err(|source| PkiError::Make { name, source })?;
-        Ok(signed.pem())
+        set_validity(&mut params, valid_for);
+        let signed = params.signed_by(&request.key, &self.issuer);
+        signed
+            .and_then(|signed| subject::replace(&signed, &request.name, self.issuer.key()))
+            .map_err(|source| PkiError::Make { name, source })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use base64::Engine as _;
-    use base64::engine::general_purpose::STANDARD as BASE64;
-    use rcgen::{CertificateParams, IsCa, KeyPair};
-    use x509_parser::prelude::{FromDer, X509Certificate};
+    use rcgen::{DnType, IsCa, KeyPair};
+    use x509_parser::prelude::X509Certificate;
 
     use super::*;
 
@@ -176,15 +215,21 @@ mod tests {
     fn signing_keeps_requested_names_and_ignores_requested_usages() {
         let authority = Authority::create("ca").expect("an authority");
         let mut params = CertificateParams::new(vec!["a.example".to_owned()]).expect("names");
-        params.distinguished_name = super::super::subject("jane", &["devs".to_owned()]);
+        params.distinguished_name = common_name_only("jane");
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, "devs");
+        params
+            .distinguished_name
+            .push(DnType::CustomDnType(vec![2, 5, 4, 10]), "ops");
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate().expect("a key");
         let asked = params.serialize_request(&key).expect("a request");
-        let request = SigningRequest::parse(&asked.pem().expect("PEM")).expect("it is read");
+        let request = SigningRequest::from_der(asked.der()).expect("it is read");
         let subject = Subject {
             common_name: "jane".to_owned(),
-            organizations: vec!["devs".to_owned()],
+            organizations: vec!["devs".to_owned(), "ops".to_owned()],
             dns_names: 1,
             ..Subject::default()
         };
@@ -196,7 +241,11 @@ mod tests {
         let (_, block) = x509_parser::pem::parse_x509_pem(signed.as_bytes()).expect("PEM");
         let (_, certificate) = X509Certificate::from_der(&block.contents).expect("a certificate");
         assert!(!certificate.is_ca());
-        assert_eq!(certificate.subject().to_string(), "O=devs, CN=jane");
+        assert_eq!(certificate.subject().to_string(), "CN=jane, O=devs, O=ops");
+        let (_, ca) =
+            x509_parser::pem::parse_x509_pem(authority.cert_pem().as_bytes()).expect("PEM");
+        let ca = ca.parse_x509().expect("a certificate");
+        assert_eq!(certificate.verify_signature(Some(ca.public_key())), Ok(()));
         let usage = certificate.key_usage().expect("one").expect("there is one");
         assert!(usage.value.digital_signature() && !usage.value.key_cert_sign());
         let extended = certificate.extended_key_usage().expect("one").expect("one");
@@ -215,9 +264,17 @@ mod tests {
         let mut der = asked.der().to_vec();
         let last = der.len() - 1;
         der[last] ^= 1;
-        let body = BASE64.encode(&der);
-        let label = "CERTIFICATE REQUEST";
-        let pem = format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
-        assert!(SigningRequest::parse(&pem).is_err());
+        assert!(SigningRequest::from_der(&der).is_err());
+    }
+
+    #[test]
+    fn a_request_names_one_user() {
+        let mut params = CertificateParams::default();
+        params
+            .distinguished_name
+            .push(DnType::CustomDnType(vec![2, 5, 4, 3]), "jane");
+        let asked = params.serialize_request(&KeyPair::generate().expect("a key"));
+        let refused = SigningRequest::from_der(asked.expect("a request").der()).err();
+        assert!(refused.is_some_and(|error| error.to_string().contains("several common names")));
     }
 }

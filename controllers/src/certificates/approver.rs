@@ -8,7 +8,6 @@ pub(crate) mod serving;
 
 use std::time::Duration;
 
-use corten_base::pki::SigningRequest;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::queue::RetryPolicy;
 use corten_client::runner::{Reconciler, Run, Step};
@@ -79,7 +78,7 @@ fn is_open(request: &CertificateSigningRequest) -> bool {
 
 /// The permissions that each suffice for approval, with their messages. Empty unless it is a kubelet's request.
 fn permissions(spec: &CertificateSigningRequestSpec) -> Vec<(&'static str, &'static str)> {
-    let Ok(request) = SigningRequest::parse(&String::from_utf8_lossy(&spec.request.0)) else {
+    let Ok(request) = signing::parse(spec) else {
         return Vec::new();
     };
     let subject = request.subject();
@@ -158,7 +157,7 @@ impl Approver {
 
     /// The reason to deny a request for the identity of a node that is alive: it would open that node's Secrets.
     async fn name_conflict(&self, spec: &CertificateSigningRequestSpec) -> Result<Option<String>> {
-        let request = SigningRequest::parse(&String::from_utf8_lossy(&spec.request.0));
+        let request = signing::parse(spec);
         let user = request
             .map(|it| it.subject().common_name)
             .unwrap_or_default();

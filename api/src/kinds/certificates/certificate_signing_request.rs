@@ -9,7 +9,7 @@ mod validate;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-pub use self::contents::organizations;
+pub use self::contents::{organizations, request_der};
 use self::validate::{WritePath, validate};
 use crate::field::FieldError;
 use crate::kinds::descriptor::{ALL_VERBS, GET_PATCH_UPDATE};

@@ -3,7 +3,6 @@
 //! Upstream leaves these to an operator, and so does a cluster that grants nobody `certificatesigningrequests/selfnodeserver`.
 //! A node reports its own addresses, so grant it only where serving certificates have a CA of their own.
 
-use corten_base::pki::SigningRequest;
 use corten_client::cache::Caches;
 use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{ObjectName, Result};
@@ -78,7 +77,7 @@ impl Reconciler for ServingApprover {
 
 /// Whether the subject is the requester, and each alternative name is an address of the requester's Node.
 fn is_for_itself(spec: &CertificateSigningRequestSpec, node: &Node) -> bool {
-    let Ok(request) = SigningRequest::parse(&String::from_utf8_lossy(&spec.request.0)) else {
+    let Ok(request) = signing::parse(spec) else {
         return false;
     };
     let subject = request.subject();

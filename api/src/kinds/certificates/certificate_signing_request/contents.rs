@@ -70,13 +70,19 @@ pub(super) fn certificate_fault(encoded: &str) -> Option<String> {
     (!found).then(|| "must contain at least one CERTIFICATE PEM block".to_owned())
 }
 
+/// The DER of the request in `spec.request`, given as PEM: the block that was validated. Empty if there is none.
+///
+/// Approvers and signers must use this, because PEM parsers disagree about where a block starts.
+pub fn request_der(pem: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(pem);
+    let block = pem::blocks(&text).next();
+    block.map(|block| block.bytes).unwrap_or_default()
+}
+
 /// The subject's organizations, which are the requested groups. Empty if the request is malformed.
 pub fn organizations(encoded: &str) -> Vec<String> {
-    let text = decoded(encoded);
-    let Some(block) = pem::blocks(&text).next() else {
-        return Vec::new();
-    };
-    let Ok((_, request)) = X509CertificationRequest::from_der(&block.bytes) else {
+    let der = request_der(decoded(encoded).as_bytes());
+    let Ok((_, request)) = X509CertificationRequest::from_der(&der) else {
         return Vec::new();
     };
     let subject = &request.certification_request_info.subject;
