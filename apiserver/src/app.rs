@@ -76,6 +76,7 @@ pub struct Server {
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     advertised: Advertised,
+    node_name: Option<String>,
     /// The CAs that aggregated servers are told about.
     client_ca: crate::bootstrap::client_ca::Trusted,
     /// Stops the server's background tasks.
@@ -163,6 +164,7 @@ impl Server {
             client_ca: extensions::trusted(config, &checked.serving),
             inner,
             audit_backends,
+            node_name: config.node_name.clone(),
             startup_wait: Duration::from_secs(config.startup_wait_seconds.unwrap_or(0).into()),
             shutdown_delay: Duration::from_secs(config.shutdown_delay_seconds.unwrap_or(0).into()),
         })

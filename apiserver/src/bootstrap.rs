@@ -10,6 +10,7 @@ pub mod client_ca;
 pub mod endpoints;
 mod flow_control;
 mod ingress_class;
+pub mod node_role;
 mod roles;
 mod service_range;
 #[cfg(test)]

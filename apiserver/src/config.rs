@@ -46,6 +46,9 @@ pub struct Config {
     /// File with the IP:port to advertise instead, such as a load balancer's. Read every 5 s; it may appear later.
     #[arg(long)]
     pub advertise_file: Option<PathBuf>,
+    /// Name of the Node on this server's host, if there is one. It gets the control-plane label.
+    #[arg(long)]
+    pub node_name: Option<String>,
     /// URLs of the store's members, as in https://10.0.0.1:2379. A real etcd will do too.
     #[arg(long, value_delimiter = ',')]
     pub store_endpoints: Vec<String>,
@@ -166,6 +169,7 @@ impl Config {
             secure_port: self.secure_port.or(below.secure_port),
             advertise_address: self.advertise_address.or(below.advertise_address),
             advertise_file: self.advertise_file.or(below.advertise_file),
+            node_name: self.node_name.or(below.node_name),
             store_endpoints: list(self.store_endpoints, below.store_endpoints),
             store_cafile: self.store_cafile.or(below.store_cafile),
             store_certfile: self.store_certfile.or(below.store_certfile),

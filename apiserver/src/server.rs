@@ -23,6 +23,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use jiff::Timestamp;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -164,13 +165,34 @@ fn peer_of(stream: &TlsStream<TcpStream>, address: SocketAddr, chain: &FilterCha
         return nobody;
     };
     match peer_identity(leaf) {
-        Ok(identity) => match &chain.extensions.front_proxies {
-            Some(proxies) => proxies.peer(&identity, certificates, address),
-            None => Peer::of_certificate(&identity, Some(address)),
+        Ok(identity) => Peer {
+            expires: Timestamp::from_second(identity.not_after).ok(),
+            ..match &chain.extensions.front_proxies {
+                Some(proxies) => proxies.peer(&identity, certificates, address),
+                None => Peer::of_certificate(&identity, Some(address)),
+            }
         },
         Err(error) => {
             tracing::debug!(%address, %error, "client certificate has no usable identity");
             nobody
+        }
+    }
+}
+
+/// Returns on `abort`, or when a client's certificate expires. A client with a renewed one then connects again, whereas
+/// after a 401 it would keep the connection.
+async fn until_expiry(expires: Option<Timestamp>, abort: Shutdown) {
+    /// The wall clock can jump, and timers do not count a suspension.
+    const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+    let Some(expires) = expires else {
+        return abort.wait().await;
+    };
+    while let Ok(left) = Duration::try_from(expires.duration_since(Timestamp::now())) {
+        if tokio::time::timeout(left.min(CHECK_INTERVAL), abort.wait())
+            .await
+            .is_ok()
+        {
+            return;
         }
     }
 }
@@ -201,6 +223,7 @@ impl Connections {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let ends = until_expiry(peer.expires, self.abort.clone());
         let (chain, peer) = (Arc::clone(&self.chain), Arc::new(peer));
         let used = Arc::new(AtomicBool::new(false));
         let first = Arc::clone(&used);
@@ -233,14 +256,13 @@ impl Connections {
             goaway.trigger();
             connection.await
         });
-        let abort = self.abort.clone();
         // Connections within the process hold no slot and may wait as long as they like.
         let limited = slot.is_some();
         spawn("connection", TaskKind::Connection, async move {
-            tokio::pin!(watched);
+            tokio::pin!(watched, ends);
             let ended = tokio::select! {
                 biased;
-                () = abort.wait() => return,
+                () = &mut ends => return,
                 ended = &mut watched => Some(ended),
                 () = tokio::time::sleep(IDLE_TIMEOUT), if limited => None,
             };
@@ -249,7 +271,7 @@ impl Connections {
                 None if !used.load(Ordering::Relaxed) => return,
                 None => tokio::select! {
                     biased;
-                    () = abort.wait() => return,
+                    () = &mut ends => return,
                     ended = &mut watched => ended,
                 },
             };

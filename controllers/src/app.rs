@@ -55,7 +55,6 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::node::ipam::start,
     crate::node::lifecycle::start,
     crate::node::podgc::start,
-    crate::node::role::start,
     crate::protection::start,
     crate::quota::start,
     crate::replicaset::start,

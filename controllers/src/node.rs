@@ -5,7 +5,6 @@
 //! - `fence` replaces the fenced pods of a lost node within seconds;
 //! - `ipam` allocates pod CIDRs;
 //! - `podgc` removes pods that no node will ever report on;
-//! - `role` labels the hosts of the control plane.
 //!
 //! Invariant: the age of a heartbeat or a taint is measured from when this process saw it, never by another host's clock.
 
@@ -14,7 +13,6 @@ pub(crate) mod fence;
 pub mod ipam;
 pub mod lifecycle;
 pub mod podgc;
-pub mod role;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint};
 

@@ -189,6 +189,7 @@ impl HostSettings {
             bind_address: Some(self.wildcard()),
             secure_port: Some(ports::API),
             advertise_address: Some(self.ip),
+            node_name: Some(self.name.clone()),
             store_endpoints: endpoints,
             store_cafile: Some(store.ca),
             store_certfile: Some(store.cert),

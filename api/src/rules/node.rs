@@ -4,6 +4,9 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
 
+/// The label of the nodes that run an API server, and the key of their taint. Its value is empty.
+pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+
 /// Whether the node's Ready condition is true.
 pub fn is_ready(node: &Node) -> bool {
     let mut conditions = node

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use corten_base::tls::PeerIdentity;
 use http::HeaderMap;
+use jiff::Timestamp;
 
 use crate::access::tokens::{TokenError, Tokens, Verified};
 use crate::access::user::User;
@@ -32,6 +33,8 @@ pub struct Peer {
     pub address: Option<SocketAddr>,
     /// Whether its `X-Remote-*` headers are trusted.
     pub is_front_proxy: bool,
+    /// When its certificate expires. The connection ends then.
+    pub expires: Option<Timestamp>,
 }
 
 impl Peer {
@@ -48,7 +51,7 @@ impl Peer {
         Self {
             user,
             address,
-            is_front_proxy: false,
+            ..Self::default()
         }
     }
 }

@@ -4,6 +4,7 @@
 //! the non-expiring tokens kept in Secrets. Invariant: a token is valid only while the objects it is bound to exist
 //! with the same UIDs.
 
+mod audiences;
 mod legacy;
 mod request;
 #[cfg(test)]

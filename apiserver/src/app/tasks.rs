@@ -80,7 +80,7 @@ pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHa
     let (advertised, authorizer) = (server.advertised.clone(), Arc::clone(&server.authorizer));
     let services = registry.allocators.service_cidr;
     let aggregator = server.chain.extensions.aggregator.clone();
-    let client_ca = server.client_ca.clone();
+    let (client_ca, node_name) = (server.client_ca.clone(), server.node_name.clone());
     let seats = server.chain.seats().map(Arc::clone);
     spawn("bootstrap", TaskKind::Critical, async move {
         system_objects(&registry, &stop).await;
@@ -92,6 +92,9 @@ pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHa
         super::extensions::start(&registry, aggregator, &stop).await;
         wait_for_defaults(&authorizer, seats.as_deref(), &stop).await;
         authorizer.loaded();
+        if let Some(node) = node_name {
+            bootstrap::node_role::start(&objects, node, &stop);
+        }
         admin.readiness().set(BOOTSTRAP, Ok(()));
         drop(advertising.await);
     })

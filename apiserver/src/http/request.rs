@@ -13,6 +13,9 @@ use http_body_util::BodyExt;
 #[cfg(test)]
 mod tests;
 
+/// Subresources that connect to a node, a pod or a Service. They give no access to the object.
+pub const STREAM_SUBRESOURCES: [&str; 5] = ["attach", "exec", "proxy", "log", "portforward"];
+
 /// Error type of streamed bodies.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -90,11 +93,10 @@ impl RequestInfo {
 
     /// Requests that may last as long as the client likes: they get no deadline and do not count as in flight.
     pub fn is_long_running(&self) -> bool {
-        const SUBRESOURCES: [&str; 5] = ["attach", "exec", "proxy", "log", "portforward"];
         self.is_resource_request
             && (self.verb == "watch"
                 || self.verb == "proxy"
-                || SUBRESOURCES.contains(&self.subresource.as_str()))
+                || STREAM_SUBRESOURCES.contains(&self.subresource.as_str()))
     }
 
     /// Whether the request can change nothing.

@@ -27,6 +27,7 @@ use serde_json::Value;
 pub use progress::Progress;
 
 use crate::access::authz::{escalation, restriction};
+use crate::access::user::GROUP_MASTERS;
 use crate::registry::{Context, Registry, Target};
 
 /// The type of write.
@@ -154,11 +155,7 @@ impl Admission {
         certificates::validate(registry, review, object, old)?;
         pod_security::validate(registry, review, object, old)?;
         limits::validate(registry, review, object)?;
-        storage::validate_expansion(registry, review, object, old)?;
-        if let Some(object) = object {
-            no_escalation(registry, review, object, old)?;
-        }
-        Ok(())
+        storage::validate_expansion(registry, review, object, old)
     }
 
     /// Runs the validating plugins that need a consistent read.
@@ -169,6 +166,8 @@ impl Admission {
         new: &Value,
         old: Option<&Value>,
     ) -> Result<(), Status> {
+        no_escalation(registry, review, new, old).await?;
+        service_account::validate(registry, review, new).await?;
         devices::check_admin_access(registry, review, new, old).await
     }
 
@@ -238,7 +237,7 @@ fn node_restriction(
     .map_err(|why| review.target.forbidden(&why))
 }
 
-fn no_escalation(
+async fn no_escalation(
     registry: &Registry,
     review: &Review<'_>,
     new: &Value,
@@ -257,7 +256,17 @@ fn no_escalation(
         old,
         new,
     };
-    authorizer
-        .check_escalation(&write)
-        .map_err(|why| target.forbidden(&why))
+    let checked = match write.role() {
+        // kubectl and Helm create a role and its binding back to back.
+        Some((resource, namespace, name)) if !write.user.in_group(GROUP_MASTERS) => {
+            let role = Target::of(escalation::GROUP, resource, namespace, name)?;
+            match Box::pin(registry.item(&role, None)).await {
+                Ok(role) => authorizer.check_binding(&write, Some(&role.value())),
+                Err(status) if status.code() == 404 => authorizer.check_binding(&write, None),
+                Err(status) => return Err(status),
+            }
+        }
+        _ => authorizer.check_escalation(&write),
+    };
+    checked.map_err(|why| target.forbidden(&why))
 }

@@ -78,8 +78,7 @@ impl Registry {
         if target.subresource == "scale" {
             return self.get_scale(target).await;
         }
-        // Permission for a streaming subresource must not expose the pod itself.
-        if !target.is_own_kind() || target.subresource == "log" {
+        if !target.is_own_kind() {
             return Err(target.method_not_allowed("get"));
         }
         Ok(Reply::item(self.item(target, resource_version).await?))

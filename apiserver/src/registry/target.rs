@@ -9,6 +9,7 @@ use corten_api::meta::{GroupKind, GroupResource, GroupVersionKind};
 use corten_api::status::Status;
 
 use super::CustomTarget;
+use crate::http::request::STREAM_SUBRESOURCES;
 use crate::storage::cache::object_key;
 
 /// The path of a request, resolved against the known kinds.
@@ -170,11 +171,11 @@ impl Target {
         Ok(())
     }
 
-    /// Rejects verbs that the path does not offer.
+    /// Rejects verbs that the path does not offer on the stored object.
     pub fn require_verb(&self, verb: &str) -> Result<(), Status> {
         let offered = match self.sub() {
             None => self.descriptor.has_verb(verb),
-            Some(sub) => sub.verbs.contains(&verb),
+            Some(sub) => sub.verbs.contains(&verb) && !STREAM_SUBRESOURCES.contains(&sub.name),
         };
         if offered {
             Ok(())
@@ -191,6 +192,11 @@ impl Target {
     /// 404 for this object.
     pub fn not_found(&self) -> Status {
         Status::not_found(&self.group_resource(), &self.name)
+    }
+
+    /// Whether this is [`Self::not_found`], and not another 404, such as a webhook's denial.
+    pub fn is_missing(&self, status: &Status) -> bool {
+        status.code() == 404 && status.message == self.not_found().message
     }
 
     /// 403 for this object; `why` follows "is forbidden: ".

@@ -39,7 +39,7 @@ pub enum CryptError {
     NoKey,
     #[error("the KMS plugin is unavailable: {0}")]
     KmsUnavailable(String),
-    #[error("the key file cannot be written: {0}")]
+    #[error("the key file cannot be used: {0}")]
     KeyFile(String),
 }
 
@@ -96,7 +96,11 @@ impl Crypt {
         match (&self.kms, split(value).0) {
             (Some(kms), Provider::Kms(wrapped)) => Box::pin(kms.unwrap_seed(wrapped)).await,
             (None, Provider::Kms(_)) => Err(CryptError::NoKey),
-            (_, Provider::RootKey(id)) => self.root_key(id).map(drop).ok_or(CryptError::NoKey),
+            (_, Provider::RootKey(id))
+                if !self.root_keys.as_ref().is_some_and(|keys| keys.has(id)) =>
+            {
+                Err(CryptError::NoKey)
+            }
             _ => Ok(()),
         }
     }

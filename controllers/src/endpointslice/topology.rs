@@ -10,8 +10,6 @@ use corten_api::rules;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForZone};
 
-use crate::node::role::CONTROL_PLANE;
-
 /// The deprecated annotation comes first, because upstream lets it win.
 const ANNOTATIONS: [&str; 2] = [
     "service.kubernetes.io/topology-aware-hints",
@@ -45,7 +43,8 @@ pub(super) fn cpu(node: &Node) -> Option<u128> {
         .spec
         .iter()
         .flat_map(|spec| spec.taints.iter().flatten());
-    let counts = rules::node::is_ready(node) && !taints.any(|taint| taint.key == CONTROL_PLANE);
+    let counts =
+        rules::node::is_ready(node) && !taints.any(|taint| taint.key == rules::node::CONTROL_PLANE);
     let milli = rules::quantity::of(node.status.as_ref()?.allocatable.as_ref(), "cpu");
     counts.then(|| milli.unwrap_or(0).unsigned_abs().into())
 }

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use corten_api::rules::node::CONTROL_PLANE;
 use corten_client::Client;
 use corten_client::client::{ListOptions, Patch};
 use jiff::SignedDuration;
@@ -20,7 +21,6 @@ pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "corten-upgrade";
 /// A node may write only its own Node, and so only its own report.
 const REPORT: &str = "corten.dev/host-report";
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// Keeps sums of timeouts far from overflow.
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
@@ -133,7 +133,7 @@ pub(super) fn host(node: &Node) -> Option<Host> {
     let meta = &node.metadata;
     let report = match meta.annotations.as_ref().and_then(|all| all.get(REPORT)) {
         Some(text) => serde_json::from_str(text).unwrap_or_default(),
-        None if meta.labels.as_ref()?.contains_key(SERVER_LABEL) => Report::default(),
+        None if meta.labels.as_ref()?.contains_key(CONTROL_PLANE) => Report::default(),
         None => return None,
     };
     Some(Host {

@@ -182,6 +182,9 @@ impl GroupResources {
 
 /// Whether this is discovery, a health check, or a component's read or heartbeat: too frequent to log without a policy.
 pub(super) fn is_routine(user: Option<&User>, info: &RequestInfo, code: u16) -> bool {
+    if matches!(code, 401 | 403) {
+        return false;
+    }
     if !info.is_resource_request {
         return info.is_read_only();
     }
@@ -191,7 +194,7 @@ pub(super) fn is_routine(user: Option<&User>, info: &RequestInfo, code: u16) -> 
     });
     let heartbeat = matches!(info.resource.as_str(), "leases" | "events") || info.is_read_only();
     let sensitive = info.resource == "secrets" || info.is_long_running() && info.verb != "watch";
-    component && heartbeat && !sensitive && !matches!(code, 401 | 403)
+    component && heartbeat && !sensitive
 }
 
 fn empty_or_any<T>(list: &[T], matches: impl Fn(&T) -> bool) -> bool {

@@ -24,6 +24,10 @@ const EVENT_BYTES_MAX: usize = 8 << 20;
 const CANCELED: u16 = 504;
 /// The name is not validated yet when it is recorded.
 const NAME_CHARS_MAX: usize = 253;
+/// Anybody can cause an event, so large ones would let anybody rotate the log away. Upstream's limit for the user agent.
+const HEADER_CHARS_MAX: usize = 1024;
+/// The URI of an exec holds its command.
+const URI_CHARS_MAX: usize = 64 << 10;
 
 tokio::task_local! {
     static CURRENT: Arc<Record>;
@@ -82,7 +86,7 @@ pub fn annotate(key: &str, value: &str) {
 pub fn request_object(object: &Value) {
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     at_level(Level::Metadata, |state| {
-        state.created_name = name.chars().take(NAME_CHARS_MAX).collect()
+        state.created_name = truncate(name, NAME_CHARS_MAX)
     });
     at_level(Level::Request, |state| {
         state.request_object = state.trimmed(object.clone())
@@ -205,27 +209,24 @@ impl Record {
 
     fn event(&self, state: &State, level: Level, stage: Stage) -> Value {
         let (request, info) = (&self.request, &state.info);
+        let is_allowed = state.decision.as_ref().is_some_and(Decision::is_allowed);
         let mut event = json!({
             "kind": "Event",
             "apiVersion": "audit.k8s.io/v1",
             "level": level,
             "auditID": request.id,
             "stage": stage,
-            "requestURI": request.uri,
-            "verb": info.verb,
+            "requestURI": truncate(&request.uri, if is_allowed { URI_CHARS_MAX } else { HEADER_CHARS_MAX }),
+            "verb": truncate(&info.verb, NAME_CHARS_MAX),
             "user": state.user.as_deref().map_or_else(|| json!({}), user_info),
             "sourceIPs": request.source.as_slice(),
-            "userAgent": request.user_agent,
+            "userAgent": truncate(&request.user_agent, HEADER_CHARS_MAX),
             "requestReceivedTimestamp": format!("{:.6}", request.received),
             "stageTimestamp": format!("{:.6}", Timestamp::now()),
         });
         let mut annotations = state.annotations.clone();
         if let Some(decision) = &state.decision {
-            let verdict = if decision.is_allowed() {
-                "allow"
-            } else {
-                "forbid"
-            };
+            let verdict = if is_allowed { "allow" } else { "forbid" };
             annotations.insert("authorization.k8s.io/decision".to_owned(), verdict.into());
             annotations.insert(
                 "authorization.k8s.io/reason".to_owned(),
@@ -310,7 +311,11 @@ fn object_ref(info: &RequestInfo, created_name: &str) -> Value {
     let present = fields.into_iter().filter(|(_, value)| !value.is_empty());
     Value::Object(
         present
-            .map(|(name, value)| (name.to_owned(), value.into()))
+            .map(|(name, value)| (name.to_owned(), truncate(value, NAME_CHARS_MAX).into()))
             .collect(),
     )
+}
+
+fn truncate(text: &str, chars_max: usize) -> String {
+    text.chars().take(chars_max).collect()
 }

@@ -74,9 +74,9 @@ impl FrontProxies {
         let allowed =
             self.allowed_names.is_empty() || self.allowed_names.contains(&identity.common_name);
         Peer {
-            user: None,
             address: Some(address),
             is_front_proxy: is_proxy && allowed,
+            ..Peer::default()
         }
     }
 }

@@ -66,6 +66,7 @@ async fn credentials_determine_the_user() {
     let nobody = Peer::default();
     let certificate = Peer {
         is_front_proxy: false,
+        expires: None,
         user: Some(Arc::new(User::authenticated("cert", ["g"]))),
         address: None,
     };
@@ -126,6 +127,7 @@ fn a_certificate_without_a_common_name_has_no_user() {
         organizations: vec!["system:nodes".into()],
         sans: Vec::new(),
         fingerprint: [7; 32],
+        not_after: 0,
     };
     let user = Peer::of_certificate(&identity, None).user.expect("named");
     assert_eq!(user.node_name(), Some("n1"));

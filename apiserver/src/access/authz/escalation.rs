@@ -29,6 +29,17 @@ pub struct Write<'a> {
     pub new: &'a Value,
 }
 
+impl Write<'_> {
+    /// Resource, namespace and name of the role that a binding refers to.
+    pub fn role(&self) -> Option<(&'static str, &str, &str)> {
+        let name = self.new["roleRef"]["name"].as_str()?;
+        Some(match self.new["roleRef"]["kind"].as_str() {
+            Some("Role") => ("roles", self.namespace, name),
+            _ => ("clusterroles", "", name),
+        })
+    }
+}
+
 /// Checks a write. The error is the text that follows `... is forbidden: `.
 pub fn check(
     policy: &Policy,
@@ -111,15 +122,10 @@ fn binding_rules_to_prove(
     authorizer: &dyn Authorizer,
     write: &Write<'_>,
 ) -> Option<Vec<Rule>> {
-    let role = &write.new["roleRef"];
     let unchanged = write
         .old
         .is_some_and(|old| changes_only_gc_fields(old, write.new));
-    let name = role["name"].as_str().unwrap_or_default();
-    let (resource, role_namespace) = match role["kind"].as_str() {
-        Some("Role") => ("roles", write.namespace),
-        _ => ("clusterroles", ""),
-    };
+    let (resource, role_namespace, name) = write.role().unwrap_or(("clusterroles", "", ""));
     let attributes = Attributes::resource(write.user, "bind", GROUP, resource)
         .in_namespace(write.namespace)
         .named(name);
@@ -179,9 +185,10 @@ fn covers(held: &Rule, wanted: &Rule) -> bool {
     let all_in = |held: &[String], wanted: &[String]| {
         held.iter().any(|item| item == "*") || wanted.iter().all(|item| held.contains(item))
     };
+    // Among names `*` is no wildcard.
+    let is_held = |name| held.resource_names.contains(name);
     let names = held.resource_names.is_empty()
-        || (!wanted.resource_names.is_empty()
-            && all_in(&held.resource_names, &wanted.resource_names));
+        || (!wanted.resource_names.is_empty() && wanted.resource_names.iter().all(is_held));
     all_in(&held.verbs, &wanted.verbs)
         && all_in(&held.api_groups, &wanted.api_groups)
         && wanted

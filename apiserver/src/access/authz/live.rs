@@ -207,6 +207,21 @@ impl ClusterAuthorizer {
         escalation::check(&self.policy.load(), self, write)
     }
 
+    /// As [`Self::check_escalation`] for a binding, with its role as the store has it now. The index may lag.
+    pub fn check_binding(
+        &self,
+        write: &escalation::Write<'_>,
+        role: Option<&Value>,
+    ) -> Result<(), String> {
+        let mut policy = Policy::clone(&self.policy.load());
+        match (write.role(), role) {
+            (Some((resource, ..)), Some(role)) => policy.set(resource, role),
+            (Some((resource, namespace, name)), None) => policy.remove(resource, namespace, name),
+            (None, _) => {}
+        }
+        escalation::check(&policy, self, write)
+    }
+
     /// Whether the pod is bound to the node. For token requests and NodeRestriction.
     pub fn pod_runs_on(&self, node: &str, namespace: &str, name: &str) -> bool {
         self.graph.read().runs(node, namespace, name)

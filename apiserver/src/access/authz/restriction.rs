@@ -82,6 +82,7 @@ fn pod(write: &Write<'_>, node: &str, subresource: &str) -> Result<(), String> {
             let update = write.old.zip(write.new).filter(|_| subresource == "status");
             for (field, what) in [
                 ("/metadata/labels", "labels"),
+                ("/metadata/ownerReferences", "owner references"),
                 ("/status/resourceClaimStatuses", "resource claim statuses"),
             ] {
                 if update.is_some_and(|(old, new)| old.pointer(field) != new.pointer(field)) {
@@ -113,6 +114,7 @@ fn new_pod(pod: &Value, node: &str) -> Result<(), String> {
             "node {node:?} can only create pods with spec.nodeName set to itself"
         ));
     }
+    owned_by_node(pod, node)?;
     // The agent could gain access to any object that the pod references.
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
     let named = references_of(&pod["spec"], namespace);
@@ -151,6 +153,27 @@ fn new_pod(pod: &Value, node: &str) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// A workload's controller would count a pod that it owns or can adopt, and delete a real one instead.
+fn owned_by_node(pod: &Value, node: &str) -> Result<(), String> {
+    match pod["metadata"]["ownerReferences"]
+        .as_array()
+        .map(Vec::as_slice)
+    {
+        Some([owner])
+            if owner["apiVersion"] == "v1"
+                && owner["kind"] == "Node"
+                && owner["name"] == node
+                && owner["controller"] == true
+                && owner["blockOwnerDeletion"] != true =>
+        {
+            Ok(())
+        }
+        _ => Err(format!(
+            "node {node:?} can only create pods with a single controller owner reference set to itself, without blockOwnerDeletion"
+        )),
+    }
 }
 
 fn node_object(write: &Write<'_>, node: &str) -> Result<(), String> {

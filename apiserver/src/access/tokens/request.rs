@@ -8,7 +8,7 @@ use corten_api::meta::{GroupKind, GroupResource};
 use corten_api::status::Status;
 use serde_json::{Map, Value, json};
 
-use super::{Tokens, USER_PREFIX};
+use super::{Tokens, USER_PREFIX, audiences};
 use crate::access::authz::restriction;
 use crate::access::user::User;
 use crate::objects::Resource;
@@ -46,14 +46,8 @@ impl Tokens {
             "serviceaccount".into(),
             json!({"name": name, "uid": account["metadata"]["uid"]}),
         );
-        self.bind(
-            user,
-            namespace,
-            name,
-            &request["spec"]["boundObjectRef"],
-            &mut private,
-        )
-        .await?;
+        self.bind(user, namespace, name, &request["spec"], &mut private)
+            .await?;
 
         let now = self.clock.wall().as_second();
         let claims = json!({
@@ -138,9 +132,10 @@ impl Tokens {
         user: &User,
         namespace: &str,
         account: &str,
-        reference: &Value,
+        spec: &Value,
         private: &mut Map<String, Value>,
     ) -> Result<(), Status> {
+        let reference = &spec["boundObjectRef"];
         if reference.is_null() {
             return Ok(());
         }
@@ -176,8 +171,24 @@ impl Tokens {
         private.insert(claim.into(), json!({"name": name, "uid": uid}));
         if claim == "pod" {
             self.bind_node_of(user, account, &object, private).await?;
+            if user.node_name().is_some() {
+                self.check_audience(account, &object, spec).await?;
+            }
         }
         Ok(())
+    }
+
+    async fn check_audience(&self, account: &str, pod: &Value, spec: &Value) -> Result<(), Status> {
+        let accounts = GroupResource::new("", "serviceaccounts");
+        let audience = spec["audiences"][0].as_str().unwrap_or_default();
+        let why = if spec["audiences"].get(1).is_some() {
+            "node may only request 0 or 1 audiences".to_owned()
+        } else if audiences::is_referenced(&*self.objects, pod, audience).await? {
+            return Ok(());
+        } else {
+            format!("audience {audience:?} not found in pod spec volume")
+        };
+        Err(Status::forbidden(Some(&accounts), account, &why))
     }
 
     async fn bind_node_of(

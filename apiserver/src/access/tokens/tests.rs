@@ -43,7 +43,10 @@ fn fixture() -> Fixture {
             Resource::core("pods"),
             json!({
                 "metadata": {"namespace": "a", "name": "p", "uid": "pod-uid"},
-                "spec": {"serviceAccountName": "sa", "nodeName": "n1"},
+                "spec": {"serviceAccountName": "sa", "nodeName": "n1", "volumes": [
+                    {"projected": {"sources": [{"serviceAccountToken": {}}, {"serviceAccountToken": {"audience": "vault"}}]}},
+                    {"persistentVolumeClaim": {"claimName": "data"}},
+                ]},
             }),
         ),
         (
@@ -299,4 +302,44 @@ async fn tokens_work_for_objects_that_the_cache_has_not_seen() {
             .await
             .is_err()
     );
+}
+
+#[tokio::test]
+async fn a_node_gets_tokens_only_for_the_audiences_of_the_pods_volumes() {
+    let fixture = fixture();
+    let drivers = Resource {
+        group: "storage.k8s.io",
+        name: "csidrivers",
+    };
+    for (resource, object) in [
+        (
+            Resource::core("persistentvolumeclaims"),
+            json!({"metadata": {"namespace": "a", "name": "data"}, "spec": {"volumeName": "pv"}}),
+        ),
+        (
+            Resource::core("persistentvolumes"),
+            json!({"metadata": {"name": "pv"}, "spec": {"csi": {"driver": "disks"}}}),
+        ),
+        (
+            drivers,
+            json!({"metadata": {"name": "disks"}, "spec": {"tokenRequests": [{"audience": "cloud"}]}}),
+        ),
+    ] {
+        fixture.objects.put(resource, object);
+    }
+    for (audiences, allowed) in [
+        (json!([]), true),
+        (json!(["vault"]), true),
+        (json!(["cloud"]), true),
+        (json!(["other"]), false),
+        (json!(["vault", "other"]), false),
+    ] {
+        let mut request = bound_to_pod("pod-uid");
+        request["spec"]["audiences"] = audiences.clone();
+        let issued = fixture
+            .tokens
+            .request(&node("n1"), "a", "sa", request)
+            .await;
+        assert_eq!(issued.is_ok(), allowed, "{audiences}");
+    }
 }

@@ -136,6 +136,7 @@ fn send(chain: &Arc<FilterChain>, user: User, path: &str) -> PendingResponse {
     Box::pin(async move {
         let peer = Peer {
             is_front_proxy: false,
+            expires: None,
             user: Some(Arc::new(user)),
             address: None,
         };
@@ -380,6 +381,7 @@ async fn grpc_methods_acquire_their_own_seats() {
     seats_of(&chain).configure(&[schema("all", "narrow")], &[level(0)]);
     let peer = Peer {
         is_front_proxy: false,
+        expires: None,
         user: Some(Arc::new(user("jane"))),
         address: None,
     };

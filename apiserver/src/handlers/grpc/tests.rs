@@ -14,7 +14,7 @@ fn grant_permissions(live: &ClusterAuthorizer) {
         "roles",
         Change::Set(json!({"metadata": {"name": "r", "namespace": "default"}, "rules": [
             {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["mine"], "verbs": ["*"]},
-            {"apiGroups": [""], "resources": ["pods/log", "pods/exec", "nodes", "namespaces"], "verbs": ["*"]},
+            {"apiGroups": [""], "resources": ["pods/log", "pods/exec", "pods/proxy", "nodes", "namespaces"], "verbs": ["*"]},
         ]})),
     );
     live.apply(
@@ -138,4 +138,15 @@ async fn a_call_without_a_caller_is_unauthenticated() {
     });
     let rejected = jane.resources.get_one(request).await.unwrap_err();
     assert_eq!(rejected.code(), 401);
+}
+
+#[tokio::test]
+async fn proxy_permission_does_not_delete_the_pod_over_grpc() {
+    let jane = Jane::new().await;
+    let message = pb::DeleteRequest {
+        target: Some(target("pods", "p", "proxy")),
+        ..pb::DeleteRequest::default()
+    };
+    let refused = jane.resources.delete_one(Jane::request(message)).await;
+    assert_eq!(refused.unwrap_err().code(), 405);
 }

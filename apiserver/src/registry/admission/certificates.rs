@@ -28,11 +28,10 @@ pub(super) fn validate(
     let (Some(new), GROUP, RESOURCE) = (new, descriptor.group(), descriptor.resource()) else {
         return Ok(());
     };
-    let certificate = |object: &Value| object["status"]["certificate"].clone();
     match (review.operation, review.target.subresource.as_str(), old) {
         (Operation::Create, "", _) => restrict_subject(review, new),
         (Operation::Update, "approval", Some(old)) => require(registry, review, "approve", old),
-        (Operation::Update, "status", Some(old)) if certificate(new) != certificate(old) => {
+        (Operation::Update, "status", Some(old)) if new["status"] != old["status"] => {
             require(registry, review, "sign", old)
         }
         _ => Ok(()),
@@ -125,5 +124,22 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(made.into_value()["spec"]["username"], "jane");
+    }
+
+    #[tokio::test]
+    async fn conditions_of_a_signing_request_need_the_signers_permission() {
+        let api = TestApi::start().await;
+        let review = Review {
+            context: &Context::new(Arc::new(User::anonymous())),
+            target: &Target::resolve(GROUP, "v1", RESOURCE, "", "r", "status").unwrap(),
+            operation: Operation::Update,
+        };
+        let old = json!({"spec": {"signerName": CLIENT_SIGNER}, "status": {}});
+        let mut failed = old.clone();
+        failed["status"]["conditions"] = json!([{"type": "Failed", "status": "True"}]);
+        for (new, allowed) in [(&old, true), (&failed, false)] {
+            let checked = validate(&api.registry, &review, Some(new), Some(&old));
+            assert_eq!(checked.is_ok(), allowed);
+        }
     }
 }

@@ -3,17 +3,20 @@
 //! It issues no token; the node agent asks for one when the pod starts. Invariant: a pod that is admitted names an
 //! existing account, unless it is a mirror pod.
 
+use corten_api::references::{Referent, references_of};
 use corten_api::status::Status;
 use rand::Rng;
 use serde_json::{Value, json};
 
-use super::Review;
+use super::{Operation, Review};
 use crate::registry::{Registry, Target};
 
 /// Where in-cluster clients read their credentials.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Set on pods that a node agent runs from its own files.
 const MIRROR: &str = "kubernetes.io/config.mirror";
+/// On a ServiceAccount: its pods may use only the Secrets that it lists. Deprecated upstream, and still enforced.
+const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 /// Lifetime of a projected token. As upstream, the odd value identifies tokens that this plugin requested.
 const TOKEN_SECONDS: i64 = 3607;
 
@@ -54,6 +57,48 @@ pub(super) async fn admit(
             .is_some_and(|secrets| !secrets.is_empty())
     {
         pod["spec"]["imagePullSecrets"] = secrets.clone();
+    }
+    Ok(())
+}
+
+/// Checks the Secrets of a new pod, or of its ephemeral containers, if the account asks for that.
+pub(super) async fn validate(
+    registry: &Registry,
+    review: &Review<'_>,
+    pod: &Value,
+) -> Result<(), Status> {
+    let applies = match review.operation {
+        Operation::Create => review.is("", "pods"),
+        _ => review.target.subresource == "ephemeralcontainers",
+    };
+    let Some(name) = pod["spec"]["serviceAccountName"]
+        .as_str()
+        .filter(|name| applies && !name.is_empty())
+    else {
+        return Ok(());
+    };
+    let account = Box::pin(account(registry, review, name)).await?;
+    let enforced = account["metadata"]["annotations"][ENFORCE_SECRETS].as_str();
+    if !matches!(enforced, Some("1" | "t" | "T" | "true" | "TRUE" | "True")) {
+        return Ok(());
+    }
+    let mut spec = pod["spec"].clone();
+    let pulls = json!({"imagePullSecrets": spec["imagePullSecrets"].take()});
+    for (part, list) in [(&spec, "secrets"), (&pulls, "imagePullSecrets")] {
+        let listed = account[list]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let unlisted = references_of(part)
+            .into_iter()
+            .filter(|(referent, secret)| {
+                *referent == Referent::Secret && !listed.iter().any(|it| it["name"] == *secret)
+            });
+        if let Some((_, secret)) = unlisted.min() {
+            return Err(review.target.forbidden(&format!(
+                "secret {secret:?} is not allowed because service account {name} does not reference that secret in {list}"
+            )));
+        }
     }
     Ok(())
 }

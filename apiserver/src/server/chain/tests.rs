@@ -193,6 +193,7 @@ async fn an_unread_body_is_drained_before_the_response() {
         let taken = Arc::new(AtomicUsize::new(0));
         let peer = Peer {
             is_front_proxy: false,
+            expires: None,
             user: Some(Arc::new(user)),
             address: None,
         };
@@ -216,6 +217,7 @@ async fn an_endless_body_does_not_block_the_response() {
     >());
     let peer = Peer {
         is_front_proxy: false,
+        expires: None,
         user: Some(Arc::new(jane())),
         address: None,
     };
@@ -255,6 +257,7 @@ async fn grpc_calls_are_rejected_with_a_grpc_status() {
     assert!(response.headers().contains_key("corten-status-bin"));
     let peer = Peer {
         is_front_proxy: false,
+        expires: None,
         user: Some(Arc::new(jane())),
         address: None,
     };
@@ -288,6 +291,7 @@ async fn a_grpc_call_without_a_deadline_times_out() {
     let chain = chain_with(stuck);
     let peer = Peer {
         is_front_proxy: false,
+        expires: None,
         user: Some(Arc::new(jane())),
         address: None,
     };

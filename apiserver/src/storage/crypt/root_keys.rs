@@ -1,8 +1,8 @@
 //! The key file: one key per line, 32 bytes in base64. The first, the primary key, encrypts; all decrypt.
 //!
-//! Invariant: a key is durable in the file before anything is encrypted with it, and none is ever removed here.
+//! Invariant: a key is durable in the file before anything is encrypted with it, and none is ever removed from it here.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -31,13 +31,8 @@ pub enum KeyChange {
 impl RootKeys {
     /// Parses the text of `file`, to which changes are written back.
     pub fn parse(text: &str, file: Option<PathBuf>) -> Result<Self, CryptError> {
-        let keys = text
-            .split_whitespace()
-            .map(parse_key)
-            .collect::<Result<Vec<_>, _>>()?;
-        keys.first().ok_or(CryptError::Key)?;
         Ok(Self {
-            keys: ArcSwap::from_pointee(keys),
+            keys: ArcSwap::from_pointee(parse_keys(text)?),
             file: Mutex::new(file),
         })
     }
@@ -45,6 +40,7 @@ impl RootKeys {
     /// Applies a change for a key in base64. It can be repeated. Blocks for two fsyncs.
     pub fn change(&self, change: KeyChange, key: &str) -> Result<(), CryptError> {
         let (key, file) = (parse_key(key)?, self.file.lock());
+        self.reload(file.as_deref())?;
         let mut keys = Vec::clone(&self.all());
         match (change, keys.iter().position(|known| *known == key)) {
             (KeyChange::Add, Some(_)) => return Ok(()),
@@ -66,6 +62,25 @@ impl RootKeys {
         Ok(())
     }
 
+    /// Whether the file has the key, which an operator may have added since it was read.
+    pub(super) fn has(&self, id: &str) -> bool {
+        let is_known = || self.find(id).is_some();
+        is_known() || (self.reload(self.file.lock().as_deref()).is_ok() && is_known())
+    }
+
+    /// Adopts an operator's edits.
+    fn reload(&self, file: Option<&Path>) -> Result<(), CryptError> {
+        if let Some(file) = file {
+            let text = std::fs::read_to_string(file);
+            let keys = text
+                .map_err(|error| error.to_string())
+                .and_then(|text| parse_keys(&text).map_err(|error| error.to_string()));
+            self.keys
+                .store(Arc::new(keys.map_err(CryptError::KeyFile)?));
+        }
+        Ok(())
+    }
+
     pub(super) fn all(&self) -> Arc<Vec<(String, KeyBytes)>> {
         self.keys.load_full()
     }
@@ -82,10 +97,39 @@ impl RootKeys {
     }
 }
 
+fn parse_keys(text: &str) -> Result<Vec<(String, KeyBytes)>, CryptError> {
+    let keys = text.split_whitespace().map(parse_key);
+    let keys = keys.collect::<Result<Vec<_>, _>>()?;
+    keys.first().ok_or(CryptError::Key)?;
+    Ok(keys)
+}
+
 fn parse_key(text: &str) -> Result<(String, KeyBytes), CryptError> {
     let bytes = BASE64_STANDARD
         .decode(text.trim())
         .map_err(|_| CryptError::Key)?;
     let key = KeyBytes::try_from(bytes).map_err(|_| CryptError::Key)?;
     Ok((hex::encode(&Sha256::digest(key)[..8]), key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edits_of_the_key_file_are_adopted_and_survive_a_rotation() {
+        let key = |byte| BASE64_STANDARD.encode([byte; 32]);
+        let lines = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| key(*byte) + "\n"));
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("keys");
+        let keys = RootKeys::parse(&lines(&[1, 2]), Some(file.clone())).unwrap();
+        std::fs::write(&file, lines(&[1, 2, 3])).unwrap();
+        assert!(keys.has(&parse_key(&key(3)).unwrap().0));
+        std::fs::write(&file, lines(&[1, 3, 4])).unwrap();
+        keys.change(KeyChange::Add, &key(5)).unwrap();
+        assert_eq!(
+            std::fs::read_to_string(&file).unwrap(),
+            lines(&[1, 3, 4, 5])
+        );
+    }
 }

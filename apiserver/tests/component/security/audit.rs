@@ -1,11 +1,12 @@
 //! What reaches the audit file and the audit webhook at each level.
 
+use corten_apiserver::http::request::empty;
 use corten_base::tls::ClientAuth;
 use corten_proto::corten::api::v1 as pb;
 use serde_json::{Value, json};
 
 use super::{Remote, SECRETS, create_secret};
-use crate::harness::{Api, config_map, target, until};
+use crate::harness::{Api, config_map, request, target, until};
 
 #[tokio::test]
 async fn both_backends_get_bodies_only_at_the_levels_that_ask_for_them() {
@@ -57,4 +58,23 @@ async fn both_backends_get_bodies_only_at_the_levels_that_ask_for_them() {
         |field: &str| -> jiff::Timestamp { events[5][field].as_str().unwrap().parse().unwrap() };
     let watched = time("stageTimestamp").duration_since(time("requestReceivedTimestamp"));
     assert!(watched.as_millis() > 900, "logged before the watch ended");
+}
+
+#[tokio::test]
+async fn a_refused_read_of_any_path_is_logged_in_a_small_event() {
+    let api = Api::start(|_| {}).await;
+    let long = "x".repeat(20_000);
+    let mut request = request("GET", &format!("/metrics?{long}"), "text/plain", empty());
+    request
+        .headers_mut()
+        .insert("user-agent", long.parse().unwrap());
+    assert_eq!(api.send("nobody", request).await.code, 403);
+    let event = until("the event is written", async || {
+        let text = std::fs::read_to_string(api.dir().join("audit.log")).ok()?;
+        text.lines()
+            .find(|line| line.contains("/metrics?x"))
+            .map(str::to_owned)
+    })
+    .await;
+    assert!(event.len() < 4096, "{} bytes", event.len());
 }

@@ -192,3 +192,36 @@ async fn only_a_clear_yes_of_the_authorization_webhook_allows() {
         assert_eq!(reply.json()["status"]["allowed"], code == 200);
     }
 }
+
+#[tokio::test]
+async fn a_connection_ends_when_its_client_certificate_expires() {
+    use corten_base::pki::{Authority, CertRequest};
+    use tokio::io::AsyncReadExt;
+
+    let api = Api::start(|_| {}).await;
+    let brief = CertRequest {
+        common_name: "brief".to_owned(),
+        organizations: vec![
+            "devs".to_owned(),
+            "system:masters".to_owned(),
+            "ops".to_owned(),
+        ],
+        valid_for: std::time::Duration::from_secs(5),
+        ..CertRequest::default()
+    };
+    let (ca, file) = (Authority::load(api.dir(), "ca").unwrap(), |name| {
+        api.dir().join(name)
+    });
+    ca.issue_to_files(&brief, &file("brief.crt"), &file("brief.key"))
+        .unwrap();
+    // A watch, so that the connection is not idle.
+    let mut stream = api.tls("brief", false).await;
+    let watch = b"GET /api/v1/namespaces?watch=1 HTTP/1.1\r\nhost: api\r\n\r\n";
+    tokio::io::AsyncWriteExt::write_all(&mut stream, watch)
+        .await
+        .unwrap();
+    let mut response = Vec::new();
+    let ended =
+        tokio::time::timeout(crate::harness::LIMIT, stream.read_to_end(&mut response)).await;
+    assert!(ended.is_ok() && response.starts_with(b"HTTP/1.1 200"));
+}

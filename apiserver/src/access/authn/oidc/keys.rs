@@ -15,7 +15,9 @@ use tokio::time::Instant;
 use crate::outbound::{self, Client, Destination, Options, Trust};
 
 /// How long a key that the issuer has withdrawn may still be accepted, while the issuer can be reached.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
+const AGE_MAX: Duration = Duration::from_secs(600);
+/// One request pays for a refresh after this time, while the others go on.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Tokens with unknown keys cause no more fetches than this.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,8 +28,10 @@ pub(super) struct KeySet {
     discovery_url: String,
     trust: Trust,
     keys: ArcSwap<Vec<Value>>,
-    /// When the last fetch ended. Locked during a fetch, so that concurrent requests share it.
-    fetched: Arc<Mutex<Option<Instant>>>,
+    /// When the last fetch ended.
+    fetched: parking_lot::Mutex<Option<Instant>>,
+    /// Locked during a fetch, so that concurrent requests share it.
+    fetching: Arc<Mutex<()>>,
 }
 
 impl KeySet {
@@ -41,7 +45,8 @@ impl KeySet {
             discovery_url,
             trust,
             keys: ArcSwap::default(),
-            fetched: Arc::default(),
+            fetched: parking_lot::Mutex::default(),
+            fetching: Arc::default(),
         };
         set.client(&set.discovery_url)?;
         Ok(set)
@@ -59,15 +64,17 @@ impl KeySet {
                 .iter()
                 .any(|key| verify(key, header, signed, signature).is_some())
         };
-        // One request pays for the periodic refresh; the others go on with the known keys.
-        if let Ok(fetched) = Arc::clone(&self.fetched).try_lock_owned() {
-            self.refresh(fetched, REFRESH_INTERVAL).await;
+        let fetching = Arc::clone(&self.fetching);
+        if !self.is_fresh(AGE_MAX) {
+            self.refresh(fetching.lock_owned().await, AGE_MAX).await;
+        } else if let Ok(fetching) = fetching.try_lock_owned() {
+            self.refresh(fetching, REFRESH_INTERVAL).await;
         }
         if is_valid() {
             return Ok(());
         }
         self.refresh(
-            Arc::clone(&self.fetched).lock_owned().await,
+            Arc::clone(&self.fetching).lock_owned().await,
             FETCH_INTERVAL_MIN,
         )
         .await;
@@ -80,12 +87,12 @@ impl KeySet {
         }
     }
 
-    async fn refresh(
-        self: &Arc<Self>,
-        mut fetched: OwnedMutexGuard<Option<Instant>>,
-        age_max: Duration,
-    ) {
-        if fetched.is_some_and(|at| at.elapsed() < age_max) {
+    fn is_fresh(&self, age_max: Duration) -> bool {
+        self.fetched.lock().is_some_and(|at| at.elapsed() < age_max)
+    }
+
+    async fn refresh(self: &Arc<Self>, fetching: OwnedMutexGuard<()>, age_max: Duration) {
+        if self.is_fresh(age_max) {
             return;
         }
         // In a task of its own, so that a client that disconnects does not cancel it.
@@ -97,7 +104,8 @@ impl KeySet {
                     tracing::warn!(error, set.issuer, "cannot fetch the OIDC issuer's keys")
                 }
             }
-            *fetched = Some(Instant::now());
+            *set.fetched.lock() = Some(Instant::now());
+            drop(fetching);
         });
         drop(task.await);
     }

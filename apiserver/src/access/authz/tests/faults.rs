@@ -64,7 +64,8 @@ fn mirror_pods_cannot_reference_secrets() {
     let n1 = User::authenticated("system:node:n1", ["system:nodes"]);
     let created = |spec: Value| {
         let mut pod = json!({
-            "metadata": {"namespace": "a", "annotations": {"kubernetes.io/config.mirror": "hash"}},
+            "metadata": {"namespace": "a", "annotations": {"kubernetes.io/config.mirror": "hash"},
+                "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "n1", "controller": true}]},
             "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]},
         });
         for (key, value) in spec.as_object().expect("a map") {
@@ -107,4 +108,64 @@ fn mirror_pods_cannot_reference_secrets() {
         let shown = spec.to_string();
         assert_eq!(created(spec), Err(format!("{refused}{what}")), "{shown}");
     }
+}
+
+#[test]
+fn a_mirror_pod_is_controlled_by_its_node_alone() {
+    let n1 = User::authenticated("system:node:n1", ["system:nodes"]);
+    let owner =
+        |kind, name| json!({"apiVersion": "v1", "kind": kind, "name": name, "controller": true});
+    for (owners, allowed) in [
+        (json!([owner("Node", "n1")]), true),
+        (json!([]), false),
+        (json!([owner("Node", "n2")]), false),
+        (json!([owner("ReplicationController", "n1")]), false),
+        (json!([owner("Node", "n1"), owner("Node", "n2")]), false),
+    ] {
+        let pod = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "hash"}, "ownerReferences": owners},
+            "spec": {"nodeName": "n1"}});
+        let write = restriction::Write {
+            operation: restriction::Operation::Create,
+            resource: "pods",
+            new: Some(&pod),
+            ..write_of(&n1)
+        };
+        assert_eq!(restriction::check(&write).is_ok(), allowed, "{owners}");
+    }
+}
+
+#[test]
+fn a_star_among_resource_names_grants_no_other_name() {
+    let role = |name: &str| json!({"metadata": {"name": "reader"}, "rules": [{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get"], "resourceNames": [name]}]});
+    let live = sample();
+    live.apply("clusterroles", Change::Set(role("*")));
+    for (name, allowed) in [("*", true), ("other", false)] {
+        let write = escalation::Write {
+            user: &User::authenticated("r", ["readers"]),
+            resource: "clusterroles",
+            namespace: "",
+            name: "new",
+            old: None,
+            new: &role(name),
+        };
+        assert_eq!(live.check_escalation(&write).is_ok(), allowed, "{name}");
+    }
+}
+
+#[test]
+fn a_binding_is_judged_by_the_stored_role_while_the_index_lags() {
+    let live = sample();
+    let write = escalation::Write {
+        user: &User::authenticated("r", ["readers"]),
+        resource: "clusterrolebindings",
+        namespace: "",
+        name: "new",
+        old: None,
+        new: &json!({"roleRef": {"kind": "ClusterRole", "name": "new"}}),
+    };
+    for (resource, allowed) in [("pods", true), ("secrets", false)] {
+        let role = json!({"metadata": {"name": "new"}, "rules": [{"apiGroups": [""], "resources": [resource], "verbs": ["get"]}]});
+        assert_eq!(live.check_binding(&write, Some(&role)).is_ok(), allowed);
+    }
+    assert!(live.check_binding(&write, None).is_err());
 }

@@ -1,0 +1,80 @@
+//! The audiences for which a node may request a pod's tokens (upstream's ServiceAccountNodeAudienceRestriction).
+//!
+//! Invariant: a node gets no token that the pod would not get through its volumes.
+
+use corten_api::status::Status;
+use serde_json::Value;
+
+use crate::objects::{Objects, Resource};
+
+const CSI_DRIVERS: Resource = Resource {
+    group: "storage.k8s.io",
+    name: "csidrivers",
+};
+
+/// Whether a projected volume or a volume's CSI driver asks for the audience. The empty one is the API server's.
+pub(super) async fn is_referenced(
+    objects: &dyn Objects,
+    pod: &Value,
+    audience: &str,
+) -> Result<bool, Status> {
+    let asks = |request: &Value| request.is_object() && text(&request["audience"]) == audience;
+    let volumes = items(&pod["spec"]["volumes"]);
+    let mut sources = volumes
+        .iter()
+        .flat_map(|it| items(&it["projected"]["sources"]));
+    if sources.any(|source| asks(&source["serviceAccountToken"])) {
+        return Ok(true);
+    }
+    for volume in volumes {
+        if let Some(driver) = driver_of(objects, pod, volume).await?
+            && let Some(driver) = objects.get(CSI_DRIVERS, "", &driver).await?
+            && items(&driver["spec"]["tokenRequests"]).iter().any(asks)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn driver_of(
+    objects: &dyn Objects,
+    pod: &Value,
+    volume: &Value,
+) -> Result<Option<String>, Status> {
+    let driver = |source: &Value| source["csi"]["driver"].as_str().map(str::to_owned);
+    let claim = match volume["persistentVolumeClaim"]["claimName"].as_str() {
+        Some(name) => name.to_owned(),
+        None if volume["ephemeral"].is_object() => {
+            format!(
+                "{}-{}",
+                text(&pod["metadata"]["name"]),
+                text(&volume["name"])
+            )
+        }
+        None => return Ok(driver(volume)),
+    };
+    let (claims, namespace) = (
+        Resource::core("persistentvolumeclaims"),
+        text(&pod["metadata"]["namespace"]),
+    );
+    let claim = objects
+        .get(claims, namespace, &claim)
+        .await?
+        .unwrap_or_default();
+    let Some(name) = claim["spec"]["volumeName"].as_str() else {
+        return Ok(None);
+    };
+    let bound = objects
+        .get(Resource::core("persistentvolumes"), "", name)
+        .await?;
+    Ok(bound.and_then(|bound| driver(&bound["spec"])))
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

@@ -1,0 +1,68 @@
+//! Keeps the control-plane label on the Node of this server's host.
+//!
+//! Invariant: the label follows from the server's configuration, never from what a node reports. It attracts the control
+//! plane's workloads, and their Secrets with them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::rules::node::CONTROL_PLANE;
+use corten_api::status::Status;
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+
+use crate::objects::{Objects, Resource};
+
+/// The Node is read from the watch cache.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Labels the Node whenever it exists without the label, as long as the server runs.
+pub fn start(objects: &Arc<dyn Objects>, node: String, shutdown: &Shutdown) {
+    let (objects, shutdown) = (Arc::clone(objects), shutdown.clone());
+    spawn("node-role", TaskKind::Background, async move {
+        loop {
+            if let Err(error) = ensure(&*objects, &node).await {
+                tracing::debug!(%error, node, "cannot set the control-plane label");
+            }
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => return,
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
+    });
+}
+
+async fn ensure(objects: &dyn Objects, name: &str) -> Result<(), Status> {
+    let nodes = Resource::core("nodes");
+    match objects.get(nodes, "", name).await? {
+        Some(mut node) if node["metadata"]["labels"][CONTROL_PLANE].is_null() => {
+            node["metadata"]["labels"][CONTROL_PLANE] = "".into();
+            objects.update(nodes, "", node).await.map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::fake::Fake;
+
+    #[tokio::test]
+    async fn only_the_servers_own_node_is_labelled_and_only_once() {
+        let nodes = Resource::core("nodes");
+        let node = |name| (nodes, json!({"metadata": {"name": name}}));
+        let objects = Fake::with(&[node("server"), node("worker")]);
+        for _ in 0..2 {
+            ensure(&*objects, "server").await.expect("labelled");
+        }
+        let mut labelled = objects.all(nodes);
+        labelled.retain(|node| node["metadata"]["labels"][CONTROL_PLANE] == "");
+        assert_eq!(labelled.len(), 1);
+        assert_eq!(labelled[0]["metadata"]["name"], "server");
+        assert_eq!(objects.writes(), 1);
+    }
+}
