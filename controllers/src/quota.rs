@@ -207,8 +207,21 @@ impl Quotas {
     }
 
     /// Counts objects from the metadata caches, for the kinds that the quota limits.
-    fn counts(&self, namespace: &str, hard: &Quantities) -> BTreeMap<String, i64> {
+    /// A custom kind that is not cached yet keeps its last count: 0 would let creates exceed the limit.
+    fn counts(&self, namespace: &str, hard: &Quantities, used: &Value) -> BTreeMap<String, i64> {
+        let last = |name: &String| {
+            let count = used[name].as_str()?.parse::<Quantity>().ok()?;
+            Some((name.clone(), count.value()))
+        };
         let mut counts = BTreeMap::new();
+        if !self.graph.custom.is_synced() {
+            let may_be_custom = |name: &&String| {
+                name.starts_with("count/")
+                    && name.contains('.')
+                    && !name.ends_with(".resource.k8s.io")
+            };
+            counts.extend(hard.keys().filter(may_be_custom).filter_map(last));
+        }
         for kind in self
             .graph
             .kinds()
@@ -217,7 +230,8 @@ impl Quotas {
             let (cache, target) = (&kind.cache, kind.cache.target());
             let names = quota::counted(&target.group, &target.resource).into_iter();
             let names: Vec<String> = names.filter(|name| hard.contains_key(name)).collect();
-            if names.is_empty() {
+            if names.is_empty() || !cache.is_synced() {
+                counts.extend(names.iter().filter_map(last));
                 continue;
             }
             let count = i64::try_from(cache.list_namespace(namespace).len()).unwrap_or(i64::MAX);
@@ -256,7 +270,7 @@ impl Controller for Quotas {
             .map(|claim| ("resource.k8s.io", "resourceclaims", value(&**claim)));
         View {
             objects: pods.chain(services).chain(claims).chain(devices).collect(),
-            counts: self.counts(&key.namespace, &hard),
+            counts: self.counts(&key.namespace, &hard, &value(&quota.status)["used"]),
             quota: Some(quota),
         }
     }

@@ -207,6 +207,11 @@ impl Definition {
         indexes.map(|index| CustomKind::new(self, index))
     }
 
+    /// All versions, also those that are not served.
+    pub fn kinds(self: &Arc<Self>) -> impl Iterator<Item = CustomKind> {
+        (0..self.versions.len()).map(|index| CustomKind::new(self, index))
+    }
+
     /// The version in which objects are written to the store.
     pub fn storage(self: &Arc<Self>) -> CustomKind {
         let index = self.versions.iter().position(|version| version.storage);

@@ -26,6 +26,32 @@ impl CustomKind {
     pub fn findings(&self, new: &Value, old: Option<&Value>) -> Findings {
         let mut errors = object_meta::validate_extension(new, old, self.rules());
         validate(self.schema(), new, old, &Path::ROOT, &mut errors);
+        self.with_scale_and_rules(errors, new, old)
+    }
+
+    /// As [`Self::findings`], for a write to `/status`. The schema outside `status` does not apply, so that a controller
+    /// can report on an object that an upgraded definition has made invalid.
+    pub fn findings_of_status(&self, new: &Value, old: &Value) -> Findings {
+        let mut errors = object_meta::validate_extension(new, Some(old), self.rules());
+        if let (Some(schema), Some(status)) = (self.schema().property("status"), new.get("status"))
+        {
+            validate(
+                schema,
+                status,
+                old.get("status"),
+                &Path::ROOT.child("status"),
+                &mut errors,
+            );
+        }
+        self.with_scale_and_rules(errors, new, Some(old))
+    }
+
+    fn with_scale_and_rules(
+        &self,
+        mut errors: Errors,
+        new: &Value,
+        old: Option<&Value>,
+    ) -> Findings {
         self.validate_scale(new, &mut errors);
         let mut errors = errors.finish();
         let rules = self.version().rules();
@@ -108,7 +134,7 @@ impl Strategy for CustomKind {
     }
 
     fn validate_status_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        self.validate_update(new, old)
+        self.findings_of_status(new, old).errors
     }
 
     /// Managers of a removed version are dropped: their field paths have no schema any more.

@@ -87,7 +87,7 @@ impl Registry {
             .modify_with(context, target, part, Ownership::Keep, &mut compute)
             .await;
         let reply = match changed {
-            Err(status) if status.code() == 404 && part == Part::Main => {
+            Err(status) if target.is_missing(&status) && part == Part::Main => {
                 if meta::name(&config).is_empty() {
                     return Err(Status::bad_request("name must be provided"));
                 }

@@ -24,9 +24,14 @@ impl Registry {
         &self,
         context: &Context,
         target: &Target,
-        object: Value,
+        mut object: Value,
     ) -> Result<Reply, Status> {
         target.require_verb("create")?;
+        // Admission must see the namespace also in what is not stored, such as an Eviction.
+        if object.is_object() && meta::namespace(&object).is_empty() && !target.namespace.is_empty()
+        {
+            meta::set_namespace(&mut object, target.namespace.clone());
+        }
         let attributes = Attributes::new(context, target, Operation::Create);
         if let Some(virtual_resource) = self.virtual_resource(target) {
             let object = self.admit_dynamic(attributes, object).await?;

@@ -29,6 +29,8 @@ pub struct CustomTarget {
     pub(super) objects: Arc<CustomObjects>,
     /// Whether the request named [`ANY_VERSION`], so that responses are not converted.
     as_stored: bool,
+    /// Whether a write leaves the object in the version of the target, and not in the storage version.
+    keeps_version: bool,
 }
 
 impl Registry {
@@ -119,8 +121,42 @@ impl Registry {
         let (objects, as_stored) = (Arc::clone(&found.objects), version == ANY_VERSION);
         Some((
             Descriptor::Custom(kind),
-            CustomTarget { objects, as_stored },
+            CustomTarget {
+                objects,
+                as_stored,
+                keeps_version: false,
+            },
         ))
+    }
+
+    /// For a merge patch of only owners and finalizers in [`ANY_VERSION`]: the target in the object's own version. The
+    /// garbage collector's patches thus need no conversion webhook.
+    pub(super) async fn unconverted(
+        &self,
+        target: &Target,
+        patch: &Value,
+    ) -> Result<Option<Target>, Status> {
+        let only = |value: &Value, names: &[&str]| {
+            let fields = value.as_object();
+            fields.is_some_and(|fields| fields.keys().all(|name| names.contains(&name.as_str())))
+        };
+        let (Some(kind), Some(custom)) = (target.descriptor.custom(), &target.custom) else {
+            return Ok(None);
+        };
+        let fields = ["uid", "resourceVersion", "ownerReferences", "finalizers"];
+        if !(custom.as_stored && only(patch, &["metadata"]) && only(&patch["metadata"], &fields)) {
+            return Ok(None);
+        }
+        let item = self.item(target, None).await?;
+        let own = kind.definition().kinds().find(|kind| item.is_in(kind));
+        Ok(own.map(|own| Target {
+            descriptor: Descriptor::Custom(own),
+            custom: Some(CustomTarget {
+                keeps_version: true,
+                ..custom.clone()
+            }),
+            ..target.clone()
+        }))
     }
 
     /// A stored object in the version of the request. `stored` is the item's value.
@@ -147,18 +183,23 @@ impl Registry {
     pub(super) async fn in_storage_version(
         &self,
         target: &Target,
-        object: Value,
+        mut object: Value,
     ) -> Result<Value, Status> {
-        let Some(kind) = target
-            .descriptor
-            .custom()
-            .filter(|kind| kind.definition().versions.len() > 1)
-        else {
+        let keeps_version = target.custom.as_ref().is_some_and(|it| it.keeps_version);
+        let Some(kind) = target.descriptor.custom().filter(|_| !keeps_version) else {
             return Ok(object);
         };
-        let storage = kind.definition().storage();
-        let mut object = self.converter.object(object, &storage).await?;
-        storage.schema().apply_defaults(&mut object);
+        let (storage, converts) = (
+            kind.definition().storage(),
+            kind.definition().versions.len() > 1,
+        );
+        if converts {
+            object = self.converter.object(object, &storage).await?;
+        }
+        // A create has dropped the status, whose default a read would show.
+        if converts || target.descriptor.strategy().rules().status {
+            storage.schema().apply_defaults(&mut object);
+        }
         Ok(object)
     }
 

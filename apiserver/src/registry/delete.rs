@@ -219,9 +219,10 @@ impl Registry {
                 ..target.named(&item.name)
             };
             let deletion = async move {
+                context.admission.restart();
                 match self.delete(context, &one, options).await {
                     // Already deleted by another client.
-                    Err(status) if status.code() == 404 => Ok(()),
+                    Err(status) if one.is_missing(&status) => Ok(()),
                     other => other.map(|_| ()),
                 }
             };

@@ -43,6 +43,13 @@ impl Registry {
         if kind == PatchKind::Json {
             faults = patch::json_patch_faults(&patch, faults);
         }
+        let unconverted = match kind {
+            PatchKind::Merge if target.descriptor.is_custom() => {
+                Box::pin(self.unconverted(target, &patch)).await?
+            }
+            _ => None,
+        };
+        let target = unconverted.as_ref().unwrap_or(target);
         let mut warnings = Vec::new();
         let target_gvk = target.gvk();
         let mut compute = |old: &Value| {

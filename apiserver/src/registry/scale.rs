@@ -19,6 +19,9 @@ use super::update::Compute;
 use super::write::{Ownership, Part};
 use super::{Context, Registry, Reply, Target};
 
+/// The replicas of a custom object that has none, as a patch sees them. A Scale cannot tell 0 from absent.
+const UNSET: i32 = i32::MIN;
+
 impl Registry {
     pub(super) async fn get_scale(&self, target: &Target) -> Result<Reply, Status> {
         let (object, path) = (
@@ -52,7 +55,16 @@ impl Registry {
         compute: &mut Compute<'_>,
     ) -> Result<Reply, Status> {
         let mut on_object = |old: &Value| {
-            let scale = compute(&scale_of(target, old))?;
+            let (mut scale, path) = (scale_of(target, old), replicas_path(target));
+            if target.descriptor.is_custom() && field_at(old, path).is_none() {
+                scale["spec"]["replicas"] = UNSET.into();
+            }
+            let scale = compute(&scale)?;
+            if scale["spec"]["replicas"] == UNSET {
+                return Err(Status::bad_request(format!(
+                    "the spec replicas field {path:?} cannot be empty"
+                )));
+            }
             scaled(target, old, &scale)
         };
         let reply = self

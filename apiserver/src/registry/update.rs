@@ -52,7 +52,7 @@ impl Registry {
         let updated = self.modify(context, target, part, &mut compute).await;
         let creates = part == Part::Main && target.descriptor.strategy().rules().create_on_update;
         match updated {
-            Err(status) if status.code() == 404 && creates => {
+            Err(status) if target.is_missing(&status) && creates => {
                 // A UID precondition cannot match a missing object.
                 check_uid(target, &object, &Value::Null)?;
                 self.require_create(context, target).await?;
@@ -222,8 +222,20 @@ impl Registry {
                 .await;
         }
         meta::set_revision(&mut stored, None);
-        if prepared.object == stored {
+        if prepared.object == stored && !target.descriptor.is_custom() {
             return Ok(Attempt::Unchanged(prepared.warnings));
+        }
+        // A custom object was pruned and defaulted when it was read. Writing it again makes that permanent.
+        if prepared.object == stored {
+            match self.store.get(&target.store_key()).await? {
+                Some(raw) if raw.mod_revision == current.revision => {
+                    if serde_json::from_slice::<Value>(&raw.value).is_ok_and(|raw| raw == stored) {
+                        let reply = Reply::item(Arc::clone(current)).warn(prepared.warnings);
+                        return Ok(Attempt::Done(reply));
+                    }
+                }
+                newer => return Ok(Attempt::Conflict(newer)),
+            }
         }
         Ok(match write.commit(prepared).await? {
             Outcome::Written(reply) => Attempt::Done(reply),

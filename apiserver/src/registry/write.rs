@@ -280,7 +280,10 @@ impl Write<'_> {
     /// Runs the kind's validation, which is in `api/src/kinds/<group>/<kind>.rs`, and returns its warnings.
     fn validate(&self, object: &Value) -> Result<Vec<String>, Status> {
         if let Some(kind) = self.target.descriptor.custom() {
-            let found = kind.findings(object, self.old.map(|(old, _)| old));
+            let found = match (self.old, self.part) {
+                (Some((old, _)), Part::Status) => kind.findings_of_status(object, old),
+                (old, _) => kind.findings(object, old.map(|(old, _)| old)),
+            };
             return if found.errors.is_empty() {
                 Ok(found.warnings)
             } else {

@@ -78,6 +78,9 @@ impl Strategy for Namespace {
         {
             set(labels, NAME_LABEL, name);
         }
+        if let Some(status) = object_at(object, "status").filter(|it| it.get("phase").is_none()) {
+            set(status, "phase", "Active");
+        }
     }
 
     fn init(&self, object: &mut Value) {

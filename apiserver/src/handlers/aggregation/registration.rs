@@ -83,7 +83,11 @@ pub(crate) async fn sync(registry: &Registry) -> Result<(), Status> {
         wanted.insert(format!("{}.{}", kind.version, kind.group), BUILT_IN);
     }
     for item in Vec::from_iter(present.iter()) {
-        if wanted.remove(&*item.name).is_none() && item.label(MANAGED) == Some(CUSTOM) {
+        let is_wanted = wanted.remove(&*item.name).is_some();
+        // One that was pointed to a Service would not be routed there. The next pass creates it anew.
+        if item.label(MANAGED) == Some(CUSTOM)
+            && !(is_wanted && item.value()["spec"]["service"].is_null())
+        {
             let target = Target::of(API_SERVICES.group, API_SERVICES.name, "", &item.name)?;
             let options = DeleteOptions {
                 resource_version: Some(item.revision.to_string()),

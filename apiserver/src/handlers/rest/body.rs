@@ -105,6 +105,17 @@ pub(crate) fn decode(
         return decode::custom::decode(bytes, encoding, kind, validation).map(parts);
     }
     let gvk = &target.gvk();
+    if gvk.kind == "Eviction" {
+        let mut eviction = match media_type {
+            MediaType::Text(encoding) => decode::parse(bytes, encoding)?,
+            MediaType::Protobuf => protobuf::parse(bytes, gvk)?,
+        };
+        // Older drain tools send v1beta1, which has the same fields.
+        if eviction["apiVersion"] == "policy/v1beta1" {
+            eviction["apiVersion"] = gvk.api_version().into();
+        }
+        return check(eviction, gvk, validation);
+    }
     match media_type {
         MediaType::Text(encoding) => decode::decode(bytes, encoding, gvk, validation).map(parts),
         // Protobuf decoding yields only known fields, so there is nothing to warn about.

@@ -18,7 +18,7 @@ const WARNING_BYTES_MAX: usize = 1024;
 /// The deadline, warnings and webhook durations of one request.
 #[derive(Debug)]
 pub struct Progress {
-    deadline: Instant,
+    deadline: Mutex<Instant>,
     warnings: Mutex<Vec<String>>,
     /// Total time by webhook name.
     calls: Mutex<IndexMap<String, Duration>>,
@@ -34,10 +34,15 @@ impl Progress {
     /// With a deadline of `timeout` from now.
     pub fn with_timeout(timeout: Duration) -> Self {
         Self {
-            deadline: Instant::now() + timeout,
+            deadline: Mutex::new(Instant::now() + timeout),
             warnings: Mutex::default(),
             calls: Mutex::default(),
         }
+    }
+
+    /// Starts the usual time anew, for a request that writes many objects.
+    pub fn restart(&self) {
+        *self.deadline.lock() = Instant::now() + TIMEOUT;
     }
 
     /// The warnings for the client, which it gets even if the request failed.
@@ -58,7 +63,9 @@ impl Progress {
     }
 
     pub(super) fn remaining(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.deadline
+            .lock()
+            .saturating_duration_since(Instant::now())
     }
 
     /// Fails with 504 after the deadline, and says where the time went.

@@ -339,3 +339,77 @@ async fn a_mutating_policy_merges_or_patches() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_rule_for_a_version_that_is_no_longer_served_still_matches() {
+    let api = start().await;
+    define_limits(&api).await;
+    let definition = format!("{DEFINITIONS}/limits.example.org");
+    let v1 = get(&api, &definition).await["spec"]["versions"][0].take();
+    let retired = with(
+        v1.clone(),
+        json!({"name": "v1beta1", "served": false, "storage": false}),
+    );
+    expect(
+        &patch(
+            &api,
+            &definition,
+            json!({"spec": {"versions": [v1, retired]}}),
+        )
+        .await,
+        200,
+        "",
+    );
+    let constraints = json!({"matchConstraints": {"resourceRules": rules("v1beta1", &["limits"])}});
+    configure(
+        &api,
+        VALIDATING,
+        policy("limits", with(must("false"), constraints)),
+        json!({}),
+    )
+    .await;
+    let limit = with(
+        named("a"),
+        json!({"apiVersion": "example.org/v1", "kind": "Limit"}),
+    );
+    expect(
+        &post(&api, "/apis/example.org/v1/limits", limit).await,
+        422,
+        "denied request",
+    );
+}
+
+#[tokio::test]
+async fn a_policy_sees_the_namespace_of_an_eviction_in_either_version() {
+    let api = start().await;
+    create(&api, PODS, pod("p")).await;
+    let spec = must("object.metadata.namespace == 'default'");
+    configure(&api, VALIDATING, policy("pods/eviction", spec), json!({})).await;
+    for version in ["policy/v1", "policy/v1beta1"] {
+        let eviction = with(
+            named("p"),
+            json!({"apiVersion": version, "kind": "Eviction"}),
+        );
+        expect(
+            &post(&api, &format!("{PODS}/p/eviction?dryRun=All"), eviction).await,
+            201,
+            "",
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_service_account_can_limit_the_secrets_of_its_pods() {
+    let api = start().await;
+    let account = json!({"metadata": {"name": "limited", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}},
+        "secrets": [{"name": "listed"}]});
+    create(&api, "/api/v1/namespaces/default/serviceaccounts", account).await;
+    for (secret, code) in [("listed", 201), ("other", 403)] {
+        let spec = json!({"serviceAccountName": "limited", "volumes": [{"name": "v", "secret": {"secretName": secret}}]});
+        expect(
+            &post(&api, PODS, with(pod(secret), json!({"spec": spec}))).await,
+            code,
+            "",
+        );
+    }
+}

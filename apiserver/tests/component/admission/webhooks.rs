@@ -26,6 +26,9 @@ fn webhook(head: &http::request::Parts, review: &Value) -> Option<http::Response
         "deny" => {
             json!({"allowed": false, "status": {"code": 403, "message": "no"}, "warnings": ["careful"]})
         }
+        "not-found" => {
+            json!({"allowed": false, "status": {"code": 404, "message": "no such team"}})
+        }
         "silent" => json!({"allowed": false, "status": {"code": 200}}),
         "wrong-uid" => json!({"uid": "other"}),
         "huge" => json!({"padding": "x".repeat(9 << 20)}),
@@ -491,4 +494,25 @@ async fn a_webhook_sees_the_version_that_it_asked_for() {
     let review = &remote.take()[0].body;
     assert_eq!(review["apiVersion"], "admission.k8s.io/v1beta1");
     assert_eq!(review["request"]["requestKind"]["version"], "v2");
+}
+
+#[tokio::test]
+async fn a_denial_with_404_does_not_turn_an_apply_into_a_create() {
+    let (api, remote) = start_both().await;
+    create(&api, CONFIG_MAPS, named("a")).await;
+    let mut updates = hook(&remote, "not-found", &["configmaps"]);
+    updates["rules"][0]["operations"] = json!(["UPDATE"]);
+    configure(&api, "validating", &[updates]).await;
+    let object = with(
+        named("a"),
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "b"}}),
+    );
+    let path = format!("{CONFIG_MAPS}/a?fieldManager=m");
+    let apply = request(
+        "PATCH",
+        &path,
+        "application/apply-patch+yaml",
+        full(object.to_string()),
+    );
+    expect(&api.send("jane", apply).await, 404, "no such team");
 }

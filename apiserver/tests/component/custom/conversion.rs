@@ -119,6 +119,37 @@ async fn an_unusable_webhook_stops_only_what_needs_a_new_conversion() {
     until_code(&api, DEFINITION, 404).await;
 }
 
+#[tokio::test]
+async fn finalizers_of_an_old_object_are_removed_without_the_webhook() {
+    let (api, _remote, fault) = with_webhook().await;
+    call(
+        &api,
+        "DELETE",
+        &format!("{WIDGET}?propagationPolicy=Orphan"),
+        Value::Null,
+        200,
+    )
+    .await;
+    store_in_v2(&api, "hue").await;
+    *fault.lock() = Some(("/result", json!({"message": "down"})));
+    let patch = async |patch: Value| {
+        let target = crate::harness::target("example.com", "widgets", "default", "a");
+        let request = pb::PatchRequest {
+            target: target.map(|target| pb::Target {
+                version: "*".to_owned(),
+                ..target
+            }),
+            kind: pb::patch_request::Kind::Merge.into(),
+            patch: patch.to_string().into(),
+            ..Default::default()
+        };
+        api.grpc("admin").patch(request).await.is_ok()
+    };
+    assert!(!patch(json!({"metadata": {"labels": {"a": "b"}}})).await);
+    assert!(patch(json!({"metadata": {"finalizers": []}})).await);
+    until_code(&api, WIDGET, 404).await;
+}
+
 async fn store_in_v2(api: &Api, color_field: &str) -> Value {
     let mut versions = [version("v1", "color"), version("v2", color_field)];
     (versions[0]["storage"], versions[1]["storage"]) = (false.into(), true.into());

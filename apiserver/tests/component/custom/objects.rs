@@ -168,3 +168,73 @@ async fn a_cluster_scoped_object_loses_the_namespace_in_its_body() {
     }
     call(&api, "GET", WIDGET, Value::Null, 404).await;
 }
+
+/// Changes the schema of v1 by a merge patch.
+async fn change_schema(api: &Api, patch: Value) {
+    let patch = json!({"schema": {"openAPIV3Schema": patch}});
+    let changed = corten_api::patch::merge_patch(&version("v1", "color"), &patch);
+    redefine(
+        api,
+        json!({"versions": [changed.expect("both are objects")]}),
+    )
+    .await;
+    get(api, WIDGETS).await;
+}
+
+#[tokio::test]
+async fn the_response_to_a_create_has_the_default_status() {
+    let api = with_widget().await;
+    change_schema(
+        &api,
+        json!({"properties": {"status": {"default": {"size": 0}}}}),
+    )
+    .await;
+    let created = call(&api, "POST", WIDGETS, widget("b", json!({})), 201).await;
+    assert_eq!(created["status"], json!({"size": 0}));
+}
+
+#[tokio::test]
+async fn an_empty_write_stores_the_defaults_that_a_read_shows() {
+    let api = with_widget().await;
+    let shape = |default| json!({"properties": {"spec": {"properties": {"shape": {"type": "string", "default": default}}}}});
+    change_schema(&api, shape("round")).await;
+    let written = call(&api, "merge", WIDGET, json!({}), 200).await;
+    assert_eq!(call(&api, "merge", WIDGET, json!({}), 200).await, written);
+    change_schema(&api, shape("square")).await;
+    assert_eq!(get(&api, WIDGET).await["spec"]["shape"], "round");
+}
+
+#[tokio::test]
+async fn a_status_is_validated_by_its_own_schema_alone() {
+    let (api, status) = (with_widget().await, format!("{WIDGET}/status"));
+    let properties = json!({"extra": {"type": "string"}, "status": {"properties": {"ready": {"type": "boolean"}}}});
+    change_schema(
+        &api,
+        json!({"required": ["extra"], "properties": properties}),
+    )
+    .await;
+    call(
+        &api,
+        "merge",
+        &status,
+        json!({"status": {"ready": true}}),
+        200,
+    )
+    .await;
+    call(&api, "merge", &status, json!({"status": {"ready": 1}}), 422).await;
+    call(&api, "merge", WIDGET, json!({"spec": {"size": 2}}), 422).await;
+}
+
+#[tokio::test]
+async fn a_patch_of_a_scale_without_replicas_must_set_them() {
+    let (api, scale) = (with_widget().await, format!("{WIDGETS}/b/scale"));
+    change_schema(
+        &api,
+        json!({"properties": {"spec": {"properties": {"size": {"default": null}}}}}),
+    )
+    .await;
+    call(&api, "POST", WIDGETS, widget("b", json!({})), 201).await;
+    call(&api, "merge", &scale, json!({}), 400).await;
+    call(&api, "merge", &scale, json!({"spec": {"replicas": 0}}), 200).await;
+    assert_eq!(get(&api, &format!("{WIDGETS}/b")).await["spec"]["size"], 0);
+}

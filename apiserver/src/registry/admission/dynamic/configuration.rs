@@ -201,7 +201,7 @@ impl Phase {
 
 /// `own`, then the other versions and groups that serve the same stored objects.
 fn equivalent_versions(caches: &Caches, own: &Descriptor) -> Vec<Descriptor> {
-    let mut versions = match own.built_in() {
+    let mut versions: Vec<_> = match own.built_in() {
         Some(own) => kinds::registry()
             .all()
             .filter(|other| {
@@ -209,7 +209,15 @@ fn equivalent_versions(caches: &Caches, own: &Descriptor) -> Vec<Descriptor> {
             })
             .map(Descriptor::from)
             .collect(),
-        None => caches.versions(own.group(), own.resource()),
+        // Also versions that are no longer served: retiring one must not switch off the rules that name it.
+        None => {
+            let catalog = caches.catalog();
+            let current = catalog.served(own.group(), own.resource()).into_iter();
+            current
+                .flat_map(|it| it.definition.kinds())
+                .map(Descriptor::Custom)
+                .collect()
+        }
     };
     versions.retain(|other| (other.group(), other.version()) != (own.group(), own.version()));
     versions.insert(0, own.clone());
