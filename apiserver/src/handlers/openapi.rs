@@ -171,11 +171,10 @@ pub(super) fn send_hashed(
 
 pub(super) fn send(request: &Request<Body>, document: &Document) -> Response<Body> {
     let body = |zip| {
-        if zip {
-            document.compressed()
-        } else {
-            document.plain.clone()
-        }
+        full(match zip {
+            true => document.compressed(),
+            false => document.plain.clone(),
+        })
     };
     send_body(request, &document.etag, &document.media_type, body)
 }
@@ -185,13 +184,13 @@ pub(super) fn send_body(
     request: &Request<Body>,
     etag: &HeaderValue,
     media_type: &HeaderValue,
-    body: impl FnOnce(bool) -> Bytes,
+    body: impl FnOnce(bool) -> Body,
 ) -> Response<Body> {
     if matches_etag(request.headers(), etag) {
         return not_modified(etag);
     }
     let zip = accepts_gzip(request.headers());
-    let mut response = Response::new(full(body(zip)));
+    let mut response = Response::new(body(zip));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, media_type.clone());
     headers.insert(ETAG, etag.clone());

@@ -3,7 +3,7 @@
 //! A part is self-contained if it was compressed with an empty window and ends on a byte boundary. The parts' CRCs are
 //! combined. Invariant: no back-reference crosses the boundary of an inserted part.
 
-use flate2::{Compress, Compression, Crc, FlushCompress};
+use flate2::{Compress, Compression, Crc, Decompress, FlushCompress, FlushDecompress};
 
 /// Magic, method deflate, no flags, no time, fastest, unknown system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 255];
@@ -21,6 +21,15 @@ impl Deflated {
     /// The raw deflate blocks.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
+    }
+
+    /// The bytes that were compressed.
+    pub fn inflate(&self) -> Vec<u8> {
+        let mut plain = Vec::with_capacity(self.sum.amount() as usize);
+        let done =
+            Decompress::new(false).decompress_vec(&self.bytes, &mut plain, FlushDecompress::Sync);
+        done.expect("this server compressed it");
+        plain
     }
 }
 
@@ -163,7 +172,9 @@ mod tests {
                 let bytes = bytes.repeat(times);
                 if apart {
                     let (start, end) = bytes.split_at(bytes.len() / 3);
-                    stream.insert(&packer.deflate(&[start, end]));
+                    let part = packer.deflate(&[start, end]);
+                    prop_assert_eq!(&part.inflate(), &bytes);
+                    stream.insert(&part);
                 } else {
                     stream.write(&bytes);
                 }

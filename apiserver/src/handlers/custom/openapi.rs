@@ -5,13 +5,14 @@
 //! definitions are kept.
 
 use std::collections::{HashMap, HashSet};
-use std::io::Read;
 use std::sync::{Arc, Weak};
 
 use corten_api::custom::CustomKind;
 use corten_api::openapi::{self, V2_PROTOBUF, V3_PROTOBUF};
 use corten_api::status::Status;
 use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -67,15 +68,11 @@ impl Documents {
         let etag =
             HeaderValue::try_from(format!("\"{hash}{form:?}\"")).map_err(Status::internal)?;
         let body = |compressed| {
-            let gzip = match dialect {
+            let sources = match dialect {
                 Dialect::V2 => self.v2(&all, form),
-                Dialect::V3 => self.v3(&all, form),
+                Dialect::V3 => vec![self.v3(&all, form)],
             };
-            if compressed {
-                gzip.into()
-            } else {
-                gunzip(&gzip).into()
-            }
+            splice(sources, compressed)
         };
         let respond = || send_body(request, &etag, &media_type, body);
         Ok(match path.strip_prefix("openapi/v3/") {
@@ -84,24 +81,22 @@ impl Documents {
         })
     }
 
-    fn v3(&mut self, kinds: &[CustomKind], form: Form) -> Vec<u8> {
-        let parts = self.parts(kinds, Dialect::V3, form, || {
+    fn v3(&mut self, kinds: &[CustomKind], form: Form) -> Arc<[Deflated]> {
+        self.parts(kinds, Dialect::V3, form, || {
             let gvk = kinds[0].gvk();
             let document = openapi::custom::v3(&gvk.group, &gvk.version, kinds);
             vec![match form {
                 Form::Json => document.to_string().into_bytes(),
                 Form::Protobuf => openapi::v3_protobuf(&document),
             }]
-        });
-        splice(&[parts])
+        })
     }
 
-    fn v2(&mut self, kinds: &[CustomKind], form: Form) -> Vec<u8> {
+    fn v2(&mut self, kinds: &[CustomKind], form: Form) -> Vec<Arc<[Deflated]>> {
         let sources = [&[][..]].into_iter().chain(kinds.chunks(1));
-        let sources: Vec<_> = sources
+        sources
             .map(|kind| self.parts(kind, Dialect::V2, form, || v2_parts(kind, form)))
-            .collect();
-        splice(&sources)
+            .collect()
     }
 
     fn parts(
@@ -198,22 +193,24 @@ fn v2_parts(kind: &[CustomKind], form: Form) -> Vec<Vec<u8>> {
     parts.into_iter().map(String::into_bytes).collect()
 }
 
-/// A gzip stream of the first part of every source, then their second parts, and so on.
-fn splice(sources: &[Arc<[Deflated]>]) -> Vec<u8> {
-    let mut stream = Stream::start();
-    for index in 0..sources[0].len() {
-        sources
-            .iter()
-            .filter_map(|parts| parts.get(index))
-            .for_each(|part| stream.insert(part));
-    }
-    stream.finish()
-}
-
-fn gunzip(gzip: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::new();
-    flate2::read::GzDecoder::new(gzip)
-        .read_to_end(&mut plain)
-        .expect("this server compressed it");
-    plain
+/// The first part of every source, then their second parts, and so on. One part is made at a time, as the client reads:
+/// the document of a thousand large kinds has tens of megabytes.
+fn splice(sources: Vec<Arc<[Deflated]>>, compressed: bool) -> Body {
+    let (count, mut gzip) = (sources.len(), compressed.then(Stream::start));
+    let total = count * sources[0].len();
+    let chunks = (0..=total).filter_map(move |at| {
+        if at == total {
+            return gzip.take().map(Stream::finish);
+        }
+        let part = sources[at % count].get(at / count)?;
+        Some(match &mut gzip {
+            Some(gzip) => {
+                gzip.insert(part);
+                gzip.take()
+            }
+            None => part.inflate(),
+        })
+    });
+    let frames = chunks.map(|chunk| Ok(Frame::data(chunk.into())));
+    StreamBody::new(futures::stream::iter(frames)).boxed_unsync()
 }
