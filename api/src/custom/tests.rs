@@ -87,6 +87,12 @@ fn only_changed_parts_must_satisfy_a_stricter_schema() {
         format!("{{x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [k], items: {item}}}");
     for (schema, old, new, valid) in [
         (item, "{a: 5}", "{a: 5, b: 1}", true),
+        (
+            "{properties: {a: {type: integer, format: int32}}}",
+            "{a: 2147483648}",
+            "{a: 2147483648, b: 1}",
+            true,
+        ),
         (item, "{a: 5}", "{a: 6}", false),
         (&keyed, "[{k: 1, a: 5}]", "[{k: 2}, {k: 1, a: 5}]", true),
         (&keyed, "[{k: 1, a: 5}]", "[{k: 2, a: 5}]", false),

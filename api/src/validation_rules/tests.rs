@@ -167,3 +167,46 @@ fn a_stored_rule_that_does_not_compile_refuses_every_object() {
     let schema = schema(json!({"type": "integer"}), json!([{"rule": "unknown()"}]));
     assert!(write(&schema, Value::Null, json!(1))[0].contains("rule compile error"));
 }
+
+#[test]
+fn a_length_inside_all_of_does_not_bound_the_estimate() {
+    let list = |mut item: Value| {
+        item[VALIDATIONS] = json!([{"rule": "self.contains('a')"}]);
+        check(&schema(
+            json!({"type": "array", "maxItems": 100, "items": item}),
+            json!([]),
+        ))
+    };
+    assert_eq!(list(json!({"type": "string", "maxLength": 10})), "");
+    assert!(
+        list(json!({"type": "string", "allOf": [{"maxLength": 10}]})).contains("exceeds budget")
+    );
+}
+
+#[test]
+fn map_lists_compare_and_merge_by_all_their_keys() {
+    let text = json!({"type": "string", "maxLength": 9});
+    let item = json!({"type": "object", "properties": {"a": text, "b": text, "value": text}});
+    let list = json!({"type": "array", "maxItems": 9, "items": item,
+        "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a", "b"]});
+    let item = |b: &str, value: &str| json!({"a": "a", "b": b, "value": value});
+    let old = json!([item("x", "1"), item("y", "1")]);
+    for (new, rule) in [
+        (json!([item("y", "1"), item("x", "1")]), "self == oldSelf"),
+        (json!([item("x", "1"), item("z", "1")]), "self != oldSelf"),
+        (
+            json!([item("y", "2"), item("z", "2")]),
+            "(oldSelf + self).map(it, it.b + it.value) == ['x1', 'y2', 'z2']",
+        ),
+    ] {
+        let schema = schema(list.clone(), json!([{"rule": rule}]));
+        assert_eq!(write(&schema, old.clone(), new), [""; 0], "{rule}");
+    }
+}
+
+#[test]
+fn adding_to_a_quantity_leaves_it_unchanged() {
+    let rule = "[quantity(self)].all(q, q.add(1) == quantity('3') && q == quantity('2'))";
+    let schema = schema(json!({"type": "string"}), json!([{"rule": rule}]));
+    assert_eq!(write(&schema, Value::Null, json!("2")), [""; 0]);
+}

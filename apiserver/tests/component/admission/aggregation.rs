@@ -275,6 +275,14 @@ async fn each_local_group_version_has_an_api_service() {
     for name in ["v1.", "v1.apps", "v1.example.org"] {
         wait_for_reason(&api, name, "Local").await;
     }
+    let path = format!("{API_SERVICES}/v1.example.org");
+    let service = json!({"spec": {"service": {"namespace": "default", "name": "remote"}}});
+    expect(&patch(&api, &path, service).await, 200, "");
+    crate::harness::until("an edit is undone", async || {
+        let reply = api.rest("jane", "GET", &path, None).await;
+        (reply.code == 200 && reply.json()["spec"]["service"].is_null()).then_some(())
+    })
+    .await;
     delete(&api, DEFINITIONS).await;
     wait_for_reason(&api, "v1.example.org", "NotFound").await;
 }

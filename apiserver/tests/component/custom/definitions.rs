@@ -30,6 +30,56 @@ async fn a_new_kind_is_served_at_once_by_every_server() {
 }
 
 #[tokio::test]
+async fn a_starting_server_admits_no_write_before_it_has_policies_and_their_parameters() {
+    let store = corten_store::memory::channel();
+    let first = another_server(&store).await;
+    call(
+        &first,
+        "POST",
+        DEFINITIONS,
+        definition("widgets", "Widget"),
+        201,
+    )
+    .await;
+    call(
+        &first,
+        "POST",
+        WIDGETS,
+        widget("a", json!({"color": "red"})),
+        201,
+    )
+    .await;
+    let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
+    let policy = json!({"paramKind": {"apiVersion": "example.com/v1", "kind": "Widget"}, "matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "object.metadata.name == params.spec.color"}]});
+    let binding = json!({"policyName": "p", "validationActions": ["Deny"], "paramRef": {"name": "a", "parameterNotFoundAction": "Deny"}});
+    for (resource, spec) in [("policies", policy), ("policybindings", binding)] {
+        let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{resource}");
+        call(
+            &first,
+            "POST",
+            &path,
+            json!({"metadata": {"name": "p"}, "spec": spec}),
+            201,
+        )
+        .await;
+    }
+    for (name, code) in [("red", 201), ("blue", 422)] {
+        let starting = Api::build(|_| {}, Some(store.clone())).await;
+        let (path, object) = (
+            "/api/v1/namespaces/default/configmaps",
+            json!({"metadata": {"name": name}}),
+        );
+        let reply = until("the starting server answers", async || {
+            Some(starting.rest("admin", "POST", path, Some(&object)).await)
+                .filter(|reply| reply.code != 503)
+        })
+        .await;
+        assert_eq!(reply.code, code, "{}", reply.json());
+    }
+}
+
+#[tokio::test]
 async fn of_two_definitions_with_one_kind_the_second_waits_for_the_first_to_go() {
     let store = corten_store::memory::channel();
     let (first, second) = (another_server(&store).await, another_server(&store).await);

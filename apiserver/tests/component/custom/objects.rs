@@ -238,3 +238,14 @@ async fn a_patch_of_a_scale_without_replicas_must_set_them() {
     call(&api, "merge", &scale, json!({"spec": {"replicas": 0}}), 200).await;
     assert_eq!(get(&api, &format!("{WIDGETS}/b")).await["spec"]["size"], 0);
 }
+
+#[tokio::test]
+async fn a_status_subresource_needs_no_status_in_the_schema() {
+    let api = with_widget().await;
+    let open =
+        json!({"x-kubernetes-preserve-unknown-fields": true, "properties": {"status": null}});
+    change_schema(&api, open).await;
+    let status = json!({"status": {"ready": true}});
+    let written = call(&api, "merge", &format!("{WIDGET}/status"), status, 200).await;
+    assert_eq!(written["status"]["ready"], true);
+}
