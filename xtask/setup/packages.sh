@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that building and running Corten needs. Quick and harmless when they are there.
-# usage: packages.sh build|run|test|network|node|python|javascript|conformance ...
+# usage: packages.sh build|run|test|network|ecosystem|node|python|javascript|conformance ...
 . "$(dirname "$0")/env.sh"
 want=()
 for group in "$@"; do
@@ -9,6 +9,7 @@ for group in "$@"; do
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
         test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus zstd socat) ;;
         network) want+=(haproxy) ;;
+        ecosystem) want+=(redis-tools) ;;
         node) want+=(conmon) ;;
         python) want+=(python3 python3-venv) ;;
         javascript) want+=(nodejs npm) ;;

@@ -13,7 +13,8 @@ pub(crate) fn replaces_the_built_in_api(it: &Ecosystem) -> Result<()> {
     step("metrics-server takes over metrics.k8s.io");
     let base = it.path("metrics-server/manifests/base");
     let manifests = it.kubectl(&format!("kustomize {base}"))?;
-    it.deploy("metrics-server", &manifests.replace(PORT, INSECURE))?;
+    it.push("metrics-server")?;
+    it.deploy("kube-system", &manifests.replace(PORT, INSECURE))?;
     it.shows(
         "get apiservice v1beta1.metrics.k8s.io",
         "kube-system/metrics-server   True",

@@ -31,7 +31,7 @@ pub(crate) fn converts_and_admits(it: &Ecosystem) -> Result<()> {
             "spec": {"groups": [{"name": "all", "rules": [{"alert": "Down", "expr": expression}]}]}})
         .to_string()
     };
-    contains("denied the request: Rules are not valid", || {
+    contains("could not parse expression", || {
         let create = ["create", "--dry-run=server", "-f", "-"];
         it.cluster.kubectl_fails(&create, &rule("up =="))
     })?;
@@ -54,7 +54,8 @@ fn install(it: &Ecosystem) -> Result<()> {
         read("service")?,
         read("deployment")?,
     ];
-    it.deploy("admission-webhook", &manifests.join("---\n"))?;
+    it.push("admission-webhook")?;
+    it.deploy("default", &manifests.join("---\n"))?;
     let certificate = json!({"apiVersion": "cert-manager.io/v1", "kind": "Certificate", "metadata": {"name": "webhook"},
         "spec": {"dnsNames": [format!("{SERVICE}.default.svc")], "secretName": "admission-webhook-certs", "issuerRef": {"name": "ca"}}});
     it.cluster.apply(&certificate.to_string())?;
