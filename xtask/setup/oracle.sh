@@ -9,6 +9,6 @@ files="$(find "$module" -type f | sort | xargs -d '\n' cat | sha256sum | cut -d 
 step "building upstream's packages as an oracle (some minutes, once)"
 cd "$module"
 CGO_ENABLED=0 GOFLAGS=-mod=mod go build -trimpath -ldflags "-s -w" -o "$out.new" .
-CGO_ENABLED=0 GOFLAGS=-mod=mod go test -c -vet=off -trimpath -ldflags "-s -w" -o "$out-autoscaler" ./autoscaler
+[ ! -d autoscaler ] || CGO_ENABLED=0 GOFLAGS=-mod=mod go test -c -vet=off -trimpath -ldflags "-s -w" -o "$out-autoscaler" ./autoscaler
 mv "$out.new" "$out"
 echo "$files" > "$out.of"
