@@ -179,21 +179,26 @@ fn peer_of(stream: &TlsStream<TcpStream>, address: SocketAddr, chain: &FilterCha
     }
 }
 
-/// Returns on `abort`, or when a client's certificate expires. A client with a renewed one then connects again, whereas
-/// after a 401 it would keep the connection.
-async fn until_expiry(expires: Option<Timestamp>, abort: Shutdown) {
+/// When to send GOAWAY, so that requests in flight finish before the connection ends with its certificate. A client with
+/// a renewed one then connects again, whereas after a 401 it would keep the connection.
+fn goaway_before(expires: Option<Timestamp>) -> Option<Timestamp> {
+    const NOTICE: Duration = Duration::from_secs(5);
+    // A client that connects later than that has no other certificate.
+    expires?
+        .checked_sub(NOTICE)
+        .ok()
+        .filter(|due| *due > Timestamp::now())
+}
+
+/// Never returns for `None`.
+async fn wait_until(time: Option<Timestamp>) {
     /// The wall clock can jump, and timers do not count a suspension.
     const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-    let Some(expires) = expires else {
-        return abort.wait().await;
+    let Some(time) = time else {
+        return std::future::pending().await;
     };
-    while let Ok(left) = Duration::try_from(expires.duration_since(Timestamp::now())) {
-        if tokio::time::timeout(left.min(CHECK_INTERVAL), abort.wait())
-            .await
-            .is_ok()
-        {
-            return;
-        }
+    while let Ok(left) = Duration::try_from(time.duration_since(Timestamp::now())) {
+        tokio::time::sleep(left.min(CHECK_INTERVAL)).await;
     }
 }
 
@@ -223,7 +228,14 @@ impl Connections {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let ends = until_expiry(peer.expires, self.abort.clone());
+        let (expires, abort) = (peer.expires, self.abort.clone());
+        let ends = async move {
+            tokio::select! {
+                biased;
+                () = abort.wait() => {}
+                () = wait_until(expires) => {}
+            }
+        };
         let (chain, peer) = (Arc::clone(&self.chain), Arc::new(peer));
         let used = Arc::new(AtomicBool::new(false));
         let first = Arc::clone(&used);
@@ -250,6 +262,7 @@ impl Connections {
             tokio::select! {
                 biased;
                 () = drain.goaway_due() => {}
+                () = wait_until(goaway_before(expires)) => {}
                 closed = &mut connection => return closed,
             }
             connection.as_mut().graceful_shutdown();

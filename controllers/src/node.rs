@@ -4,7 +4,7 @@
 //! - `eviction` deletes pods that do not tolerate a node's `NoExecute` taints;
 //! - `fence` replaces the fenced pods of a lost node within seconds;
 //! - `ipam` allocates pod CIDRs;
-//! - `podgc` removes pods that no node will ever report on;
+//! - `podgc` removes pods that no node will ever report on.
 //!
 //! Invariant: the age of a heartbeat or a taint is measured from when this process saw it, never by another host's clock.
 

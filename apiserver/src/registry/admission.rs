@@ -167,6 +167,7 @@ impl Admission {
         old: Option<&Value>,
     ) -> Result<(), Status> {
         no_escalation(registry, review, new, old).await?;
+        mirror_pod_owner(registry, review, new).await?;
         service_account::validate(registry, review, new).await?;
         devices::check_admin_access(registry, review, new, old).await
     }
@@ -235,6 +236,27 @@ fn node_restriction(
         new,
     })
     .map_err(|why| review.target.forbidden(&why))
+}
+
+/// Completes NodeRestriction for a node's new pod: controllers find their pods by the owner's UID alone.
+async fn mirror_pod_owner(
+    registry: &Registry,
+    review: &Review<'_>,
+    pod: &Value,
+) -> Result<(), Status> {
+    let is_new_pod = review.operation == Operation::Create && review.is("", "pods");
+    let Some(name) = review.context.user.node_name().filter(|_| is_new_pod) else {
+        return Ok(());
+    };
+    let node = Box::pin(registry.item(&Target::of("", "nodes", "", name)?, None)).await?;
+    match pod["metadata"]["ownerReferences"][0]["uid"].as_str() {
+        Some(uid) if *uid == *node.uid => Ok(()),
+        uid => Err(review.target.forbidden(&format!(
+            "node {name} UID mismatch: expected {} got {}",
+            node.uid,
+            uid.unwrap_or_default()
+        ))),
+    }
 }
 
 async fn no_escalation(

@@ -19,7 +19,8 @@ pub use cleanup::maintain_definitions;
 pub(super) use convert::Converter;
 pub(super) use definitions::{NameLocks, is_definition};
 
-use super::{Content, Registry, Reply, Target};
+use super::admission::{Operation, Review};
+use super::{Content, Context, Registry, Reply, Target};
 use crate::storage::Revision;
 use crate::storage::cache::{CustomObjects, Item};
 
@@ -130,9 +131,10 @@ impl Registry {
     }
 
     /// For a merge patch of only owners and finalizers in [`ANY_VERSION`]: the target in the object's own version. The
-    /// garbage collector's patches thus need no conversion webhook.
+    /// garbage collector's patches thus need no conversion webhook, unless a webhook or policy must see them.
     pub(super) async fn unconverted(
         &self,
+        context: &Context,
         target: &Target,
         patch: &Value,
     ) -> Result<Option<Target>, Status> {
@@ -145,6 +147,14 @@ impl Registry {
         };
         let fields = ["uid", "resourceVersion", "ownerReferences", "finalizers"];
         if !(custom.as_stored && only(patch, &["metadata"]) && only(&patch["metadata"], &fields)) {
+            return Ok(None);
+        }
+        let review = Review {
+            context,
+            target,
+            operation: Operation::Update,
+        };
+        if self.is_dynamically_admitted(&review).await? {
             return Ok(None);
         }
         let item = self.item(target, None).await?;

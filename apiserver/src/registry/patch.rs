@@ -45,7 +45,7 @@ impl Registry {
         }
         let unconverted = match kind {
             PatchKind::Merge if target.descriptor.is_custom() => {
-                Box::pin(self.unconverted(target, &patch)).await?
+                Box::pin(self.unconverted(context, target, &patch)).await?
             }
             _ => None,
         };

@@ -65,7 +65,7 @@ fn outlive(cluster: &Cluster, hosts: &[&str], duration: Duration) -> Result<()> 
         "{rounds} writes and execs in {} s, none failed",
         duration.as_secs()
     ));
-    // Established connections outlive certificates. These restarts make the other roles connect with what they reloaded.
+    // Connections to the store and the agents outlive certificates. These restarts make the other roles connect with what they reloaded.
     for role in ["store", "apiserver"] {
         for server in servers {
             cluster.corten(server, &["host", "restart", role])?;

@@ -399,6 +399,32 @@ async fn a_policy_sees_the_namespace_of_an_eviction_in_either_version() {
 }
 
 #[tokio::test]
+async fn the_owner_of_a_mirror_pod_has_the_uid_of_its_node() {
+    use corten_apiserver::registry::{Context, Target};
+
+    let api = start().await;
+    let node = create(&api, "/api/v1/nodes", named("n1")).await;
+    let agent = corten_apiserver::User::authenticated("system:node:n1", ["system:nodes"]);
+    let (agent, pods) = (
+        Context::new(agent.into()),
+        Target::of("", "pods", "default", "").unwrap(),
+    );
+    for (uid, code) in [
+        (json!("other"), Some(403)),
+        (node["metadata"]["uid"].clone(), None),
+    ] {
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": uid, "controller": true});
+        let mirror = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "hash"}, "ownerReferences": [owner]},
+            "spec": {"nodeName": "n1"}});
+        let created = api
+            .registry
+            .create(&agent, &pods, with(pod("p"), mirror))
+            .await;
+        assert_eq!(created.err().map(|status| status.code()), code);
+    }
+}
+
+#[tokio::test]
 async fn a_service_account_can_limit_the_secrets_of_its_pods() {
     let api = start().await;
     let account = json!({"metadata": {"name": "limited", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}},
