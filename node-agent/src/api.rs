@@ -110,18 +110,12 @@ fn replace_list(status: &mut Value, field: &str) {
 /// The strategic merge patch that makes a pod's status what it should be; other owners' conditions stay.
 fn status_patch(pod: &Pod, status: &PodStatus) -> Result<Value, serde_json::Error> {
     let mut wanted = serde_json::to_value(status)?;
-    let old = pod.status.clone().unwrap_or_default();
-    if old.pod_ips.is_some() && old.pod_ips != status.pod_ips {
-        replace_list(&mut wanted, "podIPs");
-    }
+    // The cached pod may be older than the stored one, so the patch does not depend on its status.
+    replace_list(&mut wanted, "podIPs");
+    replace_list(&mut wanted, "hostIPs");
     if let Value::Object(fields) = &mut wanted {
-        for (name, gone) in [
-            ("reason", old.reason.is_some() && status.reason.is_none()),
-            ("message", old.message.is_some() && status.message.is_none()),
-        ] {
-            if gone {
-                fields.insert(name.to_owned(), Value::Null);
-            }
+        for name in ["reason", "message"] {
+            fields.entry(name).or_insert(Value::Null);
         }
         clear_condition_texts(fields);
         remove_transient_conditions(fields);
@@ -168,9 +162,17 @@ impl PodApi for ClusterApi {
         }
     }
 
-    async fn write_status(&self, pod: &Pod, status: &PodStatus) -> Result<(), ApiFailure> {
-        let patch =
-            status_patch(pod, status).map_err(|error| ApiFailure::Refused(error.to_string()))?;
+    async fn write_status(
+        &self,
+        pod: &Pod,
+        status: &PodStatus,
+        version: Option<&str>,
+    ) -> Result<Pod, ApiFailure> {
+        let mut patch =
+            status_patch(pod, status).map_err(|error| ApiFailure::Denied(error.to_string()))?;
+        if let Some(version) = version {
+            patch["metadata"]["resourceVersion"] = json!(version);
+        }
         let reference = PodRef::of(pod);
         let written = self
             .client
@@ -184,9 +186,12 @@ impl PodApi for ClusterApi {
             Ok(now) if now.metadata.uid.as_deref() != Some(reference.uid.as_str()) => {
                 Err(ApiFailure::Gone)
             }
-            Ok(_) => Ok(()),
+            Ok(now) => Ok(now),
             Err(Error::NotFound(_)) => Err(ApiFailure::Gone),
-            // The uid in the patch differs: another pod has the name now.
+            Err(error @ (Error::Invalid(_) | Error::BadRequest(_) | Error::Forbidden(_))) => {
+                Err(ApiFailure::Denied(error.to_string()))
+            }
+            // The version in the patch is outdated, or another pod has the name now.
             Err(error) if error.is_conflict() => {
                 let current = self
                     .client
@@ -340,6 +345,7 @@ mod tests {
             patch,
             json!({"metadata": {"uid": "u"}, "status": {
                 "reason": null,
+                "message": null,
                 "podIPs": [{"ip": "10.0.0.2"}, {"$patch": "replace"}],
                 "conditions": [
                     {"type": "Ready", "status": "True", "reason": null, "message": null},

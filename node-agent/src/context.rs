@@ -28,8 +28,12 @@ use crate::traits::{ImageService, ObjectSource, PodNetwork, PodRef, VolumeServic
 pub enum ApiFailure {
     #[error("the pod is gone from the API")]
     Gone,
+    /// The same request may succeed later.
     #[error("{0}")]
     Refused(String),
+    /// Validation, admission or authorization is against it.
+    #[error("{0}")]
+    Denied(String),
 }
 
 /// Where the cluster has NetworkPolicies, seen from one namespace.
@@ -45,8 +49,14 @@ pub enum Policies {
 /// The API as pod workers need it.
 #[async_trait]
 pub trait PodApi: Send + Sync + 'static {
-    /// Writes the status; retries belong to the caller.
-    async fn write_status(&self, pod: &Pod, status: &PodStatus) -> Result<(), ApiFailure>;
+    /// Writes the status and returns the stored pod; retries belong to the caller. With a `version`, the write is
+    /// refused unless the pod has that resourceVersion.
+    async fn write_status(
+        &self,
+        pod: &Pod,
+        status: &PodStatus,
+        version: Option<&str>,
+    ) -> Result<Pod, ApiFailure>;
     /// Deletes the object with grace 0, if it still is the same one.
     async fn delete(&self, pod: &PodRef) -> Result<(), ApiFailure>;
     fn event(

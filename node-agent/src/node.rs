@@ -103,7 +103,8 @@ impl NodeReporter {
 
     async fn keep_status(&self, shutdown: Shutdown) {
         let mut pressures = self.pressures.clone();
-        let mut written: Option<(NodeStatus, tokio::time::Instant)> = None;
+        // The last status that was sent, what the API made of it, and when.
+        let mut written: Option<(NodeStatus, NodeStatus, tokio::time::Instant)> = None;
         loop {
             let now = jiff::Timestamp::now();
             let images = self.images.list().await.unwrap_or_default();
@@ -120,16 +121,17 @@ impl NodeReporter {
             // Read before the status is built: a network that turns ready during the write must not cost a whole CHECK.
             let network_ready = self.network.ready().is_ok();
             let status = object::status(self, &old, &images, now);
-            let due = object::is_contradicted(&old, &status)
-                || object::resources_differ(&old, &status)
-                || written.as_ref().is_none_or(|(last, at)| {
-                    at.elapsed() >= REPORT || object::differs(last, &status)
-                });
+            let due = written.as_ref().is_none_or(|(sent, stored, at)| {
+                at.elapsed() >= REPORT
+                    || object::differs(sent, &status)
+                    || object::differs(&object::owned(stored, sent), &object::owned(&old, sent))
+            });
             if due {
                 match self.write(&old, &status).await {
                     Ok(node) => {
+                        let stored = node.status.clone().unwrap_or_default();
                         self.seen.send_replace(Some(Arc::new(node)));
-                        written = Some((status, tokio::time::Instant::now()));
+                        written = Some((status, stored, tokio::time::Instant::now()));
                     }
                     Err(error) if error.is_not_found() => {
                         // Someone deleted the Node: it is registered again, as upstream's kubelet does at its next start.

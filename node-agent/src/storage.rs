@@ -19,7 +19,7 @@ mod request;
 mod stats;
 mod unmount;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -54,8 +54,8 @@ pub struct Storage {
     drivers: Arc<Drivers>,
     /// CSI allows one call per volume at a time.
     locks: parking_lot::Mutex<HashMap<PathBuf, Weak<Mutex<()>>>>,
-    /// The last `volumesInUse` that the API server accepted.
-    reported: Mutex<Option<BTreeSet<String>>>,
+    /// Orders the writes of `volumesInUse`.
+    reporting: Mutex<()>,
     stats: stats::Stats,
 }
 
@@ -76,7 +76,7 @@ impl Storage {
             drivers: Arc::new(Drivers::new(client, &node)),
             node,
             locks: parking_lot::Mutex::default(),
-            reported: Mutex::default(),
+            reporting: Mutex::default(),
             stats: stats::Stats::default(),
         });
         local::start(config, &storage, stop)?;

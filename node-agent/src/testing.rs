@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use corten_client::object::Revision;
 use ipnet::IpNet;
 use k8s_openapi::api::authentication::v1::TokenRequest;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodStatus, Secret, Service};
@@ -179,6 +180,8 @@ pub struct MemoryApi {
     pub statuses: Mutex<BTreeMap<String, PodStatus>>,
     pub events: Mutex<Vec<SeenEvent>>,
     pub deleted: Mutex<Vec<PodRef>>,
+    /// While set, writes of a status fail with it.
+    pub failure: Mutex<Option<ApiFailure>>,
 }
 
 #[async_trait]
@@ -187,11 +190,22 @@ impl PodApi for MemoryApi {
         Policies::None
     }
 
-    async fn write_status(&self, pod: &Pod, status: &PodStatus) -> Result<(), ApiFailure> {
+    async fn write_status(
+        &self,
+        pod: &Pod,
+        status: &PodStatus,
+        _: Option<&str>,
+    ) -> Result<Pod, ApiFailure> {
+        if let Some(failure) = self.failure.lock().clone() {
+            return Err(failure);
+        }
         self.statuses
             .lock()
             .insert(PodRef::of(pod).uid, status.clone());
-        Ok(())
+        let mut stored = pod.clone();
+        stored.metadata.resource_version = Some((Revision::of(&pod.metadata).0 + 1).to_string());
+        stored.status = Some(status.clone());
+        Ok(stored)
     }
     async fn delete(&self, pod: &PodRef) -> Result<(), ApiFailure> {
         self.deleted.lock().push(pod.clone());

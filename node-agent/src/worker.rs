@@ -164,8 +164,10 @@ impl Worker {
             let actions = self.machine.step(event, now);
             self.keep_waits(now);
             self.show(now);
-            if self.perform(actions).await {
-                return;
+            self.perform(actions);
+            // Whoever holds a finalizer waits for the final status, however long the API is away.
+            if self.machine.is_finished() && self.publisher.is_settled() {
+                return self.finish().await;
             }
             let now = self.shared.context.now();
             let wake = self
@@ -198,6 +200,7 @@ impl Worker {
     fn show(&mut self, now: crate::pod::Now) {
         if self.machine.is_frozen() && self.machine.containers.iter().all(|c| c.ended().is_none()) {
             // Keep a terminal status that an earlier agent reported.
+            self.publisher.withdraw();
             self.view.send_replace(Some(Arc::new(layout::view(
                 &self.shared,
                 &self.machine,
@@ -219,13 +222,15 @@ impl Worker {
         self.machine.remember(&status);
         let view = layout::view(&self.shared, &self.machine, Some(&status));
         self.view.send_replace(Some(Arc::new(view)));
-        if !self.machine.removed {
+        if self.machine.removed {
+            self.publisher.withdraw();
+        } else {
             self.publisher.offer(&self.machine.pod, status);
         }
     }
 
-    /// Performs actions in order; true when the pod is finished.
-    async fn perform(&mut self, actions: Vec<Action>) -> bool {
+    /// Performs actions in order.
+    fn perform(&self, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Report {
@@ -242,21 +247,15 @@ impl Worker {
                         &message,
                     );
                 }
-                Action::Finish => {
-                    self.finish().await;
-                    return true;
-                }
                 other => effects::perform(&self.shared, &self.machine, other),
             }
         }
-        false
     }
 
-    /// Writes the final status, deletes the object and removes the pod's files.
+    /// Deletes the object and removes the pod's files.
     async fn finish(&mut self) {
         self.events.close();
         if !self.machine.removed {
-            self.publisher.drain().await;
             self.publisher.delete(&self.shared.pod_ref).await;
         }
         layout::erase(&self.shared).await;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use corten_api::rules::quantity;
 use corten_api::rules::resources::is_extended_resource;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -258,28 +257,18 @@ pub(super) fn differs(left: &NodeStatus, right: &NodeStatus) -> bool {
     strip(left) != strip(right)
 }
 
-/// Whether the API has a different status for one of our conditions, as after a partition in which the node lifecycle
-/// controller set it to Unknown.
-pub(super) fn is_contradicted(shown: &NodeStatus, ours: &NodeStatus) -> bool {
-    let shown = shown.conditions.as_deref().unwrap_or(&[]);
-    let mut ours = ours.conditions.iter().flatten();
-    ours.any(|our| {
-        shown
-            .iter()
-            .any(|their| their.type_ == our.type_ && their.status != our.status)
-    })
-}
-
-/// Whether the API has a different capacity or allocatable, which other clients can also write.
-pub(super) fn resources_differ(shown: &NodeStatus, ours: &NodeStatus) -> bool {
-    let values = |list: &Option<BTreeMap<String, Quantity>>| -> BTreeMap<String, Option<i64>> {
-        let names = list.iter().flat_map(|list| list.keys());
-        names
-            .map(|name| (name.clone(), quantity::of(list.as_ref(), name)))
-            .collect()
-    };
-    values(&shown.capacity) != values(&ours.capacity)
-        || values(&shown.allocatable) != values(&ours.allocatable)
+/// The part of a status that the reporter owns; `ours` names its conditions. Others write there too: the node lifecycle
+/// controller sets conditions to Unknown, and a restore brings old values back.
+pub(super) fn owned(status: &NodeStatus, ours: &NodeStatus) -> NodeStatus {
+    let mut status = status.clone();
+    if let Some(conditions) = &mut status.conditions {
+        conditions.retain(|it| (ours.conditions.iter().flatten()).any(|our| our.type_ == it.type_));
+    }
+    NodeStatus {
+        volumes_attached: None,
+        volumes_in_use: None,
+        ..status
+    }
 }
 
 /// The patch that writes a status over the one that is shown.
@@ -307,29 +296,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_was_declared_unknown_says_at_once_that_it_is_ready() {
-        let status = |conditions: &[(&str, &str)]| NodeStatus {
-            conditions: Some(
-                conditions
-                    .iter()
-                    .map(|(type_, status)| NodeCondition {
-                        type_: (*type_).to_owned(),
-                        status: (*status).to_owned(),
-                        ..NodeCondition::default()
-                    })
-                    .collect(),
+    fn only_changes_to_the_reporters_own_fields_contradict_it() {
+        let status = |value: Value| -> NodeStatus { serde_json::from_value(value).unwrap() };
+        let ready = |status: &str| json!({"type": "Ready", "status": status});
+        let ours = status(json!({"conditions": [ready("True")]}));
+        let foreign = json!({"type": "KernelDeadlock", "status": "True"});
+        let address = json!({"type": "InternalIP", "address": "192.0.2.1"});
+        for (shown, contradicts) in [
+            (json!({"conditions": [ready("Unknown")]}), true),
+            (json!({"conditions": []}), true),
+            (
+                json!({"conditions": [ready("True")], "addresses": [address]}),
+                true,
             ),
-            ..NodeStatus::default()
-        };
-        let ours = status(&[("Ready", "True"), ("DiskPressure", "False")]);
-        assert!(is_contradicted(&status(&[("Ready", "Unknown")]), &ours));
-        assert!(!is_contradicted(&ours, &ours));
-        // Another component's condition and a missing one are ignored.
-        assert!(!is_contradicted(
-            &status(&[("KernelDeadlock", "True")]),
-            &ours
-        ));
-        assert!(!is_contradicted(&status(&[]), &ours));
+            (
+                json!({"conditions": [ready("True")], "capacity": {"cpu": "64"}}),
+                true,
+            ),
+            (json!({"conditions": [foreign, ready("True")]}), false),
+            (
+                json!({"conditions": [ready("True")], "volumesInUse": ["v"]}),
+                false,
+            ),
+        ] {
+            let found = differs(&ours, &owned(&status(shown.clone()), &ours));
+            assert_eq!(found, contradicts, "{shown}");
+        }
     }
 
     #[test]
@@ -342,18 +334,10 @@ mod tests {
             json!({"cpu": "2", "a.b/c": "3"}),
             json!({"cpu": "2", "a.b/c": "3"}),
         );
-        let same = status(
-            json!({"cpu": "2000m", "a.b/c": "3"}),
-            json!({"cpu": "2", "a.b/c": "3"}),
-        );
-        assert!(!resources_differ(&same, &ours));
-        let new = status(json!({"cpu": "2", "a.b/c": "3"}), json!({"cpu": "2"}));
-        assert!(resources_differ(&new, &ours));
         let stale = status(
             json!({"cpu": "64", "a.b/c": "3"}),
             json!({"cpu": "2", "a.b/c": "3", "a.b/d": "1"}),
         );
-        assert!(resources_differ(&stale, &ours));
         let patch = status_patch(&stale, &ours);
         assert_eq!(
             patch["status"]["allocatable"],

@@ -46,11 +46,6 @@ impl Storage {
                 }
             }
             result = result.and(self.unstage_unused().await);
-            // A Node that was deleted and registered again has lost the list.
-            self.reported
-                .lock()
-                .await
-                .take_if(|names| !names.is_empty());
             if let Err(error) = result.and(self.report_in_use().await) {
                 tracing::warn!(error, "unused volumes are not cleaned up yet");
             }
@@ -58,7 +53,7 @@ impl Storage {
     }
 
     pub(super) async fn report_in_use(&self) -> Result<(), String> {
-        let mut reported = self.reported.lock().await;
+        let _reporting = self.reporting.lock().await;
         let records = self
             .layout
             .staged()
@@ -68,15 +63,16 @@ impl Storage {
             .filter(|it| it.attached)
             .map(|it| unique_name(&it.driver_name, &it.volume_handle))
             .collect();
-        // After a failed write it is unknown what the API has.
-        if reported.take().as_ref() != Some(&names) {
+        // A restore or a new registration changes the list behind this agent, so it is read each time.
+        let node: Node = self.client.get("", &self.node).await.map_err(text)?;
+        let shown = node.status.and_then(|status| status.volumes_in_use);
+        if BTreeSet::from_iter(shown.unwrap_or_default()) != names {
             let patch = Patch::Merge(json!({"status": {"volumesInUse": names}}));
             self.client
                 .patch_status::<Node>("", &self.node, &patch)
                 .await
                 .map_err(text)?;
         }
-        *reported = Some(names);
         Ok(())
     }
 

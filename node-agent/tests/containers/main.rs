@@ -1,15 +1,18 @@
-//! Pods on real containers, without an API: what a kubelet's user sees of restarts, limits, probes, stopping and adoption.
+//! Pods on real containers: what a kubelet's user sees of restarts, limits, probes, stopping and adoption. Most tests
+//! feed pods to workers by hand; those on `cluster` run the whole agent against an API server.
 
 #![allow(
     unreachable_pub,
     reason = "the harness is shared by the modules of this test"
 )]
 
+mod cluster;
 mod harness;
 
 mod adoption;
 mod hooks;
 mod isolation;
+mod reporting;
 mod resizing;
 mod running;
 mod stopping;

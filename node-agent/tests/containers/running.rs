@@ -77,7 +77,9 @@ async fn crashes_back_off() {
         waiting.as_deref(),
         Some("back-off 10s restarting failed container=c pod=crash_test(uid-crash)")
     );
-    assert_eq!(node.events("BackOff").len(), 1);
+    // The status and the event are written by different tasks.
+    let events = async || Some(node.events("BackOff").len()).filter(|count| *count > 0);
+    assert_eq!(crate::cluster::until("an event", events).await, 1);
     node.wait(&pod, "restarted after the back-off", |s| {
         first(s).restart_count == 2
     })

@@ -1,0 +1,218 @@
+//! The whole agent against an API server over an in-memory store. Each runs on its own runtime, so that the server can
+//! hang and the agent can be killed.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use corten_apiserver::{Server, User};
+use corten_base::pki::{Authority, CertRequest, Usage};
+use corten_base::shutdown::Shutdown;
+use corten_client::client::DeleteOptions;
+use corten_client::events::Recorder;
+use corten_client::{Client, Object};
+use corten_node_agent::api::ClusterApi;
+use corten_node_agent::cgroup::Cgroups;
+use corten_node_agent::storage::Storage;
+use corten_node_agent::testing::{DirectoryImage, LoopbackNetwork};
+use corten_node_agent::volumes::Volumes;
+use corten_node_agent::{Agent, Config, Services, mounts};
+use k8s_openapi::api::core::v1::{Pod, PodStatus, ServiceAccount};
+use serde_json::{Value, from_value, json};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::harness::Node;
+
+pub const NODE: &str = "node";
+
+pub struct Cluster {
+    /// An administrator's.
+    pub client: Client,
+    pub config: Config,
+    pub dir: PathBuf,
+    of_node: Client,
+    server: Option<Runtime>,
+    agent: Option<Runtime>,
+}
+
+/// With one thread, which a single task can block.
+fn runtime() -> Runtime {
+    let mut builder = Builder::new_multi_thread();
+    let builder = builder.worker_threads(1).thread_stack_size(8 << 20);
+    builder.enable_all().build().expect("a runtime")
+}
+
+fn server_config(dir: &Path) -> corten_apiserver::Config {
+    let authority = Authority::create("test").expect("an authority");
+    authority.write(dir, "ca").expect("written");
+    let request = CertRequest {
+        common_name: "kubernetes".to_owned(),
+        usage: Usage::Server,
+        ips: vec![[127, 0, 0, 1].into()],
+        ..CertRequest::default()
+    };
+    let (cert, key) = (dir.join("server.crt"), dir.join("server.key"));
+    let issued = authority.issue_to_files(&request, &cert, &key);
+    issued.expect("issued");
+    let (private, _) = corten_base::pki::signing_key_pair().expect("a key");
+    std::fs::write(dir.join("sa.key"), private).expect("written");
+    corten_apiserver::Config {
+        service_account_signing_key_file: Some(dir.join("sa.key")),
+        bind_address: Some([127, 0, 0, 1].into()),
+        secure_port: Some(0),
+        client_ca_file: Some(dir.join("ca.crt")),
+        tls_cert_file: Some(cert),
+        tls_private_key_file: Some(key),
+        ..corten_apiserver::Config::default()
+    }
+}
+
+impl Cluster {
+    /// A ready server, and an agent.
+    pub async fn start(name: &str) -> Self {
+        let (dir, server) = (Node::directory(name), runtime());
+        let config = server_config(&dir);
+        let built = server.spawn(async move {
+            let server = Server::build_on(&config, corten_store::memory::channel()).await;
+            let server = server.expect("a server");
+            let client = |name: &str, group| {
+                Client::from_channel(server.channel(User::authenticated(name, [group])))
+            };
+            let of_node = client(&format!("system:node:{NODE}"), "system:nodes");
+            (client("test", "system:masters"), of_node, server)
+        });
+        let (client, of_node, built) = built.await.expect("a server");
+        let admin = built.admin().clone();
+        server.spawn(built.run(Shutdown::new()));
+        until("the server is ready", async || {
+            (admin.handle("/readyz", None)?.status() == 200).then_some(())
+        })
+        .await;
+        let config = Config {
+            node_name: NODE.to_owned(),
+            node_ips: vec![[192, 0, 2, 1].into()],
+            data_dir: dir.join("data"),
+            run_dir: dir.join("run"),
+            pod_log_dir: dir.join("logs"),
+            volume_dir: dir.join("volumes"),
+            supervisor: env!("CORTEN_SUPERVISOR_BINARY").into(),
+            cgroup_prefix: format!("/corten-test-{name}-{}", std::process::id()),
+            listen: ([127, 0, 0, 1], 0).into(),
+            admin_listen: ([127, 0, 0, 1], 0).into(),
+            pressure_disk_percent: 0,
+            ..Config::default()
+        };
+        let mut cluster = Self {
+            client,
+            config,
+            dir,
+            of_node,
+            server: Some(server),
+            agent: None,
+        };
+        let account = json!({"metadata": {"name": "default", "namespace": "default"}});
+        cluster.create::<ServiceAccount>(account).await;
+        cluster.restart_agent().await;
+        cluster
+    }
+
+    /// Kills the agent, if one runs, and starts another.
+    pub async fn restart_agent(&mut self) {
+        if let Some(old) = self.agent.take() {
+            old.shutdown_background();
+        }
+        let (config, client) = (self.config.clone(), self.of_node.clone());
+        let (image, agent) = (self.dir.join("image"), self.agent.insert(runtime()));
+        let built = agent.spawn(async move {
+            let never = Shutdown::new();
+            let recorder = Recorder::start(&client, "kubelet", NODE, &never);
+            let objects = Arc::new(ClusterApi::new(client.clone(), recorder, &never));
+            let storage = Storage::start(&config, &client, objects.clone(), &never);
+            let services = Services {
+                images: Arc::new(DirectoryImage(image)),
+                volumes: Arc::new(Volumes::new(objects).with_storage(storage.expect("storage"))),
+                devices: None,
+                network: Arc::new(LoopbackNetwork),
+            };
+            Agent::build_with(config, client, Some(services)).await
+        });
+        let built = built.await.expect("no panic").expect("an agent");
+        agent.spawn(built.run(Shutdown::new()));
+    }
+
+    /// The server answers nothing until the result is dropped.
+    pub fn hang(&self) -> mpsc::Sender<()> {
+        let ((sender, receiver), (begun, wait)) = (mpsc::channel(), mpsc::channel());
+        self.server.as_ref().expect("a server").spawn(async move {
+            begun.send(()).expect("the test waits");
+            receiver.recv()
+        });
+        wait.recv().expect("the server hangs");
+        sender
+    }
+
+    pub async fn create<K: Object>(&self, object: Value) -> K {
+        let object: K = from_value(object).expect("an object");
+        self.client.create(&object).await.expect("created")
+    }
+
+    /// A pod `p` on the node, with a finalizer as a Job gives it, and without a token.
+    pub async fn create_pod(&self, mut spec: Value) -> Pod {
+        spec["nodeName"] = json!(NODE);
+        spec["automountServiceAccountToken"] = json!(false);
+        let metadata = json!({"name": "p", "namespace": "default", "finalizers": ["a.b/c"]});
+        self.create(json!({"metadata": metadata, "spec": spec}))
+            .await
+    }
+
+    pub async fn wait(&self, what: &str, wanted: impl Fn(&PodStatus) -> bool) -> PodStatus {
+        until(what, async || {
+            let pod: Pod = self.client.get("default", "p").await.ok()?;
+            pod.status
+                .filter(|it| it.container_statuses.is_some() && wanted(it))
+        })
+        .await
+    }
+
+    /// Deletes the pod, and returns the status that it has once the node has let go of it.
+    pub async fn delete_pod(&self) -> PodStatus {
+        let options = DeleteOptions::default().grace(1);
+        let deleted = self.client.delete::<Pod>("default", "p", &options).await;
+        deleted.expect("deleted");
+        until("the node is done with the pod", async || {
+            let pod: Pod = self.client.get("default", "p").await.ok()?;
+            let is_done = pod.metadata.deletion_grace_period_seconds == Some(0);
+            pod.status.filter(|_| is_done)
+        })
+        .await
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for runtime in [self.agent.take(), self.server.take()]
+            .into_iter()
+            .flatten()
+        {
+            runtime.shutdown_background();
+        }
+        let cgroups = Cgroups::detect().expect("cgroups");
+        cgroups.kill_all(&self.config.cgroup_prefix);
+        let _ = cgroups.remove(&self.config.cgroup_prefix);
+        let _ = mounts::remove_tree(&self.dir);
+    }
+}
+
+/// Polls until `ask` returns a value, for a minute at most.
+pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
+    let asked = async {
+        loop {
+            if let Some(answer) = ask().await {
+                return answer;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let answer = tokio::time::timeout(Duration::from_secs(60), asked).await;
+    answer.unwrap_or_else(|_| panic!("never: {what}"))
+}

@@ -1,0 +1,69 @@
+//! What the agent keeps true in the API, whatever others write there.
+
+use corten_client::client::Patch;
+use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
+use serde_json::json;
+
+use crate::cluster::{Cluster, NODE, until};
+use crate::harness::shell;
+
+fn is_ready(status: &PodStatus) -> bool {
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overwritten_statuses_of_pod_and_node_are_restored() {
+    let cluster = Cluster::start("overwritten").await;
+    let spec = json!({"containers": [shell("c", "sleep 1000")]});
+    cluster.create_pod(spec).await;
+    let right = cluster.wait("ready", is_ready).await;
+    let other = json!([{"ip": "10.9.9.9"}, {"$patch": "replace"}]);
+    for status in [
+        json!({"conditions": [{"type": "Ready", "status": "False"}]}),
+        json!({"podIP": "10.9.9.9", "podIPs": other, "hostIP": "10.9.9.9", "hostIPs": other}),
+        json!({"phase": "Unknown", "reason": "NodeLost", "containerStatuses": null}),
+    ] {
+        let patch = Patch::Strategic(json!({"status": status}));
+        let wrong = cluster.client.patch_status::<Pod>("default", "p", &patch);
+        assert_ne!(wrong.await.expect("patched").status.as_ref(), Some(&right));
+        cluster.wait(&status.to_string(), |now| *now == right).await;
+    }
+    let addresses = async || {
+        let node: Node = cluster.client.get("", NODE).await.ok()?;
+        node.status?.addresses
+    };
+    let right = addresses().await.expect("addresses");
+    let patch = Patch::Merge(json!({"status": {"addresses": null, "volumesInUse": ["v"]}}));
+    let wrong = cluster.client.patch_status::<Node>("", NODE, &patch).await;
+    wrong.expect("patched");
+    assert_eq!(until("the addresses are back", addresses).await, right);
+    until("no volume is in use", async || {
+        let node: Node = cluster.client.get("", NODE).await.ok()?;
+        let names = node.status?.volumes_in_use.unwrap_or_default();
+        names.is_empty().then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_final_status_is_written_before_the_deletion_however_long_the_api_is_away() {
+    let cluster = Cluster::start("final").await;
+    let line = "trap 'sleep 1; exit 0' TERM; touch /tmp/up; while true; do sleep 0.1; done";
+    let mut container = shell("c", line);
+    container["readinessProbe"] =
+        json!({"exec": {"command": ["cat", "/tmp/up"]}, "periodSeconds": 1, "timeoutSeconds": 30});
+    cluster.create_pod(json!({"containers": [container]})).await;
+    cluster.wait("ready", is_ready).await;
+    let options = corten_client::client::DeleteOptions::default();
+    let deleted = cluster.client.delete::<Pod>("default", "p", &options).await;
+    deleted.expect("deleted");
+    cluster
+        .wait("the agent knows", |it| it.observed_generation == Some(2))
+        .await;
+    let hang = cluster.hang();
+    tokio::time::sleep(std::time::Duration::from_secs(13)).await;
+    drop(hang);
+    let status = cluster.delete_pod().await;
+    assert_eq!(status.phase.as_deref(), Some("Succeeded"));
+}
