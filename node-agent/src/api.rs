@@ -1,9 +1,9 @@
-//! The cluster's API as the node agent uses it: pod statuses, events, ConfigMaps and Secrets, tokens. Reads of objects that
-//! pods refer to are cached for a short time, so that a crash loop does not become a load on the API server.
+//! The cluster's API as the node agent uses it: pod statuses, events, ConfigMaps and Secrets, tokens.
 
-use std::collections::HashMap;
+mod objects;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use corten_base::shutdown::Shutdown;
@@ -12,25 +12,19 @@ use corten_client::client::{DeleteOptions, Patch};
 use corten_client::events::{EventKind, Recorder};
 use corten_client::object::{Object, Target, reference};
 use corten_client::{Client, Error};
+use futures::future::BoxFuture;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodStatus, Secret, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::node::v1::RuntimeClass;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use self::objects::{Key, Objects};
 use crate::context::{ApiFailure, PodApi, Policies};
 use crate::pod::resize::{IN_PROGRESS, PENDING};
 use crate::pod::types::Severity;
+use crate::spec::{self, env};
 use crate::traits::{ObjectSource, PodRef, SourceError};
-
-/// How old a ConfigMap or Secret may be when a container starts or a volume is refreshed.
-const CACHE_TTL: Duration = Duration::from_secs(5);
-/// Maximum cached objects.
-const CACHE_ENTRIES_MAX: usize = 1024;
-
-/// Objects read lately, by namespace and name.
-type ObjectCache<K> = Mutex<HashMap<(String, String), (Instant, Arc<K>)>>;
 
 /// The API over the cluster client.
 pub struct ClusterApi {
@@ -38,9 +32,9 @@ pub struct ClusterApi {
     recorder: Recorder,
     services: Cache<Service>,
     policies: MetaCache,
-    config_maps: ObjectCache<ConfigMap>,
-    secrets: ObjectCache<Secret>,
-    runtime_classes: ObjectCache<RuntimeClass>,
+    config_maps: Arc<Objects<ConfigMap>>,
+    secrets: Arc<Objects<Secret>>,
+    runtime_classes: Arc<Objects<RuntimeClass>>,
 }
 
 impl ClusterApi {
@@ -51,50 +45,36 @@ impl ClusterApi {
             recorder,
             services: caches.of(),
             policies: caches.metadata(&Target::of::<NetworkPolicy>()),
-            config_maps: Mutex::default(),
-            secrets: Mutex::default(),
-            runtime_classes: Mutex::default(),
+            config_maps: Objects::new("configmap"),
+            secrets: Objects::new("secret"),
+            runtime_classes: Objects::new("runtimeclass"),
         }
     }
 
     async fn read<K: Object>(
         &self,
-        held: &ObjectCache<K>,
-        kind: &'static str,
+        held: &Arc<Objects<K>>,
         namespace: &str,
         name: &str,
     ) -> Result<Arc<K>, SourceError> {
         let key = (namespace.to_owned(), name.to_owned());
-        if let Some((_, object)) = held
-            .lock()
-            .get(&key)
-            .filter(|(at, _)| at.elapsed() < CACHE_TTL)
-        {
-            return Ok(object.clone());
-        }
-        let object = self
-            .client
-            .get::<K>(namespace, name)
-            .await
-            .map_err(|error| match error {
-                Error::NotFound(_) => SourceError::NotFound {
-                    kind,
-                    name: name.to_owned(),
-                },
-                other => SourceError::Read {
-                    kind,
-                    name: name.to_owned(),
-                    cause: other.to_string(),
-                },
-            })?;
-        let object = Arc::new(object);
-        let mut held = held.lock();
-        if held.len() >= CACHE_ENTRIES_MAX {
-            held.retain(|_, (at, _)| at.elapsed() < CACHE_TTL);
-        }
-        held.insert(key, (Instant::now(), object.clone()));
-        Ok(object)
+        held.get(key.clone(), fetch(self.client.clone(), key)).await
     }
+
+    fn keep<K: Object>(&self, held: &Arc<Objects<K>>, namespace: &str, names: BTreeSet<String>) {
+        for name in names.into_iter().filter(|name| !name.is_empty()) {
+            let key = (namespace.to_owned(), name);
+            held.keep(key.clone(), fetch(self.client.clone(), key));
+        }
+    }
+}
+
+/// Boxed, because it is large and passes through several futures.
+fn fetch<K: Object>(
+    client: Client,
+    (namespace, name): Key,
+) -> BoxFuture<'static, Result<Option<K>, Error>> {
+    Box::pin(async move { client.get_opt(&namespace, &name).await })
 }
 
 /// Conditions that are removed instead of being set to False.
@@ -244,12 +224,15 @@ impl PodApi for ClusterApi {
         self.recorder.record(regarding, kind, reason, message);
     }
 
-    fn services(&self, namespace: &str) -> Vec<Arc<Service>> {
+    fn services(&self, namespace: &str) -> Option<Vec<Arc<Service>>> {
+        if !self.services.is_synced() {
+            return None;
+        }
         let mut found = self.services.list_namespace(namespace);
         if namespace != "default" {
             found.extend(self.services.get("default", "kubernetes"));
         }
-        found
+        Some(found)
     }
 }
 
@@ -268,17 +251,33 @@ fn field_of(pod: &Pod, container: &str) -> &'static str {
 
 #[async_trait]
 impl ObjectSource for ClusterApi {
+    fn keep_for(&self, pod: &Pod) {
+        let Some(pod_spec) = &pod.spec else { return };
+        let pull_secrets = pod_spec.image_pull_secrets.iter().flatten();
+        let mut secrets: BTreeSet<String> = pull_secrets.map(|it| it.name.clone()).collect();
+        let mut config_maps = BTreeSet::new();
+        for (_, container) in spec::containers(pod) {
+            let references = env::references(&container);
+            config_maps.extend(references.0);
+            secrets.extend(references.1);
+        }
+        let namespace = PodRef::of(pod).namespace;
+        self.keep(&self.config_maps, &namespace, config_maps);
+        self.keep(&self.secrets, &namespace, secrets);
+        let class = pod_spec.runtime_class_name.iter().cloned().collect();
+        self.keep(&self.runtime_classes, "", class);
+    }
+
     async fn config_map(&self, namespace: &str, name: &str) -> Result<Arc<ConfigMap>, SourceError> {
-        self.read(&self.config_maps, "configmap", namespace, name)
-            .await
+        self.read(&self.config_maps, namespace, name).await
     }
 
     async fn secret(&self, namespace: &str, name: &str) -> Result<Arc<Secret>, SourceError> {
-        self.read(&self.secrets, "secret", namespace, name).await
+        self.read(&self.secrets, namespace, name).await
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<String, SourceError> {
-        let found = self.read(&self.runtime_classes, "runtimeclass", "", class);
+        let found = self.read(&self.runtime_classes, "", class);
         Ok(found.await?.handler.clone())
     }
 

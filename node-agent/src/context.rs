@@ -67,8 +67,8 @@ pub trait PodApi: Send + Sync + 'static {
         reason: &str,
         message: &str,
     );
-    /// Services whose variables pods of this namespace get, `default/kubernetes` included.
-    fn services(&self, namespace: &str) -> Vec<Arc<Service>>;
+    /// Services whose variables pods of this namespace get, `default/kubernetes` included; `None` until they are listed.
+    fn services(&self, namespace: &str) -> Option<Vec<Arc<Service>>>;
     fn policies(&self, namespace: &str) -> Policies;
 }
 

@@ -102,7 +102,10 @@ impl Storage {
         // After a restart of the agent, neither the API server nor the driver is needed.
         let mut prepared = match self.layout.published(request, wanted) {
             Some((dir, record)) => record.prepared(&dir),
-            None => Box::pin(self.mount_any(request, wanted)).await?,
+            None => match host_volume::prepared(request, wanted) {
+                Some(prepared) => prepared,
+                None => Box::pin(self.mount_any(request, wanted)).await?,
+            },
         };
         prepared.read_only |= request::is_read_only(wanted);
         Ok(Some(prepared))

@@ -219,7 +219,7 @@ impl PodApi for MemoryApi {
             message,
         });
     }
-    fn services(&self, _: &str) -> Vec<Arc<Service>> {
-        Vec::new()
+    fn services(&self, _: &str) -> Option<Vec<Arc<Service>>> {
+        Some(Vec::new())
     }
 }

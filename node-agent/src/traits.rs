@@ -222,6 +222,8 @@ pub enum SourceError {
 /// The API objects that pods on this node refer to. Reads may come from a cache; tokens are minted.
 #[async_trait]
 pub trait ObjectSource: Send + Sync + 'static {
+    /// Keeps at hand what a restart of the pod's containers needs, in case the API is away then. Call it regularly.
+    fn keep_for(&self, _pod: &Pod) {}
     async fn config_map(&self, namespace: &str, name: &str) -> Result<Arc<ConfigMap>, SourceError>;
     async fn secret(&self, namespace: &str, name: &str) -> Result<Arc<Secret>, SourceError>;
     /// The handler of a RuntimeClass.
@@ -253,7 +255,7 @@ pub struct VolumeRequest {
 }
 
 /// Where a volume is on the host.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PreparedVolume {
     pub host_path: PathBuf,
     /// The volume itself is read-only (configMap, secret, projected, image): mounts are forced read-only.

@@ -18,19 +18,27 @@ mod tokens;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nix::mount::{MsFlags, mount};
+use tokio::time::{Instant, timeout_at};
 
 use crate::spec::containers;
 use crate::storage::Storage;
+use crate::supervisor::record::boot_id;
 use crate::traits::{
     ObjectSource, PodRef, PreparedVolume, VolumeError, VolumeRequest, VolumeService,
 };
 
 use content::Payload;
 use tokens::Tokens;
+
+/// In the pod's directory: the boot in which all volumes were set up. Their files are not synced to disk.
+const READY: &str = "volumes-ready";
+/// How long a restarted agent waits for the API before it goes on with the files that are there.
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The volume service of this host.
 pub struct Volumes {
@@ -56,10 +64,12 @@ impl Volumes {
         self
     }
 
+    /// With a `deadline` the volume has been set up before, and keeps its files if no newer ones can be read by then.
     async fn prepare(
         &self,
         request: &VolumeRequest,
         volume: &Volume,
+        deadline: Option<Instant>,
     ) -> Result<PreparedVolume, String> {
         let dir = directory(&request.pod_dir, &volume.name);
         if let Some(host) = &volume.host_path {
@@ -78,13 +88,21 @@ impl Volumes {
         {
             return Ok(prepared);
         }
-        let Some(payload) = self.content(request, volume).await? else {
-            return Err(format!(
-                "volume type {:?} is not supported by this version of Corten",
-                kind_of(volume)
-            ));
+        let content = self.content(request, volume);
+        let payload = match deadline.filter(|_| atomic::is_written(&dir)) {
+            Some(deadline) => match timeout_at(deadline, content).await {
+                Ok(Ok(payload)) => payload,
+                // The next refresh tries again, and reports the cause.
+                Ok(Err(_)) | Err(_) => None,
+            },
+            None => Some(content.await?.ok_or_else(|| {
+                let kind = kind_of(volume);
+                format!("volume type {kind:?} is not supported by this version of Corten")
+            })?),
         };
-        self.write(&dir, &request.pod, &payload).await?;
+        if let Some(payload) = payload {
+            self.write(&dir, &request.pod, &payload).await?;
+        }
         Ok(PreparedVolume {
             host_path: dir,
             read_only: true,
@@ -129,12 +147,13 @@ impl VolumeService for Volumes {
         request: &VolumeRequest,
     ) -> Result<BTreeMap<String, PreparedVolume>, VolumeError> {
         let mut prepared = BTreeMap::new();
+        let deadline = was_ready(&request.pod_dir).then(|| Instant::now() + PATIENCE);
         for volume in volumes(&request.pod) {
             if volume.image.is_some() {
                 continue;
             }
             let made = self
-                .prepare(request, volume)
+                .prepare(request, volume, deadline)
                 .await
                 .map_err(|cause| VolumeError {
                     volume: volume.name.clone(),
@@ -142,6 +161,8 @@ impl VolumeService for Volumes {
                 })?;
             prepared.insert(volume.name.clone(), made);
         }
+        // Without the record, the next setup needs the API.
+        let _ = std::fs::write(request.pod_dir.join(READY), boot_id());
         Ok(prepared)
     }
 
@@ -215,6 +236,11 @@ pub(crate) fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     pod.spec
         .iter()
         .flat_map(|spec| spec.volumes.iter().flatten())
+}
+
+/// Whether all volumes of the pod have been set up since the host started.
+fn was_ready(pod_dir: &Path) -> bool {
+    std::fs::read_to_string(pod_dir.join(READY)).is_ok_and(|boot| boot == boot_id())
 }
 
 pub(crate) fn directory(pod_dir: &Path, volume: &str) -> PathBuf {
@@ -336,4 +362,4 @@ fn is_mount_point(dir: &Path) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -181,6 +181,9 @@ impl Worker {
                 () = self.publisher.progress() => Event::Tick,
                 () = sleep_for(wake) => Event::Tick,
                 _ = refresh.tick() => {
+                    if self.machine.stop.is_none() {
+                        self.shared.context.objects.keep_for(&self.machine.pod);
+                    }
                     effects::refresh_volumes(&self.shared, &self.machine);
                     Event::Tick
                 }

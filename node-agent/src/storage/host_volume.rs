@@ -10,11 +10,39 @@ use corten_api::rules::storage::volume;
 use k8s_openapi::api::core::v1::{PersistentVolume, Volume};
 
 use super::{ownership, request, run};
+use crate::supervisor::record::{boot_id, read_json, write_json};
 use crate::traits::{PreparedVolume, VolumeRequest};
 use crate::volumes::{directory, host_path};
 
+/// What [`prepare`] returned in this boot, if it is still there.
+pub(super) fn prepared(request: &VolumeRequest, wanted: &Volume) -> Option<PreparedVolume> {
+    let (boot, prepared): (String, PreparedVolume) = read_json(&record(request, wanted)).ok()?;
+    let path = &prepared.host_path;
+    let is_there = match path.starts_with(&request.pod_dir) {
+        true => crate::mounts::is_mounted(path),
+        false => path.exists(),
+    };
+    (boot == boot_id() && is_there).then_some(prepared)
+}
+
 /// Blocks. What it mounts is in the pod's directory, and is unmounted with that.
 pub(super) fn prepare(
+    request: &VolumeRequest,
+    wanted: &Volume,
+    volume: &PersistentVolume,
+) -> io::Result<PreparedVolume> {
+    let prepared = make(request, wanted, volume)?;
+    // Without the record, a restarted agent asks the API. A full disk must not keep the pod from its data.
+    let _ = std::fs::create_dir_all(directory(&request.pod_dir, ""))
+        .and_then(|()| write_json(&record(request, wanted), &(boot_id(), &prepared)));
+    Ok(prepared)
+}
+
+fn record(request: &VolumeRequest, wanted: &Volume) -> PathBuf {
+    directory(&request.pod_dir, &format!(".{}.json", wanted.name))
+}
+
+fn make(
     request: &VolumeRequest,
     wanted: &Volume,
     volume: &PersistentVolume,
@@ -84,4 +112,25 @@ fn format_if_blank(device: &Path, fs_type: &str) -> io::Result<()> {
         run(Command::new(format!("mkfs.{fs_type}")).arg(device), &[0])?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_restarted_agent_finds_a_host_volume_without_the_api() {
+        let dir = tempfile::tempdir().unwrap();
+        let request = crate::volumes::tests::request(&dir.path().join("pod"), json!([]));
+        let wanted = from_value(json!({"name": "v"})).unwrap();
+        let volume = from_value(json!({"spec": {"local": {"path": dir.path()}}})).unwrap();
+        assert_eq!(prepared(&request, &wanted), None);
+        let first = prepare(&request, &wanted, &volume).unwrap();
+        let again = prepared(&request, &wanted);
+        crate::mounts::unmount_tree(&first.host_path).unwrap();
+        assert_eq!(again, Some(first));
+        assert_eq!(prepared(&request, &wanted), None, "it was unmounted");
+    }
 }

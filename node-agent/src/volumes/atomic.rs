@@ -60,6 +60,11 @@ pub(super) fn write(
     drop_old(dir, &version)
 }
 
+/// Whether `dir` shows a whole version.
+pub(super) fn is_written(dir: &Path) -> bool {
+    dir.join(DATA).is_dir()
+}
+
 fn same(version: &Path, files: &BTreeMap<String, File>) -> bool {
     let mut found = BTreeSet::new();
     if list(version, version, &mut found).is_err() || !found.iter().eq(files.keys()) {

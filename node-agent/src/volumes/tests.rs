@@ -57,7 +57,7 @@ impl ObjectSource for Objects {
     }
 }
 
-fn request(dir: &Path, volumes: serde_json::Value) -> VolumeRequest {
+pub(crate) fn request(dir: &Path, volumes: serde_json::Value) -> VolumeRequest {
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {"name": "p", "namespace": "d", "uid": "u", "labels": {"b": "2", "a": "1\"x"}},
         "spec": {"containers": [], "volumes": volumes},

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, VolumeMount};
 use serde_json::Value;
 
-use super::start::{Request, cgroup_path};
+use super::start::{Request, cgroup_path, previous_run};
 use super::{Shared, subpath};
 use crate::runtime::Container;
 use crate::sandbox::{hostname, users};
@@ -19,6 +19,7 @@ use crate::spec::expand::expand_strictly;
 use crate::spec::generate::{self, ContainerInputs, PidNamespace};
 use crate::spec::mounts::{BindMount, Propagation};
 use crate::spec::{ContainerKind, SpecError, user};
+use crate::supervisor::record::{boot_id, read_json};
 use crate::traits::SourceError;
 
 /// Everything that a container's OCI configuration is made of, and the configuration.
@@ -28,15 +29,7 @@ pub(super) async fn configuration(
     container: &Container,
 ) -> Result<Value, SpecError> {
     let context = &shared.context;
-    let host_network = request.pod.spec.as_ref().and_then(|s| s.host_network) == Some(true);
-    let pod_ips = if host_network {
-        context.host_ips.clone()
-    } else {
-        request.ips.clone()
-    };
-    let sources = env_sources(shared, &request.spec).await?;
-    let facts = context.pod_facts(pod_ips);
-    let env = env::resolve(&request.pod, &request.spec, &sources, &facts)?;
+    let env = environment(shared, request).await?;
     let passwd = subpath::read_in_layers(&request.image.layers, "etc/passwd");
     let group = subpath::read_in_layers(&request.image.layers, "etc/group");
     let image = &request.image.config;
@@ -134,12 +127,54 @@ fn make_termination_log(container: &Container) -> Result<(), SpecError> {
         .map_err(|error| SpecError::Create(format!("making the termination log: {error}")))
 }
 
+async fn environment(
+    shared: &Shared,
+    request: &Request,
+) -> Result<Vec<(String, String)>, SpecError> {
+    let context = &shared.context;
+    // An agent that was started while the API is away knows neither Services nor Secrets.
+    if context.api.services(&shared.pod_ref.namespace).is_none()
+        && let Some(env) = previous_environment(shared, request)
+    {
+        return Ok(env);
+    }
+    let host_network = request.pod.spec.as_ref().and_then(|s| s.host_network) == Some(true);
+    let pod_ips = if host_network {
+        context.host_ips.clone()
+    } else {
+        request.ips.clone()
+    };
+    let sources = env_sources(shared, &request.spec).await?;
+    env::resolve(
+        &request.pod,
+        &request.spec,
+        &sources,
+        &context.pod_facts(pod_ips),
+    )
+}
+
+/// The variables of the container's previous run, if that had the same image and, being of this boot, the same addresses.
+fn previous_environment(shared: &Shared, request: &Request) -> Option<Vec<(String, String)>> {
+    let (dir, run) = previous_run(shared, request)?;
+    if run.image.id != request.image.id || dir.started()?.boot_id != boot_id() {
+        return None;
+    }
+    let config: Value = read_json(&dir.oci_config()).ok()?;
+    let entries = config["process"]["env"].as_array()?.iter();
+    let pairs = entries.filter_map(|entry| entry.as_str()?.split_once('='));
+    Some(
+        pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
+    )
+}
+
 async fn env_sources(shared: &Shared, spec: &ContainerSpec) -> Result<EnvSources, SpecError> {
     let (maps, secrets) = env::references(spec);
     let namespace = &shared.pod_ref.namespace;
     let objects = &shared.context.objects;
     let mut sources = EnvSources {
-        services: shared.context.api.services(namespace),
+        services: shared.context.api.services(namespace).unwrap_or_default(),
         ..EnvSources::default()
     };
     // Absent objects are left out: `env::resolve` knows whether they were optional.

@@ -5,6 +5,7 @@
 //! <data>/pods/<uid>/allocation.json                allocated resources, once a resize was requested
 //! <data>/pods/<uid>/sandbox.json                   boot, addresses
 //! <data>/pods/<uid>/waits.json                     back-offs: see `waits`
+//! <data>/pods/<uid>/volumes-ready                  the boot in which all volumes were set up
 //! <data>/pods/<uid>/containers/<name>/<attempt>/   one run: see supervisor::record
 //! <data>/pods/<uid>/{etc,volumes,image-volumes,subpaths}/
 //! ```
@@ -50,6 +51,9 @@ pub(super) struct RunRecord {
     /// Who it runs as; not known of runs that an older agent began.
     #[serde(default)]
     pub(super) user: Option<LinuxContainerUser>,
+    /// The handler of the pod's RuntimeClass; not known of runs that an older agent began.
+    #[serde(default)]
+    pub(super) handler: Option<String>,
 }
 
 /// The container of one attempt. Its ID is deterministic, so a step that is repeated after a crash finds the same

@@ -19,7 +19,7 @@ use crate::pod::container::ContainerMachine;
 use crate::pod::{Event, PodMachine};
 use crate::runtime::{Container, StartOutcome, StartRequest};
 use crate::spec::{ContainerKind, SpecError};
-use crate::supervisor::record::{read_json, write_json};
+use crate::supervisor::record::{ContainerDir, read_json, write_json};
 use crate::traits::ImageRecord;
 
 /// One start.
@@ -161,7 +161,9 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
     let log_path = shared
         .context
         .log_path(&shared.pod_ref, &request.spec.name, request.attempt);
+    let handler = handler(shared, request).await?;
     let run = RunRecord {
+        handler: Some(handler.clone()),
         image: request.image.clone(),
         asked: request.asked.clone(),
         resources: request.spec.resources.clone(),
@@ -171,7 +173,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
     report_user(shared, request, run.user).await;
     let start = StartRequest {
         cgroup_path: cgroup_path(shared, &container),
-        handler: handler(shared, request).await?,
+        handler,
         config,
         layers: request.image.layers.clone(),
         tty: request.spec.tty == Some(true),
@@ -216,8 +218,23 @@ async fn handler(shared: &Shared, request: &Request) -> Result<String, SpecError
     let Some(class) = spec.and_then(|spec| spec.runtime_class_name.as_deref()) else {
         return Ok(String::new());
     };
+    // The kubelet, too, asks only once: a pod keeps its handler if the class is deleted or the API is away.
+    if let Some(handler) = previous_run(shared, request).and_then(|(_, run)| run.handler) {
+        return Ok(handler);
+    }
     let found = shared.context.objects.runtime_handler(class).await;
     found.map_err(|error| SpecError::Create(error.to_string()))
+}
+
+/// The directory and the record of the run before this one.
+pub(super) fn previous_run(
+    shared: &Shared,
+    request: &Request,
+) -> Option<(ContainerDir, RunRecord)> {
+    let attempt = request.attempt.checked_sub(1)?;
+    let dir = shared.container(&request.spec.name, attempt).dir;
+    let run = read_json(&dir.path("run.json")).ok()?;
+    Some((dir, run))
 }
 
 /// The container's cgroup path.

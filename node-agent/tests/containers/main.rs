@@ -12,6 +12,7 @@ mod harness;
 mod adoption;
 mod hooks;
 mod isolation;
+mod outage;
 mod reporting;
 mod resizing;
 mod running;
