@@ -159,6 +159,11 @@ impl ContainerMachine {
         }
     }
 
+    /// Its latest run that has exited.
+    pub fn last_exit(&self) -> Option<&Ended> {
+        self.ended().or(self.last.as_ref())
+    }
+
     /// Whether its image is not the one that the pod asks for by now.
     pub fn is_outdated(&self) -> bool {
         self.asked.is_some() && self.asked != self.spec.image

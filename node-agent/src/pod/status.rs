@@ -41,7 +41,10 @@ pub fn render(machine: &PodMachine, now: Now) -> PodStatus {
     };
     let (reason, message) = match &machine.failed {
         Some((reason, message)) => (Some(reason.clone()), Some(message.clone())),
-        None => (None, None),
+        None => match machine.pod.status.as_ref().filter(|_| machine.is_frozen()) {
+            Some(shown) => (shown.reason.clone(), shown.message.clone()),
+            None => (None, None),
+        },
     };
     if machine.rejected {
         // No container statuses: clients show the pod's reason only if no container has a state.
@@ -88,31 +91,29 @@ fn host_network(machine: &PodMachine) -> bool {
     machine.pod.spec.as_ref().and_then(|s| s.host_network) == Some(true)
 }
 
-/// The phase. Succeeded and Failed are final.
+/// The phase. Succeeded and Failed are final, whoever wrote them. A pod that has stopped has one of them, even if it
+/// never ran: Jobs wait for that.
 pub fn phase(machine: &PodMachine) -> &'static str {
+    if machine.is_frozen() {
+        let shown = machine.pod.status.as_ref().and_then(|s| s.phase.as_deref());
+        return if shown == Some("Succeeded") {
+            "Succeeded"
+        } else {
+            "Failed"
+        };
+    }
     if machine.failed.is_some() {
         return "Failed";
     }
-    let of = |kind| {
-        machine
-            .containers
-            .iter()
-            .filter(move |c: &&ContainerMachine| c.kind == kind)
-    };
-    let policy = machine.restart_policy();
-    let apps: Vec<&ContainerMachine> = of(ContainerKind::App).collect();
-    let all_over = machine.containers.iter().all(ContainerMachine::is_quiet);
-    let init_failed = of(ContainerKind::Init)
-        .filter_map(|c| Some((c, c.ended()?)))
-        .any(|(c, ended)| ended.exit.exit_code != 0 && !c.restarts(policy, ended.exit.exit_code));
-    if init_failed {
-        return if all_over { "Failed" } else { "Pending" };
-    }
-    let ended_ok = |c: &&ContainerMachine| c.ended().is_some_and(|e| e.exit.exit_code == 0);
-    let stopped_for_good = machine.is_complete() || machine.stop.is_some_and(|stop| stop.deleted);
-    if stopped_for_good && all_over && !apps.is_empty() && apps.iter().all(|c| c.ended().is_some())
-    {
-        return if apps.iter().all(ended_ok) {
+    let apps = machine
+        .containers
+        .iter()
+        .filter(|c| c.kind == ContainerKind::App);
+    let apps: Vec<&ContainerMachine> = apps.collect();
+    if machine.is_stopped() {
+        let succeeded =
+            |c: &&ContainerMachine| c.last_exit().is_some_and(|e| e.exit.exit_code == 0);
+        return if apps.iter().all(succeeded) {
             "Succeeded"
         } else {
             "Failed"
@@ -143,7 +144,7 @@ fn container_status(
 ) -> ContainerStatus {
     let (state, last) = states(machine, container, now);
     let run = shown_run(machine, container);
-    let ended = container.ended().or(container.last.as_ref());
+    let ended = container.last_exit();
     let run_id = run.map(|run| &run.id).or(ended.map(|ended| &ended.id));
     let allocated = container.spec.resources.clone();
     let has = match run {
@@ -226,6 +227,42 @@ fn terminated(ended: &Ended) -> ContainerState {
     }
 }
 
+/// The final state of a container that never ran, if it was next in turn; the others stay waiting. The figures are those
+/// of `TerminatePod` in the kubelet's status manager, which pod failure policies match on.
+fn never_ran(machine: &PodMachine, container: &ContainerMachine) -> Option<ContainerState> {
+    let is_init =
+        |c: &&ContainerMachine| matches!(c.kind, ContainerKind::Init | ContainerKind::Sidecar);
+    let inits: Vec<&ContainerMachine> = machine.containers.iter().filter(is_init).collect();
+    let has_succeeded = |c: &&ContainerMachine| {
+        c.kind == ContainerKind::Init && c.last_exit().is_some_and(|e| e.exit.exit_code == 0)
+    };
+    // A restarted agent does not know whether the last sidecar had started, and may not take a final state back.
+    let shown = machine.pod.status.iter();
+    let mut shown = shown.flat_map(|it| it.container_statuses.iter().flatten());
+    let is_shown_terminated =
+        shown.any(|it| it.state.as_ref().is_some_and(|it| it.terminated.is_some()));
+    let was_next = match container.kind {
+        ContainerKind::App => {
+            machine.initialized || is_shown_terminated || inits.last().is_none_or(has_succeeded)
+        }
+        ContainerKind::Init | ContainerKind::Sidecar => {
+            inits.first().map(|it| it.name()) == Some(container.name())
+        }
+        ContainerKind::Ephemeral => false,
+    };
+    was_next.then(|| ContainerState {
+        terminated: Some(ContainerStateTerminated {
+            exit_code: 137,
+            reason: Some("ContainerStatusUnknown".to_owned()),
+            message: Some(
+                "The container could not be located when the pod was terminated".to_owned(),
+            ),
+            ..ContainerStateTerminated::default()
+        }),
+        ..ContainerState::default()
+    })
+}
+
 /// The current and the last state of a container.
 fn states(
     machine: &PodMachine,
@@ -233,6 +270,12 @@ fn states(
     now: Now,
 ) -> (ContainerState, Option<ContainerState>) {
     let last = container.last.as_ref().map(terminated);
+    if machine.is_stopped()
+        && container.ended().is_none()
+        && let Some(state) = last.clone().or_else(|| never_ran(machine, container))
+    {
+        return (state, None);
+    }
     match &container.state {
         State::Running(_) if shown_run(machine, container).is_none() => {
             (waiting(initial_waiting_reason(machine), None), last)

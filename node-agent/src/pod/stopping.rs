@@ -75,6 +75,11 @@ impl PodMachine {
         is_terminal(&self.pod)
     }
 
+    /// Nothing of the pod runs, and nothing will.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop.is_some() && self.containers.iter().all(is_quiet)
+    }
+
     /// Every app container has ended for good, or an init container has failed for good.
     pub(super) fn is_complete(&self) -> bool {
         let policy = self.restart_policy();
@@ -239,7 +244,7 @@ impl PodMachine {
 
     /// Once nothing runs, tears down the sandbox and volumes, then deletes the object.
     pub(super) fn plan_take_down(&mut self, now: Now) {
-        if !self.containers.iter().all(is_quiet) {
+        if !self.is_stopped() {
             return;
         }
         if is_due(&self.sandbox, now) {

@@ -1,5 +1,6 @@
 //! The machine's exact actions for states and events, without any container.
 
+mod final_phase;
 mod hooks;
 mod probes;
 mod replace;

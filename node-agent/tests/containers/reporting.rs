@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
 use serde_json::json;
 
 use crate::cluster::{Cluster, NODE, until};
-use crate::harness::shell;
+use crate::harness::{first, shell};
 
 fn is_ready(status: &PodStatus) -> bool {
     let mut conditions = status.conditions.iter().flatten();
@@ -66,4 +66,18 @@ async fn the_final_status_is_written_before_the_deletion_however_long_the_api_is
     drop(hang);
     let status = cluster.delete_pod().await;
     assert_eq!(status.phase.as_deref(), Some("Succeeded"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_waits_for_a_secret_is_failed_when_its_node_lets_it_go() {
+    let cluster = Cluster::start("waiting").await;
+    let volumes = json!([{"name": "v", "secret": {"secretName": "absent"}}]);
+    let spec =
+        json!({"restartPolicy": "Never", "containers": [shell("c", "true")], "volumes": volumes});
+    cluster.create_pod(spec).await;
+    cluster.wait("reported", |_| true).await;
+    let status = cluster.delete_pod().await;
+    let ended = first(&status).state.clone().and_then(|it| it.terminated);
+    let code = ended.map(|it| it.exit_code);
+    assert_eq!((status.phase.as_deref(), code), (Some("Failed"), Some(137)));
 }
