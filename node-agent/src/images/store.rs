@@ -256,7 +256,9 @@ impl Store {
         let path = self.record_path(&record.id);
         std::fs::remove_file(&path).map_err(|e| failed("remove", &path, &e))?;
         let used: HashSet<&PathBuf> = images.values().flat_map(|r| &r.layers).collect();
-        for layer in record.layers.iter().filter(|layer| !used.contains(layer)) {
+        // An image may list a layer more than once.
+        let own: HashSet<&PathBuf> = record.layers.iter().collect();
+        for layer in own.difference(&used) {
             // Rename before deleting, so that a crash cannot leave a partial layer under its final name.
             let aside = self.scratch();
             std::fs::rename(layer, &*aside).map_err(|e| failed("remove", layer, &e))?;

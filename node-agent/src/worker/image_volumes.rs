@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{ImageVolumeSource, Pod};
 use nix::mount::{MsFlags, mount};
 
 use super::Shared;
+use crate::supervisor::mounts::lower_directories;
 use crate::supervisor::record::write_atomic;
 use crate::traits::{ImageRecord, ImageRequest, PreparedVolume, PullPolicy, VolumeError};
 use crate::volumes::{directory, volumes};
@@ -98,11 +99,9 @@ fn mount_layers(pod_dir: &Path, name: &str, image: &ImageRecord) -> io::Result<(
         .try_for_each(fs::create_dir_all)?;
     write_atomic(&pod_dir.join(RECORDS).join(name), image.id.as_bytes())?;
     // Descriptors give short names: mount options must fit one page.
-    let layers: Vec<File> = image
-        .layers
-        .iter()
-        .rev()
-        .chain([&empty])
+    let layers: Vec<File> = lower_directories(&image.layers)
+        .into_iter()
+        .chain([empty.as_path()])
         .map(File::open)
         .collect::<io::Result<_>>()?;
     let names: Vec<String> = layers

@@ -62,6 +62,18 @@ pub fn cover(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// An image's layers in the order of `lowerdir`: topmost first. Overlayfs refuses a directory that is named twice, and a
+/// lower copy adds nothing to the topmost one.
+pub fn lower_directories(layers: &[PathBuf]) -> Vec<&Path> {
+    let mut lower = Vec::with_capacity(layers.len());
+    for layer in layers.iter().rev() {
+        if !lower.contains(&layer.as_path()) {
+            lower.push(layer.as_path());
+        }
+    }
+    lower
+}
+
 /// Mounts the container's root at `<dir>/rootfs`: the layers below, `<dir>/upper` on top. For a container with a user
 /// namespace it is where [`Users::root`] says, and the layers' owners are the namespace's.
 ///
@@ -72,7 +84,7 @@ pub fn mount_overlay(dir: &Path, layers: &[PathBuf], users: Option<&Users>) -> i
         std::fs::create_dir_all(dir.join(name))?;
     }
     let mut lower = Vec::with_capacity(layers.len());
-    for (index, layer) in layers.iter().rev().enumerate() {
+    for (index, layer) in lower_directories(layers).into_iter().enumerate() {
         let link = links.join(index.to_string());
         let linked = match users {
             Some(_) => std::fs::create_dir(&link),

@@ -11,6 +11,7 @@ mod harness;
 
 mod adoption;
 mod hooks;
+mod images;
 mod isolation;
 mod outage;
 mod reporting;

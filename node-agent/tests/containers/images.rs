@@ -1,0 +1,86 @@
+//! Images in the shapes that build tools produce, through the real image store.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use corten_node_agent::images::{Images, ImagesConfig};
+use corten_node_agent::traits::ImageService;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use crate::harness::{Node, first, pod, shell};
+
+fn tar_of(files: &[(String, Vec<u8>)]) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (name, content) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o755);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(0);
+        let appended = builder.append_data(&mut header, name, &content[..]);
+        appended.expect("an entry");
+    }
+    builder.into_inner().expect("an archive")
+}
+
+/// Writes what `docker save` would for `busybox:1` with these layers.
+fn save(path: &Path, layers: &[&Vec<u8>]) {
+    let name = |layer: &&Vec<u8>| hex::encode(Sha256::digest(layer));
+    let names: Vec<String> = layers.iter().map(name).collect();
+    let ids: Vec<String> = names.iter().map(|it| format!("sha256:{it}")).collect();
+    let config = json!({"rootfs": {"type": "layers", "diff_ids": ids}, "config": {}});
+    let manifest = json!([{"Config": "config", "RepoTags": ["busybox:1"], "Layers": names}]);
+    let mut files: Vec<_> = layers.iter().map(|it| (name(it), (*it).clone())).collect();
+    files.push(("config".to_owned(), config.to_string().into_bytes()));
+    files.push((
+        "manifest.json".to_owned(),
+        manifest.to_string().into_bytes(),
+    ));
+    std::fs::write(path, tar_of(&files)).expect("written");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_a_layer_that_is_listed_twice_the_topmost_copy_counts() {
+    let mut node = Node::new("twice");
+    let file = |name: &str, content: &[u8]| tar_of(&[(name.to_owned(), content.to_vec())]);
+    let base = file("bin/sh", &std::fs::read("/bin/busybox").expect("busybox"));
+    // BuildKit adds the empty layer for each step that changes nothing.
+    let (empty, a, b) = (tar_of(&[]), file("f", b"a"), file("f", b"b"));
+    let archive = node.dir.join("image.tar");
+    save(&archive, &[&base, &empty, &a, &empty, &b, &a, &empty]);
+    let images = Images::open(ImagesConfig {
+        root: node.dir.join("images"),
+        additional: None,
+        registries: None,
+        pulls_max: 1,
+    });
+    let images = Arc::new(images.expect("a store"));
+    images.import(archive).await.expect("imported");
+    Arc::get_mut(&mut node.context).expect("unused").images = images.clone();
+    let mut container = shell(
+        "c",
+        "read x < /f; read y < /v/f; echo -n $x$y > /dev/termination-log",
+    );
+    container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    let volumes = json!([{"name": "v", "image": {"reference": "busybox:1"}}]);
+    let spec = json!({"restartPolicy": "Never", "containers": [container], "volumes": volumes});
+    let pod = pod("twice", spec);
+    let worker = node.start(&pod);
+    let over = node.wait(&pod, "over", |s| {
+        matches!(s.phase.as_deref(), Some("Succeeded" | "Failed"))
+    });
+    let ended = first(&over.await)
+        .state
+        .clone()
+        .and_then(|it| it.terminated);
+    assert_eq!(ended.and_then(|it| it.message).as_deref(), Some("aa"));
+    let volume = node.context.pod_dir("uid-twice").join("volumes/v");
+    corten_node_agent::mounts::unmount_tree(&volume).expect("unmounted");
+    node.delete(&worker, &pod, 1).await;
+    images.remove("busybox:1").await.expect("removed");
+    let layers = std::fs::read_dir(node.dir.join("images/layers"));
+    assert_eq!(layers.expect("a directory").count(), 0);
+    node.clean_up();
+}
