@@ -335,6 +335,11 @@ pub fn machine_ids() -> (String, String, String) {
     (machine, system, crate::supervisor::record::boot_id())
 }
 
+/// Whether any swap space is in use. The list's first line is its header.
+pub(crate) fn has_swap() -> bool {
+    read("/proc/swaps").lines().count() > 1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -344,7 +344,12 @@ fn ensure_mounted(
         options.push_str(&format!(",{option}"));
     }
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    mount(Some(kind), dir, Some(kind), flags, Some(options.as_str())).map_err(|error| {
+    let mount_with = |options: &str| mount(Some(kind), dir, Some(kind), flags, Some(options));
+    // The agent writes Secrets, so the pod's cgroup does not keep them out of swap. Linux knows the option since 6.4.
+    if kind == "tmpfs" && mount_with(&format!("{options},noswap")).is_ok() {
+        return Ok(());
+    }
+    mount_with(&options).map_err(|error| {
         format!(
             "cannot mount {kind} ({options}) at {}: {error}",
             dir.display()

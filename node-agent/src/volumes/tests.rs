@@ -394,3 +394,24 @@ async fn the_medium_huge_pages_is_a_file_system_of_huge_pages() {
         .await
         .expect("teardown");
 }
+
+#[test]
+fn volumes_in_memory_are_not_swapped_out_where_the_kernel_can_prevent_it() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let flags = MsFlags::empty();
+    let probe = mount(
+        Some("tmpfs"),
+        dir.path(),
+        Some("tmpfs"),
+        flags,
+        Some("noswap"),
+    );
+    let volume = dir.path().join("v");
+    ensure_mounted(&volume, "tmpfs", None, Access::CONTENT).expect("mounted");
+    let table = std::fs::read_to_string("/proc/self/mounts").expect("mounts");
+    crate::mounts::unmount_tree(dir.path()).expect("unmounted");
+    let line = table
+        .lines()
+        .find(|it| it.contains(&*volume.to_string_lossy()));
+    assert_eq!(line.expect("listed").contains("noswap"), probe.is_ok());
+}

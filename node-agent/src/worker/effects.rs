@@ -237,7 +237,11 @@ fn cgroup_of_pod(
 ) -> std::io::Result<()> {
     shared.context.metrics.operations.cgroup("create", || {
         shared.context.cgroups.create(cgroup)?;
-        shared.context.cgroups.limit(cgroup, limits)
+        shared.context.cgroups.limit(cgroup, limits)?;
+        if !shared.context.cgroups.forbid_swap(cgroup)? && crate::host::has_swap() {
+            tracing::warn!(pod = %shared.pod_ref, "memory limits do not hold: the host has swap, but no swap accounting");
+        }
+        Ok(())
     })
 }
 

@@ -6,6 +6,7 @@ mod convert;
 pub mod counters;
 mod read;
 pub mod resize;
+mod swap;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -238,12 +239,16 @@ impl Cgroups {
         if let Some(pids) = limits.pids {
             wanted.push(("pids", "pids.max", pids.to_string()));
         }
-        for (controller, name, value) in wanted {
-            if let Some(file) = self.file(controller, path, name) {
-                std::fs::write(file, value)?;
-            }
+        let write = || {
+            wanted.iter().try_for_each(|(controller, name, value)| {
+                let file = self.file(controller, path, name);
+                file.map_or(Ok(()), |file| std::fs::write(file, value))
+            })
+        };
+        match limits.memory_bytes {
+            Some(_) => self.change_memory_limit(path, write),
+            None => write(),
         }
-        Ok(())
     }
 
     /// Moves a process into the cgroup in every hierarchy.

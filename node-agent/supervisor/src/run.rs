@@ -130,6 +130,9 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
             .ok_or_else(|| io::Error::other("the runtime wrote no pid"))?,
         rustix::process::PidfdFlags::empty(),
     )?;
+    cgroups
+        .forbid_swap(&spec.cgroup_path)
+        .map_err(|error| io::Error::other(format!("forbidding swap: {error}")))?;
     // The cgroup is new, so its OOM kill counter must be 0.
     debug_assert_eq!(cgroups.oom_kills(&spec.cgroup_path), 0);
     let started = StartedRecord {

@@ -200,6 +200,27 @@ impl Node {
         begun.elapsed()
     }
 
+    /// The cgroup has the settings of the kubelet's `NoSwap`, as far as this kernel has them.
+    pub fn assert_no_swap(&self, cgroup: &str) {
+        let (root, is_v2) = match &self.context.cgroups {
+            Cgroups::V1 { controllers, .. } => (&controllers["memory"], false),
+            Cgroups::V2 { root } => (root, true),
+        };
+        let dir = root.join(&cgroup[1..]);
+        assert!(dir.is_dir(), "{cgroup}");
+        let read = |name: &str| std::fs::read_to_string(dir.join(name)).ok();
+        let wanted = match is_v2 {
+            true => vec![("memory.swap.max", Some("0\n".to_owned()))],
+            false => vec![
+                ("memory.swappiness", Some("0\n".to_owned())),
+                ("memory.memsw.limit_in_bytes", read("memory.limit_in_bytes")),
+            ],
+        };
+        for (name, value) in wanted.into_iter().filter(|it| read(it.0).is_some()) {
+            assert_eq!(read(name), value, "{cgroup} {name}");
+        }
+    }
+
     /// Everything must be gone by now.
     pub fn clean_up(self) {
         for sub in ["data/pods", "run/pods"] {

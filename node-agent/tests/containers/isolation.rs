@@ -175,3 +175,25 @@ async fn a_debugger_in_a_shared_process_namespace_finds_nothing_of_the_host() {
     node.delete(&worker, &pod, 1).await;
     node.clean_up();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn containers_do_not_swap_with_or_without_a_limit() {
+    let node = Node::new("swap");
+    let mut limited = shell("limited", "sleep 1000");
+    limited["resources"] = json!({"limits": {"memory": "32Mi"}});
+    let pod = pod(
+        "swap",
+        json!({"containers": [shell("c", "sleep 1000"), limited]}),
+    );
+    let worker = node.start(&pod);
+    node.wait(&pod, "running", is_running).await;
+    let group = node.context.pod_cgroup("uid-swap");
+    let containers = node.context.cgroups.children(&group);
+    assert_eq!(containers.len(), 2);
+    for container in containers {
+        node.assert_no_swap(&format!("{group}/{container}"));
+    }
+    node.assert_no_swap(&group);
+    node.delete(&worker, &pod, 1).await;
+    node.clean_up();
+}

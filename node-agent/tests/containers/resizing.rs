@@ -56,6 +56,9 @@ fn check_groups(node: &Node, pod: &Pod, attempt: u32) {
         cgroups.as_read(&wanted),
         "the container's"
     );
+    for group in [format!("{group}/{}", container.id), group] {
+        node.assert_no_swap(&group);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

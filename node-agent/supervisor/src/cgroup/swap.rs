@@ -1,0 +1,84 @@
+//! Keeps cgroups out of swap, as the kubelet's default `NoSwap` does. Otherwise a container that reaches its memory limit
+//! is swapped out instead of killed.
+
+use std::io;
+
+use super::Cgroups;
+
+/// The limit of memory and swap together, on v1.
+const WITH_SWAP: &str = "memory.memsw.limit_in_bytes";
+
+impl Cgroups {
+    /// Forbids swap to a cgroup whose memory limit is written. Returns false if the kernel has no means to.
+    pub fn forbid_swap(&self, path: &str) -> io::Result<bool> {
+        if self.is_v2() {
+            return self.write_memory_file(path, "memory.swap.max", "0");
+        }
+        let limit = self.limits(path).memory_bytes.unwrap_or(-1);
+        self.write_memory_file(path, WITH_SWAP, &limit.to_string())?;
+        // This also holds without a limit, and without swap accounting.
+        self.write_memory_file(path, "memory.swappiness", "0")
+    }
+
+    /// On v1 the memory limit cannot be raised above the limit with swap, so that is lifted meanwhile.
+    pub(super) fn change_memory_limit(
+        &self,
+        path: &str,
+        change: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.write_memory_file(path, WITH_SWAP, "-1")?;
+        change().and(self.forbid_swap(path).map(drop))
+    }
+
+    /// Returns false if this kernel has no such file.
+    fn write_memory_file(&self, path: &str, name: &str, value: &str) -> io::Result<bool> {
+        match self.file("memory", path, name).filter(|file| file.exists()) {
+            Some(file) => std::fs::write(file, value).map(|()| true),
+            None => Ok(false),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cgroup::GroupLimits;
+
+    #[test]
+    fn swap_is_forbidden_by_the_files_that_the_kernel_has() {
+        for (v2, files, forbidden) in [
+            (true, &[("memory.swap.max", "0")][..], true),
+            (true, &[], false),
+            (
+                false,
+                &[("memory.swappiness", "0"), (WITH_SWAP, "8192")],
+                true,
+            ),
+            (false, &[("memory.swappiness", "0")], true),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let root = dir.path().to_owned();
+            let cgroups = match v2 {
+                true => Cgroups::V2 { root },
+                false => Cgroups::V1 {
+                    controllers: [("memory".to_owned(), root)].into(),
+                    unified: None,
+                },
+            };
+            for (name, _) in files {
+                std::fs::write(dir.path().join(name), "60").unwrap();
+            }
+            let limits = GroupLimits {
+                memory_bytes: Some(8192),
+                ..GroupLimits::default()
+            };
+            cgroups.limit("/", &limits).unwrap();
+            assert_eq!(cgroups.forbid_swap("/").unwrap(), forbidden);
+            for (name, value) in files {
+                let found = std::fs::read_to_string(dir.path().join(name)).unwrap();
+                assert_eq!(found, *value, "{name}");
+            }
+            assert_eq!(dir.path().read_dir().unwrap().count(), files.len() + 1);
+        }
+    }
+}
