@@ -193,7 +193,7 @@ fn links(paths: &Paths, node: &str) -> Vec<String> {
 }
 
 /// Unmounts everything at and below the directories, which may be symbolic links or absent.
-fn unmount_below(dirs: &[&Path]) -> Result<()> {
+pub(crate) fn unmount_below(dirs: &[&Path]) -> Result<()> {
     for dir in dirs.iter().filter_map(|dir| dir.canonicalize().ok()) {
         corten_node_agent::mounts::unmount_tree(&dir)?;
     }

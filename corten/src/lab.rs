@@ -281,9 +281,8 @@ impl Lab {
                 &self.plan.cgroup_prefix(host),
             ));
         }
-        keep(process::unmount_below(&self.plan.dir));
         keep(net::delete(&self.plan));
-        keep(std::fs::remove_dir_all(&self.plan.dir).context("cannot remove the lab's folder"));
+        keep(process::remove_directory(&self.plan.dir));
         last
     }
 }

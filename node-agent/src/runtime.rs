@@ -187,7 +187,7 @@ impl OciRuntime {
             log_max_files: self.settings.log_max_files,
             cgroup_path: request.cgroup_path.clone(),
             supervisor_cgroup: self.settings.supervisor_cgroup.clone(),
-            shared: shared_sources(&request.config),
+            shared: take_shared(&mut request.config, &request.container.dir.0),
             staged,
             users,
             cover: self.cover_for(runtime),
@@ -244,16 +244,19 @@ fn signal_recorded(started: &StartedRecord, signal: i32) {
     }
 }
 
-/// Sources of the mounts that are shared both ways.
-fn shared_sources(config: &serde_json::Value) -> Vec<PathBuf> {
-    let mounts = config["mounts"].as_array().into_iter().flatten();
+/// Takes the sources of the mounts that are shared both ways, and points the mounts at the supervisor's clones.
+fn take_shared(config: &mut serde_json::Value, dir: &Path) -> Vec<PathBuf> {
+    let mounts = config["mounts"].as_array_mut().into_iter().flatten();
     let shared = mounts.filter(|mount| {
         let mut options = mount["options"].as_array().into_iter().flatten();
         options.any(|option| option == crate::spec::mounts::SHARED)
     });
-    shared
-        .filter_map(|mount| mount["source"].as_str().map(PathBuf::from))
-        .collect()
+    let sources = shared.enumerate().map(|(index, mount)| {
+        let source = PathBuf::from(mount["source"].as_str().unwrap_or_default());
+        mount["source"] = serde_json::json!(crate::supervisor::mounts::shared_point(dir, index));
+        source
+    });
+    sources.collect()
 }
 
 #[async_trait]

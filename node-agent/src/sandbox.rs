@@ -165,11 +165,15 @@ impl Sandbox {
     }
 }
 
-/// Makes a directory a shared mount of its own, so that unmounts below it reach the mount namespaces of supervisors; else
+/// Puts a directory on a shared mount, so that unmounts below it reach the mount namespaces of supervisors; else
 /// each of them would keep every other pod's namespaces and tmpfs volumes alive.
 pub fn share_mounts_of(directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
     if !is_point(directory) {
+        // As under systemd. A bind mount would be a peer of its parent, and each mount below it would exist twice.
+        if crate::mounts::propagation_of(directory)?.shared {
+            return Ok(());
+        }
         mount(
             Some(directory),
             directory,

@@ -1,24 +1,43 @@
-//! Removes the mounts that a lab's processes leave behind.
+//! Removes a lab's directory with the mounts that its processes leave behind.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use nix::mount::{MntFlags, umount2};
 
-/// Unmounts everything below a directory, deepest first.
-pub(super) fn unmount_below(dir: &Path) -> Result<()> {
+/// Deletes nothing unless all is unmounted: a mount may lead to a volume's data, and the plan is needed to try again.
+pub(super) fn remove_directory(dir: &Path) -> Result<()> {
     // First, while the files of loop devices still have their paths.
     corten_node_agent::storage::local::detach_below(dir)?;
-    let text = std::fs::read_to_string("/proc/self/mounts")?;
-    let mut points: Vec<&str> = text
-        .lines()
-        .filter_map(|line| line.split(' ').nth(1))
-        .collect();
-    points.retain(|point| Path::new(point).starts_with(dir));
-    points.sort_by_key(|point| std::cmp::Reverse(point.len()));
-    for point in points {
-        umount2(Path::new(point), MntFlags::MNT_DETACH)
-            .with_context(|| format!("cannot unmount {point}"))?;
+    crate::detach::unmount_below(&[dir])?;
+    std::fs::remove_dir_all(dir).context("cannot remove the lab's folder")
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MsFlags, mount};
+
+    use super::*;
+
+    /// A mount below a shared bind mount is listed twice, and goes with one call.
+    #[test]
+    fn a_lab_with_shared_mounts_is_removed_without_what_they_lead_to() {
+        let temp = tempfile::tempdir().unwrap();
+        let at = |name: &str| temp.path().join(name);
+        let (lab, pods, data) = (at("lab"), at("lab/h1/pods"), at("data"));
+        let apply = |source: &Path, target: &Path, flags| {
+            std::fs::create_dir_all(target).unwrap();
+            mount(Some(source), target, None::<&str>, flags, None::<&str>).expect("needs root");
+        };
+        corten_base::pki::write_public(&data.join("kept"), "").unwrap();
+        apply(temp.path(), temp.path(), MsFlags::MS_BIND);
+        apply(temp.path(), temp.path(), MsFlags::MS_SHARED);
+        apply(&pods, &pods, MsFlags::MS_BIND);
+        for name in ["a", "with blank"] {
+            apply(&data, &pods.join(name), MsFlags::MS_BIND);
+        }
+        let removed = remove_directory(&lab);
+        corten_node_agent::mounts::unmount_tree(temp.path()).unwrap();
+        removed.unwrap();
+        assert!(!lab.exists() && data.join("kept").exists());
     }
-    Ok(())
 }

@@ -25,7 +25,7 @@ pub fn own_mount_namespace() -> io::Result<()> {
 }
 
 /// Detached clones of host mounts that remain in the peer groups of the originals.
-pub struct Shared(Vec<(OwnedFd, PathBuf)>);
+pub struct Shared(Vec<(OwnedFd, bool)>);
 
 /// Clones the mounts at these paths. Call it before `own_mount_namespace`, which stops propagation to the host.
 pub fn clone_mounts(paths: &[PathBuf]) -> io::Result<Shared> {
@@ -34,17 +34,29 @@ pub fn clone_mounts(paths: &[PathBuf]) -> io::Result<Shared> {
         | OpenTreeFlags::AT_RECURSIVE;
     let clones = paths.iter().map(|path| {
         let clone = open_tree(rustix::fs::CWD, path, flags)?;
-        Ok((clone, path.clone()))
+        Ok((clone, path.is_dir()))
     });
     clones.collect::<io::Result<_>>().map(Shared)
 }
 
+/// Where the runtime finds the clone with this index, for the container with this directory.
+pub fn shared_point(dir: &Path, index: usize) -> PathBuf {
+    dir.join(format!("shared-{index}"))
+}
+
 impl Shared {
-    /// Attaches the clones at their original paths, which restores bidirectional propagation there.
-    pub fn attach_all(self) -> io::Result<()> {
-        for (clone, path) in self.0 {
+    /// Attaches each clone at its [`shared_point`]. At its original path, it would carry to the host whatever the
+    /// supervisor or the runtime mounts below that path.
+    pub fn attach_all(self, dir: &Path) -> io::Result<()> {
+        for (index, (clone, is_dir)) in self.0.into_iter().enumerate() {
+            let point = shared_point(dir, index);
+            if is_dir {
+                std::fs::create_dir_all(&point)?;
+            } else {
+                std::fs::write(&point, "")?;
+            }
             let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-            move_mount(&clone, "", rustix::fs::CWD, &path, flags)?;
+            move_mount(&clone, "", rustix::fs::CWD, &point, flags)?;
         }
         Ok(())
     }

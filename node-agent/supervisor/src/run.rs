@@ -112,13 +112,13 @@ struct Running {
 fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Result<Running> {
     let shared = mounts::clone_mounts(&spec.shared)?;
     mounts::own_mount_namespace()?;
-    shared.attach_all()?;
     if let Some(point) = &spec.cover {
         mounts::cover(point)?;
     }
     staged::prepare(&spec.staged, spec.users.as_ref())?;
     mounts::mount_overlay(&dir.0, &spec.layers, spec.users.as_ref())
         .map_err(|error| io::Error::other(format!("mounting the root file system: {error}")))?;
+    shared.attach_all(&dir.0)?;
     let log = CriLog::open(&spec.log_path, spec.log_max_bytes, spec.log_max_files)?;
     let _ = std::fs::remove_file(SOCKET);
     let listener = UnixListener::bind(SOCKET)?;

@@ -228,9 +228,8 @@ impl Node {
                 .expect("a directory")
                 .collect();
             assert!(left.is_empty(), "left in {sub}: {left:?}");
-            nix::mount::umount2(&self.dir.join(sub), nix::mount::MntFlags::MNT_DETACH)
-                .expect("unmount");
         }
+        corten_node_agent::mounts::unmount_tree(&self.dir).expect("unmount");
         // A supervisor releases its lock just before it exits, so it may still be running.
         let deadline = Instant::now() + Duration::from_secs(5);
         loop {

@@ -14,6 +14,7 @@ mod hooks;
 mod images;
 mod isolation;
 mod outage;
+mod propagation;
 mod reporting;
 mod resizing;
 mod running;

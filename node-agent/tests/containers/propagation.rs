@@ -1,0 +1,57 @@
+//! Bidirectional mounts, on a node whose directory is a shared mount as under systemd.
+
+use corten_node_agent::mounts;
+use nix::mount::{MsFlags, mount};
+use serde_json::json;
+
+use crate::harness::{Node, first, pod, shell};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_what_the_container_mounts_reaches_the_host() {
+    let dir = Node::directory("both");
+    let none = None::<&str>;
+    mount(Some(&dir), &dir, none, MsFlags::MS_BIND, none).expect("a mount");
+    // First private, in case it is a peer of the mount that it is on.
+    for flags in [MsFlags::MS_PRIVATE, MsFlags::MS_SHARED] {
+        mount(none, &dir, none, flags, none).expect("changed");
+    }
+    let mut node = Node::again("both", dir.clone());
+    let objects = node.context.objects.clone();
+    let volumes = std::sync::Arc::new(corten_node_agent::volumes::Volumes::new(objects));
+    std::sync::Arc::get_mut(&mut node.context)
+        .expect("unused")
+        .volumes = volumes;
+    let line = "mkdir /host/own && mount -t tmpfs none /host/own && touch /tmp/up; sleep 1000";
+    let mut container = shell("c", line);
+    container["securityContext"] = json!({"privileged": true});
+    container["readinessProbe"] =
+        json!({"exec": {"command": ["cat", "/tmp/up"]}, "periodSeconds": 1, "timeoutSeconds": 30});
+    // One path is above the container's root file system, the other above the cgroups.
+    let mut paths = vec![("host", dir.clone()), ("sys", "/sys/fs".into())];
+    paths.retain(|(_, path)| mounts::propagation_of(path).is_ok_and(|it| it.shared));
+    let (mut volumes, mut uses) = (Vec::new(), Vec::new());
+    for (name, path) in paths {
+        let at = if name == "host" {
+            "/host".into()
+        } else {
+            path.clone()
+        };
+        volumes.push(json!({"name": name, "hostPath": {"path": path}}));
+        uses.push(json!({"name": name, "mountPath": at, "mountPropagation": "Bidirectional"}));
+    }
+    container["volumeMounts"] = json!(uses);
+    let system = mounts::below("/sys".as_ref());
+    let pod = pod(
+        "both",
+        json!({"containers": [container], "volumes": volumes}),
+    );
+    let worker = node.start(&pod);
+    node.wait(&pod, "ready", |s| first(s).ready).await;
+    let mut found = mounts::below(&dir);
+    found.retain(|it| !it.starts_with(dir.join("run/pods/uid-both")));
+    assert_eq!(found, [dir.join("own")]);
+    node.delete(&worker, &pod, 1).await;
+    assert_eq!(mounts::below(&dir), [dir.join("own")]);
+    assert_eq!(mounts::below("/sys".as_ref()), system);
+    node.clean_up();
+}
