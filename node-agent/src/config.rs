@@ -24,7 +24,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Namespaces and runtime state, which do not survive a reboot.
     pub run_dir: PathBuf,
-    /// Container logs, in the layout that log collectors expect.
+    /// Container logs, in the layout that log collectors expect. Links to them are in `containers` beside it.
     pub pod_log_dir: PathBuf,
     /// Plugin sockets and the mounts of CSI volumes; see [`Config::resolved_kubelet_dir`].
     pub kubelet_dir: Option<PathBuf>,

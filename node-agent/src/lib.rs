@@ -18,6 +18,7 @@ pub mod usage;
 pub mod api;
 pub mod check;
 pub mod host;
+pub mod log_links;
 pub mod mounts;
 pub mod node;
 pub mod pod;

@@ -235,6 +235,7 @@ pub(super) fn remove_credentials(layout: &Layout) -> std::io::Result<()> {
 
 fn remove_state(layout: &Layout) -> Result<()> {
     remove_credentials(layout)?;
+    corten_node_agent::log_links::remove(&layout.pod_log_dir(), &layout.pod_log_dir())?;
     let entries = |dir| {
         std::fs::read_dir(dir)
             .into_iter()
@@ -302,6 +303,25 @@ mod tests {
         }
         remove_state(&layout).unwrap();
         assert_eq!(files.map(|file| file.exists()), [true, true, false, false]);
+    }
+
+    #[test]
+    fn only_the_links_to_this_hosts_logs_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        let links = dir.path().join("var/log/containers");
+        std::fs::create_dir_all(&links).unwrap();
+        let targets = [
+            ("own", layout.pod_log_dir().join("p/c/0.log")),
+            ("other", "/elsewhere".into()),
+        ];
+        for (name, target) in targets {
+            std::os::unix::fs::symlink(target, links.join(name)).unwrap();
+        }
+        remove_state(&layout).unwrap();
+        assert!(!links.join("own").is_symlink() && links.join("other").is_symlink());
     }
 
     #[test]

@@ -251,7 +251,10 @@ fn prepare_directories(config: &Config) -> Result<(), BuildError> {
         make_private(path).map_err(fail(path))?;
     }
     // Log collectors may run as any user.
-    std::fs::create_dir_all(&config.pod_log_dir).map_err(fail(&config.pod_log_dir))?;
+    let links = crate::log_links::directory(&config.pod_log_dir);
+    for path in [&config.pod_log_dir, &links] {
+        std::fs::create_dir_all(path).map_err(fail(path))?;
+    }
     for path in [config.data_dir.join("pods"), config.run_dir.join("pods")] {
         share_mounts_of(&path).map_err(|source| BuildError::Path {
             what: "making a shared mount (the node agent must run as root) of",

@@ -20,6 +20,8 @@ use crate::supervisor::record::{boot_id, read_json};
 pub(super) async fn adopt(shared: &Arc<Shared>, machine: &mut PodMachine) {
     let mut runs: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for (name, attempt) in attempts(&shared.pod_dir().join("containers")) {
+        // An earlier agent may have been killed before it made the link.
+        shared.link_log(&name, attempt);
         runs.entry(name).or_default().push(attempt);
     }
     if runs.is_empty() && shared.sandbox_record().is_none() {

@@ -406,6 +406,7 @@ fn remove(shared: Arc<Shared>, container: String, id: String) {
             return;
         }
         if let Ok(log) = log {
+            shared.unlink_logs(&log);
             let rotated = crate::supervisor::cri_log::rotated_logs(&log).unwrap_or_default();
             for file in rotated.into_iter().chain([log]) {
                 let _ = std::fs::remove_file(file);

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::Shared;
+use crate::log_links;
 use crate::pod::PodMachine;
 use crate::pod::container::State;
 use crate::pod::machine::SetupState;
@@ -77,6 +78,27 @@ impl Shared {
 
     pub(super) fn container(&self, name: &str, attempt: u32) -> Container {
         container_of(&self.pod_dir(), &self.pod_ref.uid, name, attempt)
+    }
+
+    /// Shows the log of a run to log collectors. The container runs all the same if that fails.
+    pub(super) fn link_log(&self, name: &str, attempt: u32) {
+        let (context, pod) = (&self.context, &self.pod_ref);
+        let (id, log) = (
+            self.container(name, attempt).id,
+            context.log_path(pod, name, attempt),
+        );
+        if log.exists()
+            && let Err(error) = log_links::add(&context.pod_log_dir, pod, name, &id, &log)
+        {
+            tracing::warn!(%pod, container = name, %error, "cannot link to the container's log");
+        }
+    }
+
+    /// Removes the links to a log, or to all logs in a directory.
+    pub(super) fn unlink_logs(&self, logs: &Path) {
+        if let Err(error) = log_links::remove(&self.context.pod_log_dir, logs) {
+            tracing::warn!(pod = %self.pod_ref, %error, "cannot remove the link to a log");
+        }
     }
 
     pub(super) fn sandbox(&self, pod: &Pod) -> Sandbox {
@@ -195,7 +217,9 @@ pub(super) async fn erase(shared: &Shared) {
         tracing::error!(pod = %shared.pod_ref, ?mounted, "not deleting the pod directory: it still contains mounts");
         return;
     }
-    for dir in [shared.context.pod_logs(&shared.pod_ref), dir] {
+    let logs = shared.context.pod_logs(&shared.pod_ref);
+    shared.unlink_logs(&logs);
+    for dir in [logs, dir] {
         match std::fs::remove_dir_all(&dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(pod = %shared.pod_ref, dir = %dir.display(), %error, "not removed");

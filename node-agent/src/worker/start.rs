@@ -87,6 +87,7 @@ pub(super) fn spawn(shared: Arc<Shared>, request: Request) {
         let span = trace::run("agent", "start container", &shared.pod_ref);
         let begun = std::time::Instant::now();
         let outcome = start(&shared, &request).instrument(span).await;
+        shared.link_log(&name, attempt);
         let succeeded = match &outcome {
             Ok(StartOutcome::Ended(exit)) => exit.start_error.is_none(),
             other => other.is_ok(),

@@ -310,3 +310,32 @@ async fn any_user_of_a_pod_reaches_its_volumes_below_closed_directories() {
     node.delete(&worker, &pod, 1).await;
     node.clean_up();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_run_that_is_kept_has_a_link_for_log_collectors() {
+    let node = Node::new("links");
+    let mut container = shell("c", "echo >> /v/runs; test $(wc -l < /v/runs) = 3");
+    container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    let volumes = json!([{"name": "v", "emptyDir": {}}]);
+    let spec = json!({"restartPolicy": "OnFailure", "containers": [container], "volumes": volumes});
+    let pod = pod("links", spec);
+    let worker = node.start(&pod);
+    let status = node
+        .wait(&pod, "succeeded", |s| {
+            s.phase.as_deref() == Some("Succeeded")
+        })
+        .await;
+    let id = first(&status).container_id.clone().expect("an id");
+    let links = node.dir.join("containers");
+    let link = links.join(format!("links_test_c-{}.log", &id[id.len() - 64..]));
+    let log = node.dir.join("logs/test_links_uid-links/c/2.log");
+    assert_eq!(std::fs::read_link(link).expect("a link"), log);
+    let count = || std::fs::read_dir(&links).expect("a directory").count();
+    crate::cluster::until("the first run has no link", async || {
+        (count() == 2).then_some(())
+    })
+    .await;
+    node.delete(&worker, &pod, 1).await;
+    assert_eq!(count(), 0);
+    node.clean_up();
+}
