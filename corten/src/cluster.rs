@@ -253,6 +253,7 @@ impl HostSettings {
             tls_ca: Some(files.ca),
             tls_cert: Some(files.cert),
             tls_key: Some(files.key),
+            cluster_cidr: Some(self.networks.pods),
             cluster_dns: vec![self.networks.dns],
             cluster_domain: self.networks.domain.clone(),
             additional_image_store: self.additional_image_store.clone(),

@@ -77,6 +77,9 @@ pub struct Args {
     /// DNS domain of the cluster [default: cluster.local]
     #[arg(long)]
     cluster_domain: Option<String>,
+    /// Addresses of all pods; for dual stack two CIDRs with a comma. Pod CIDRs outside of them get no route.
+    #[arg(long)]
+    cluster_cidr: Option<corten_api::rules::ip::PerFamily<ipnet::IpNet>>,
     /// Maximum number of pods [default: 110]
     #[arg(long)]
     max_pods: Option<u32>,
@@ -128,6 +131,7 @@ impl Args {
         put(&mut config.listen, self.listen);
         put(&mut config.admin_listen, self.admin_listen);
         put(&mut config.cluster_domain, self.cluster_domain);
+        put(&mut config.cluster_cidr, self.cluster_cidr.map(Some));
         put(&mut config.max_pods, self.max_pods);
         put(
             &mut config.image_gc_high_threshold,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use corten_api::rules::ip::PerFamily;
 use corten_base::telemetry::TelemetryConfig;
 use corten_client::ClientConfig;
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,8 @@ pub struct Config {
     pub cluster_domain: String,
     /// Pod CIDRs used when the Node object has none (standalone use).
     pub pod_cidrs: Vec<ipnet::IpNet>,
+    /// The addresses of all pods, one CIDR per IP family. Other nodes' pod CIDRs outside of them get no route.
+    pub cluster_cidr: Option<PerFamily<ipnet::IpNet>>,
     /// MTU of pod interfaces; room for VXLAN is taken off already.
     pub pod_mtu: u32,
     /// Another image store on this machine, from which images are imported on demand.
@@ -113,6 +116,7 @@ impl Default for Config {
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             cluster_domain: "cluster.local".to_owned(),
             pod_cidrs: Vec::new(),
+            cluster_cidr: None,
             pod_mtu: 1450,
             additional_image_store: None,
             registries: None,

@@ -361,6 +361,7 @@ fn routes(
         vxlan: "corten-vxlan".to_owned(),
         mtu: config.pod_mtu,
         overlay: Overlay::default(),
+        cluster_cidr: config.cluster_cidr,
         nodes: Cache::<Node>::start(client, CacheOptions::all(), caches),
     })
 }

@@ -4,9 +4,12 @@
 //! and are not dropped by the underlay.
 //!
 //! The tunnel runs between the hosts' primary addresses and carries both IP families.
+//!
+//! Invariant: no Node object attracts traffic for addresses outside the cluster's CIDR, or for another node's pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::ip::{Family, PerFamily, pod_cidrs};
@@ -62,6 +65,8 @@ pub struct RouteReconciler {
     pub mtu: u32,
     /// How peers are reached.
     pub overlay: Overlay,
+    /// The addresses of all pods; `None` if they are not known.
+    pub cluster_cidr: Option<PerFamily<IpNet>>,
     /// All nodes.
     pub nodes: Cache<Node>,
 }
@@ -70,7 +75,12 @@ pub struct RouteReconciler {
 #[derive(Default)]
 struct Applied {
     own: Vec<IpNet>,
+    /// The peers that may have a route.
     peers: BTreeMap<IpNet, Peer>,
+    /// Those whose route is known to be in the kernel.
+    routed: BTreeSet<IpNet>,
+    /// Kept so that each is logged once.
+    refused: BTreeSet<(String, IpNet)>,
 }
 
 impl RouteReconciler {
@@ -82,13 +92,12 @@ impl RouteReconciler {
         loop {
             if let Err(error) = self.sync(&mut applied).await {
                 tracing::warn!(%error, "cannot set routes to other nodes; trying again");
-                applied = Applied::default();
             }
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
                 change = changes.next() => if change.is_none() { return },
-                () = tokio::time::sleep(RESYNC) => applied = Applied::default(),
+                () = tokio::time::sleep(RESYNC) => applied.routed.clear(),
             }
             while changes.try_next().is_some() {}
         }
@@ -96,69 +105,95 @@ impl RouteReconciler {
 
     async fn sync(&self, applied: &mut Applied) -> Result<(), CommandError> {
         let nodes = self.nodes.list();
-        let wanted: BTreeMap<IpNet, Peer> = nodes
-            .iter()
-            .flat_map(|node| peers(node, &self.node, Family::of(self.hosts.primary())))
-            .map(|peer| (peer.pods, peer))
-            .collect();
-        let own = nodes
-            .iter()
-            .find(|node| node.metadata.name.as_deref() == Some(&self.node))
-            .map(|node| pod_cidrs(node))
-            .unwrap_or_default();
-        if applied.own == own && applied.peers == wanted {
+        let refused = refused_cidrs(&nodes, &self.node, self.cluster_cidr);
+        for (node, pods) in refused.difference(&applied.refused) {
+            tracing::warn!(node, %pods, "not routing a pod CIDR that is outside the cluster's or overlaps another node's");
+        }
+        let mut wanted = BTreeMap::new();
+        for node in &nodes {
+            let mut peers = peers(node, &self.node, Family::of(self.hosts.primary()));
+            peers.retain(|peer| !refused.contains(&(name(node).to_owned(), peer.pods)));
+            wanted.extend(peers.into_iter().map(|peer| (peer.pods, peer)));
+        }
+        let own = nodes.iter().find(|node| name(node) == self.node);
+        let own = own.map(|node| pod_cidrs(node)).unwrap_or_default();
+        for (pods, peer) in &applied.peers {
+            if !wanted.contains_key(pods) {
+                self.forget(peer, &wanted).await;
+            }
+        }
+        let is_same =
+            |pods: &IpNet| applied.own == own && applied.peers.get(pods) == wanted.get(pods);
+        let routed = applied.routed.iter().copied().filter(is_same).collect();
+        *applied = Applied {
+            own,
+            peers: wanted,
+            routed,
+            refused,
+        };
+        if applied.routed.len() == applied.peers.len() {
             return Ok(());
         }
         let local = segments(&run("ip", &["-o", "address", "show"], "").await?);
         let mut vxlan_made = false;
-        for (pods, peer) in &wanted {
-            if applied.own == own && applied.peers.get(pods) == Some(peer) {
+        for (pods, peer) in &applied.peers {
+            if applied.routed.contains(pods) {
                 continue;
             }
-            if let Some((host, next_hop)) = self.hosts.of(Family::of(*pods)).zip(peer.next_hop)
-                && is_direct(self.overlay, &local, host, next_hop)
+            match self
+                .route(peer, &local, &applied.own, &mut vxlan_made)
+                .await
             {
-                run(
-                    "ip",
-                    &["-batch", "-"],
-                    &format!("route replace {pods} via {next_hop}\n"),
-                )
-                .await?;
-            } else {
-                if !vxlan_made {
-                    self.ensure_vxlan(&own).await?;
-                    vxlan_made = true;
+                Ok(()) => drop(applied.routed.insert(*pods)),
+                // One node's bad address must not cut off the others.
+                Err(error) => {
+                    tracing::warn!(%pods, %error, "cannot set the route to a node; trying again")
                 }
-                self.tunnel(peer).await?;
             }
         }
-        for (pods, peer) in &applied.peers {
-            if !wanted.contains_key(pods) {
-                self.forget(peer).await;
-            }
-        }
-        *applied = Applied { own, peers: wanted };
         Ok(())
     }
 
+    async fn route(
+        &self,
+        peer: &Peer,
+        local: &[(IpAddr, IpNet)],
+        own: &[IpNet],
+        vxlan_made: &mut bool,
+    ) -> Result<(), CommandError> {
+        if let Some((host, next_hop)) = self.hosts.of(Family::of(peer.pods)).zip(peer.next_hop)
+            && is_direct(self.overlay, local, host, next_hop)
+        {
+            let line = format!("route replace {} via {next_hop}\n", peer.pods);
+            return run("ip", &["-batch", "-"], &line).await.map(drop);
+        }
+        if !*vxlan_made {
+            self.ensure_vxlan(own).await?;
+            *vxlan_made = true;
+        }
+        self.tunnel(peer).await
+    }
+
     /// Removes a peer's route and tunnel entries. They may already be gone with their link.
-    async fn forget(&self, peer: &Peer) {
+    async fn forget(&self, peer: &Peer, remaining: &BTreeMap<IpNet, Peer>) {
         let (name, mac, host) = (&self.vxlan, mac(peer.host), peer.host.to_string());
         let gateway = peer.pods.network().to_string();
         let _ = run("ip", &["route", "delete", &peer.pods.to_string()], "").await;
         let _ = run("ip", &["neighbour", "delete", &gateway, "dev", name], "").await;
-        let entry = [
-            "fdb",
-            "delete",
-            &mac,
-            "dev",
-            name,
-            "dst",
-            &host,
-            "self",
-            "permanent",
-        ];
-        let _ = run("bridge", &entry, "").await;
+        if remaining.values().all(|other| other.host != peer.host) {
+            let entry = [
+                "fdb",
+                "delete",
+                &mac,
+                "dev",
+                name,
+                "dst",
+                &host,
+                "self",
+                "permanent",
+            ];
+            let _ = run("bridge", &entry, "").await;
+        }
     }
 
     async fn ensure_vxlan(&self, own: &[IpNet]) -> Result<(), CommandError> {
@@ -209,9 +244,47 @@ impl RouteReconciler {
     }
 }
 
+fn name(node: &Node) -> &str {
+    node.metadata.name.as_deref().unwrap_or_default()
+}
+
+/// The pod CIDRs that get no route, each with its node. Of two that overlap, this node's counts, or else the older node's.
+fn refused_cidrs(
+    nodes: &[Arc<Node>],
+    own: &str,
+    cluster: Option<PerFamily<IpNet>>,
+) -> BTreeSet<(String, IpNet)> {
+    let mut claims: Vec<(&Node, IpNet)> = Vec::new();
+    for node in nodes {
+        claims.extend(pod_cidrs(node).into_iter().map(|cidr| (&**node, cidr)));
+    }
+    claims.sort_by_key(|&(node, cidr)| {
+        let created = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        (
+            name(node) != own,
+            created,
+            std::cmp::Reverse(cidr.prefix_len()),
+            name(node),
+        )
+    });
+    // The first address of each accepted range, and its last.
+    let mut taken: BTreeMap<IpAddr, IpAddr> = BTreeMap::new();
+    let mut refused = BTreeSet::new();
+    for (node, cidr) in claims {
+        let is_inside = cluster.is_none_or(|all| all.iter().any(|it| it.contains(&cidr)));
+        let before = taken.range(..=cidr.broadcast()).next_back();
+        if is_inside && before.is_none_or(|(_, last)| *last < cidr.network()) {
+            taken.insert(cidr.network(), cidr.broadcast());
+        } else {
+            refused.insert((name(node).to_owned(), cidr));
+        }
+    }
+    refused
+}
+
 /// A node's pod CIDRs as peers. `underlay` is the family of the tunnel's ends.
 fn peers(node: &Node, own: &str, underlay: Family) -> Vec<Peer> {
-    if node.metadata.name.as_deref() == Some(own) {
+    if name(node) == own {
         return Vec::new();
     }
     let address = |family| {
@@ -250,47 +323,4 @@ fn is_direct(overlay: Overlay, local: &[(IpAddr, IpNet)], own: IpAddr, peer: IpA
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_peer_is_direct_only_on_our_own_segment() {
-        let text = "1: lo    inet 127.0.0.1/8 scope host lo\n2: u0    inet 192.168.77.1/24 brd 192.168.77.255 scope global u0\n\
-                    3: cn0    inet 10.244.0.1/24 scope global cn0\n";
-        let local = segments(text);
-        let own = IpAddr::from([192, 168, 77, 1]);
-        for (overlay, peer, expected) in [
-            (Overlay::Auto, [192, 168, 77, 2], true),
-            (Overlay::Auto, [192, 168, 78, 2], false),
-            (Overlay::Auto, [10, 244, 0, 9], false),
-            (Overlay::Vxlan, [192, 168, 77, 2], false),
-            (Overlay::Direct, [192, 168, 78, 2], true),
-        ] {
-            assert_eq!(
-                is_direct(overlay, &local, own, peer.into()),
-                expected,
-                "{overlay:?} {peer:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn nodes_without_pod_cidr_or_address_are_no_peers() {
-        let node = |name: &str, cidr: Option<&str>| -> Node {
-            serde_json::from_value(serde_json::json!({
-                "metadata": {"name": name}, "spec": {"podCIDR": cidr},
-                "status": {"addresses": [{"type": "InternalIP", "address": "192.168.77.2"}]},
-            }))
-            .expect("node")
-        };
-        assert_eq!(
-            peers(&node("n1", Some("10.244.1.0/24")), "n1", Family::V4),
-            []
-        );
-        assert_eq!(peers(&node("n2", None), "n1", Family::V4), []);
-        assert_eq!(
-            peers(&node("n2", Some("10.244.1.0/24")), "n1", Family::V4).len(),
-            1
-        );
-    }
-}
+mod tests;
