@@ -2,7 +2,9 @@
 //! overlayfs' own (character device 0/0, and the opaque attribute), owners, modes, times and attributes kept. Nothing is
 //! written outside the directory, whatever the archive says.
 
+use std::ffi::OsStr;
 use std::io::{BufReader, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
@@ -40,7 +42,6 @@ pub(super) fn unpack(blob: impl Read, into: &Path, diff_id: &str) -> Result<u64,
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(true);
     archive.set_preserve_mtime(true);
-    archive.set_unpack_xattrs(true);
     archive.set_overwrite(true);
     let root = into.canonicalize()?;
     for (count, entry) in (0_u64..).zip(archive.entries()?) {
@@ -131,13 +132,28 @@ fn unpack_entry<R: Read>(
     if kind.is_character_special() || kind.is_block_special() || kind.is_fifo() {
         return special(entry, root, &relative);
     }
-    if relative
-        .parent()
-        .is_some_and(|parent| !parent.as_os_str().is_empty())
-    {
-        inside(root, relative.parent().unwrap_or(Path::new("")))?;
+    let parent = inside(root, relative.parent().unwrap_or(Path::new("")))?;
+    let is_file = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
+    if entry.unpack_in(root)? && is_file {
+        set_attributes(
+            entry,
+            &parent.join(relative.file_name().unwrap_or_default()),
+        )?;
     }
-    entry.unpack_in(root).map(drop)
+    Ok(())
+}
+
+/// Sets a file's extended attributes, such as its capabilities. Those in `trusted.*` steer overlayfs, and are left out, as
+/// containerd does.
+fn set_attributes<R: Read>(entry: &mut tar::Entry<'_, R>, path: &Path) -> std::io::Result<()> {
+    for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
+        if let Some(name) = record.key_bytes().strip_prefix(b"SCHILY.xattr.")
+            && !name.starts_with(b"trusted.")
+        {
+            xattr::set(path, OsStr::from_bytes(name), record.value_bytes())?;
+        }
+    }
+    Ok(())
 }
 
 /// Only normal components; `None` when nothing is left or the path climbs.

@@ -125,3 +125,29 @@ fn a_link_that_leads_out_is_not_followed() {
     assert!(unpack(&bytes[..], &dir.path().join("layer"), &digest).is_err());
     assert!(!outside.join("file").exists());
 }
+
+#[test]
+fn layers_set_no_trusted_attributes() {
+    let mut builder = tar::Builder::new(Vec::new());
+    let records = [
+        ("SCHILY.xattr.trusted.example", &b"1"[..]),
+        ("SCHILY.xattr.user.example", b"2"),
+    ];
+    builder.append_pax_extensions(records).expect("records");
+    let mut header = tar::Header::new_ustar();
+    header.set_size(0);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    builder
+        .append_data(&mut header, "a/file", &b""[..])
+        .expect("file");
+    let bytes = builder.into_inner().expect("finish");
+    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
+    let dir = tempfile::tempdir().expect("temp dir");
+    unpack(&bytes[..], dir.path(), &digest).expect("unpacks");
+    let get = |name| xattr::get(dir.path().join("a/file"), name).expect("attribute");
+    assert_eq!(get("trusted.example"), None);
+    assert_eq!(get("user.example"), Some(b"2".to_vec()));
+}
