@@ -7,7 +7,7 @@ mod allocation;
 mod build;
 pub(crate) mod preemption;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,8 +169,10 @@ async fn follow_pods(
     mut synced: impl FnMut(),
 ) {
     pods.wait_synced().await;
-    let known: std::collections::HashSet<String> =
-        pods.list().iter().map(|pod| PodRef::of(pod).uid).collect();
+    // The subscription's own first state decides who is an orphan, so that no deletion falls between the two.
+    let mut changes = pods.subscribe();
+    let first: Vec<Change<Pod>> = std::iter::from_fn(|| changes.try_next()).collect();
+    let known: HashSet<String> = first.iter().map(|it| PodRef::of(it.object()).uid).collect();
     let orphans: Vec<WorkerHandle> = workers
         .read()
         .iter()
@@ -183,7 +185,9 @@ async fn follow_pods(
         orphan.send(Event::Removed).await;
     }
     synced();
-    let mut changes = pods.subscribe();
+    for change in first {
+        apply(gate, workers, &mut allocator, change).await;
+    }
     let mut retry = tokio::time::interval(allocation::RETRY);
     retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -199,18 +203,27 @@ async fn follow_pods(
                 continue;
             }
         };
-        match change {
-            Change::Added(pod) => update(gate, workers, &mut allocator, pod).await,
-            Change::Updated { old, new } => {
-                if PodRef::of(&old).uid != PodRef::of(&new).uid {
-                    remove(workers, &mut allocator, &PodRef::of(&old).uid).await;
-                }
-                update(gate, workers, &mut allocator, new).await;
+        apply(gate, workers, &mut allocator, change).await;
+    }
+}
+
+async fn apply(
+    gate: &Admission,
+    workers: &Workers,
+    allocator: &mut Allocator,
+    change: Change<Pod>,
+) {
+    match change {
+        Change::Added(pod) => update(gate, workers, allocator, pod).await,
+        Change::Updated { old, new } => {
+            if PodRef::of(&old).uid != PodRef::of(&new).uid {
+                remove(workers, allocator, &PodRef::of(&old).uid).await;
             }
-            Change::Deleted(pod) => {
-                remove(workers, &mut allocator, &PodRef::of(&pod).uid).await;
-                allocator.settle().await;
-            }
+            update(gate, workers, allocator, new).await;
+        }
+        Change::Deleted(pod) => {
+            remove(workers, allocator, &PodRef::of(&pod).uid).await;
+            allocator.settle().await;
         }
     }
 }

@@ -7,8 +7,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::ip::pod_cidrs;
 use corten_base::shutdown::Shutdown;
-use corten_client::client::Patch;
+use corten_client::cache::{Cache, CacheOptions, Changes};
+use corten_client::client::{ListOptions, Patch};
 use corten_client::{Client, Error};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use serde_json::json;
@@ -72,14 +74,14 @@ impl NodeReporter {
             }
         };
         tracing::info!(node = self.name, "node registered");
-        let uid = node.metadata.uid.clone().unwrap_or_default();
         self.seen.send_replace(Some(Arc::new(node)));
+        let node = self.seen.subscribe();
         tokio::join!(
             self.keep_status(shutdown.clone()),
             lease::keep(
                 &self.client,
                 &self.name,
-                &uid,
+                &node,
                 &self.fence,
                 shutdown.clone()
             ),
@@ -101,15 +103,54 @@ impl NodeReporter {
         }
     }
 
+    /// Registers a Node that was deleted, before its pods are collected. Their addresses stay valid only if it gets its pod
+    /// CIDRs back, so it asks for them unless another node has them by now.
+    async fn register_again(&self) -> Result<Node, Error> {
+        tracing::warn!(
+            node = self.name,
+            "the Node was deleted; registering it again"
+        );
+        let had = self
+            .seen
+            .borrow()
+            .as_deref()
+            .map(pod_cidrs)
+            .unwrap_or_default();
+        let others = self.client.list::<Node>(&ListOptions::default()).await?;
+        let mut taken = others.items.iter().flat_map(pod_cidrs);
+        let is_taken = taken.any(|it| had.iter().any(|own| own.contains(&it) || it.contains(own)));
+        if !had.is_empty() && !is_taken {
+            let mut wanted = object::node(self);
+            let spec = wanted.spec.get_or_insert_default();
+            spec.pod_cidr = had.first().map(ToString::to_string);
+            spec.pod_cidrs = Some(had.iter().map(ToString::to_string).collect());
+            match self.client.create(&wanted).await {
+                Err(error) if !error.is_retryable() => {
+                    tracing::warn!(%error, "the node does not get its pod CIDRs back");
+                }
+                result => return result,
+            }
+        }
+        self.register().await
+    }
+
     async fn keep_status(&self, shutdown: Shutdown) {
         let mut pressures = self.pressures.clone();
+        let own = ListOptions::default().fields(&format!("metadata.name={}", self.name));
+        let watched =
+            Cache::<Node>::start(&self.client, CacheOptions::all().select(own), &shutdown);
+        let mut changes = watched.subscribe();
         // The last status that was sent, what the API made of it, and when.
         let mut written: Option<(NodeStatus, NodeStatus, tokio::time::Instant)> = None;
         loop {
             let now = jiff::Timestamp::now();
             let images = self.images.list().await.unwrap_or_default();
             // Others write to the object, too: operators give it resources, controllers a pod CIDR.
-            match self.client.get::<Node>("", &self.name).await {
+            let read = match self.client.get::<Node>("", &self.name).await {
+                Err(error) if error.is_not_found() => Box::pin(self.register_again()).await,
+                read => read,
+            };
+            match read {
                 Ok(node) => drop(self.seen.send_replace(Some(Arc::new(node)))),
                 Err(error) => tracing::debug!(%error, "cannot read the Node"),
             }
@@ -133,12 +174,6 @@ impl NodeReporter {
                         self.seen.send_replace(Some(Arc::new(node)));
                         written = Some((status, stored, tokio::time::Instant::now()));
                     }
-                    Err(error) if error.is_not_found() => {
-                        // Someone deleted the Node: it is registered again, as upstream's kubelet does at its next start.
-                        if let Ok(node) = self.register().await {
-                            self.seen.send_replace(Some(Arc::new(node)));
-                        }
-                    }
                     Err(error) => tracing::warn!(%error, "the node's status was not written"),
                 }
             }
@@ -153,6 +188,7 @@ impl NodeReporter {
                 () = shutdown.wait() => return,
                 // If the sender is dropped, only the timer remains.
                 Ok(()) = pressures.changed() => {}
+                () = deletion_or_new_cidrs(&mut changes) => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -164,4 +200,15 @@ impl NodeReporter {
             .patch_status("", &self.name, &Patch::Strategic(patch))
             .await
     }
+}
+
+/// Returns when the Node is deleted, or gets pod CIDRs. Cancel-safe.
+async fn deletion_or_new_cidrs(changes: &mut Changes<Node>) {
+    while let Some(change) = changes.next().await {
+        let has_new_cidrs = |old: &Arc<Node>| pod_cidrs(old) != pod_cidrs(change.object());
+        if change.is_removed() || change.old().is_some_and(has_new_cidrs) {
+            return;
+        }
+    }
+    std::future::pending().await
 }

@@ -3,6 +3,7 @@
 //! Invariant: a renewal names the resourceVersion that it read, so it cannot overwrite a revocation.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::fence::FenceState;
@@ -10,8 +11,9 @@ use corten_base::shutdown::Shutdown;
 use corten_client::client::ListOptions;
 use corten_client::{Client, Error};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
+use tokio::sync::watch;
 
 use crate::fence::Fence;
 use crate::supervisor::fence::now;
@@ -26,11 +28,11 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The lease's `leaseDurationSeconds`.
 const DURATION_SECONDS: i32 = 40;
 
-/// Renews until `shutdown`.
+/// Renews until `shutdown`. `owner` is the latest Node, which has a new UID after each registration.
 pub(super) async fn keep(
     client: &Client,
     node: &str,
-    uid: &str,
+    owner: &watch::Receiver<Option<Arc<Node>>>,
     fence: &Fence,
     shutdown: Shutdown,
 ) {
@@ -42,7 +44,19 @@ pub(super) async fn keep(
             true => (client, RENEW),
             false => (&fenced_client, RENEW_FENCED),
         };
-        let pause = match renew(client, node, uid, &guarded, held.take()).await {
+        let uid = owner
+            .borrow()
+            .as_ref()
+            .and_then(|it| it.metadata.uid.clone());
+        let pause = match renew(
+            client,
+            node,
+            &uid.unwrap_or_default(),
+            &guarded,
+            held.take(),
+        )
+        .await
+        {
             Ok(lease) => {
                 fence.extend(&FenceState::of(&lease).guarded, sent);
                 held = Some(lease);
@@ -80,7 +94,15 @@ async fn renew(
         None => client.get_opt::<Lease>(NAMESPACE, node).await?,
     };
     let exists = known.is_some();
-    let mut lease = known.unwrap_or_else(|| new_lease(node, uid));
+    let mut lease = known.unwrap_or_else(|| new_lease(node));
+    // The garbage collector deletes a Lease whose owner is gone.
+    lease.metadata.owner_references = Some(vec![OwnerReference {
+        api_version: "v1".to_owned(),
+        kind: "Node".to_owned(),
+        name: node.to_owned(),
+        uid: uid.to_owned(),
+        ..OwnerReference::default()
+    }]);
     let mut revoked = FenceState::of(&lease).revoked;
     // A deleted Lease took its revocations along, so the pods themselves must tell.
     if !revoked.is_subset(guarded) || !(exists || guarded.is_empty()) {
@@ -114,18 +136,11 @@ fn still_revoked(
     &(revoked & existing) | &(guarded - existing)
 }
 
-fn new_lease(node: &str, uid: &str) -> Lease {
+fn new_lease(node: &str) -> Lease {
     Lease {
         metadata: ObjectMeta {
             name: Some(node.to_owned()),
             namespace: Some(NAMESPACE.to_owned()),
-            owner_references: Some(vec![OwnerReference {
-                api_version: "v1".to_owned(),
-                kind: "Node".to_owned(),
-                name: node.to_owned(),
-                uid: uid.to_owned(),
-                ..OwnerReference::default()
-            }]),
             ..ObjectMeta::default()
         },
         spec: None,

@@ -1,6 +1,7 @@
 //! What the agent keeps true in the API, whatever others write there.
 
 use corten_client::client::Patch;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
 use serde_json::json;
 
@@ -80,4 +81,63 @@ async fn a_pod_that_waits_for_a_secret_is_failed_when_its_node_lets_it_go() {
     let ended = first(&status).state.clone().and_then(|it| it.terminated);
     let code = ended.map(|it| it.exit_code);
     assert_eq!((status.phase.as_deref(), code), (Some("Failed"), Some(137)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_node_is_registered_again_with_its_pod_cidr_and_owns_its_lease() {
+    let cluster = Cluster::start("deleted").await;
+    let (client, cidr) = (&cluster.client, "10.244.7.0/24");
+    let patch = Patch::Merge(json!({"spec": {"podCIDR": cidr, "podCIDRs": [cidr]}}));
+    let old: Node = until("registered", async || {
+        client.patch("", NODE, &patch).await.ok()
+    })
+    .await;
+    // The agent has read the CIDR once it has restored what was overwritten after it.
+    let patch = Patch::Merge(json!({"status": {"addresses": null}}));
+    client
+        .patch_status::<Node>("", NODE, &patch)
+        .await
+        .expect("patched");
+    let get = async || client.get::<Node>("", NODE).await.ok();
+    until("read", async || get().await?.status?.addresses).await;
+    let options = corten_client::client::DeleteOptions::default();
+    client
+        .delete::<Node>("", NODE, &options)
+        .await
+        .expect("deleted");
+    let new = until("registered again", get).await;
+    assert_ne!(new.metadata.uid, old.metadata.uid);
+    assert_eq!(new.spec.and_then(|it| it.pod_cidr).as_deref(), Some(cidr));
+    until("the Lease has the new owner", async || {
+        let lease: Lease = client.get("kube-node-lease", NODE).await.ok()?;
+        let owner = lease.metadata.owner_references?.pop()?;
+        (Some(owner.uid) == new.metadata.uid).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_is_deleted_while_the_agent_starts_is_stopped() {
+    let mut cluster = Cluster::start("orphan").await;
+    let spec = json!({"containers": [shell("c", "sleep 1000")]});
+    let pod = cluster.create_pod(spec).await;
+    cluster.wait("ready", is_ready).await;
+    let patch = Patch::Merge(json!({"metadata": {"finalizers": null}}));
+    cluster
+        .client
+        .patch::<Pod>("default", "p", &patch)
+        .await
+        .expect("patched");
+    cluster.restart_agent().await;
+    let options = corten_client::client::DeleteOptions::default().grace(0);
+    cluster
+        .client
+        .delete::<Pod>("default", "p", &options)
+        .await
+        .expect("deleted");
+    let dir = cluster
+        .dir
+        .join("data/pods")
+        .join(pod.metadata.uid.expect("a uid"));
+    until("the pod is erased", async || (!dir.exists()).then_some(())).await;
 }
