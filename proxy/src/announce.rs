@@ -5,6 +5,7 @@
 
 mod holder;
 mod interface;
+mod netlink;
 
 use std::time::Duration;
 
@@ -15,9 +16,11 @@ pub use interface::Interface;
 
 /// Other hosts take the Lease over after seeing no renewal for this long.
 pub const LEASE_DURATION: Duration = Duration::from_secs(5);
-/// Lifetime of the address, counted from when the renewal of the Lease was sent.
+/// Lifetime of the address after a prompt renewal of the Lease.
 pub const ADDRESS_LIFETIME: Duration = Duration::from_secs(3);
 pub const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// How late the kernel may remove an address: it checks at most once a second, and rounds its timer up.
+const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(1_500);
 
 /// The election for the Lease `kube-system/<name>`.
 pub fn election(name: &str, identity: &str) -> LeaderConfig {
@@ -28,9 +31,11 @@ pub fn election(name: &str, identity: &str) -> LeaderConfig {
     }
 }
 
-/// The kernel lifetime, in whole seconds, after a renewal that took `elapsed`; `None` when it took too long.
-pub fn lifetime_seconds(elapsed: Duration) -> Option<u64> {
-    Some(ADDRESS_LIFETIME.as_secs().saturating_sub(elapsed.as_secs())).filter(|left| *left > 0)
+/// The kernel lifetime, in whole seconds, of an address that is set `elapsed` after the renewal was sent; `None` when it
+/// is too late.
+fn lifetime_seconds(elapsed: Duration) -> Option<u32> {
+    let left = (LEASE_DURATION - EXPIRY_DELAY_MAX).checked_sub(elapsed)?;
+    u32::try_from(left.as_secs()).ok().filter(|left| *left > 0)
 }
 
 #[cfg(test)]
@@ -42,10 +47,8 @@ mod tests {
         assert_eq!(lifetime_seconds(Duration::from_millis(5)), Some(3));
         for elapsed in (0..10_000).step_by(37).map(Duration::from_millis) {
             if let Some(seconds) = lifetime_seconds(elapsed) {
-                assert!(
-                    elapsed + Duration::from_secs(seconds + 1) <= LEASE_DURATION,
-                    "{elapsed:?}"
-                );
+                let expiry = elapsed + Duration::from_secs(seconds.into());
+                assert!(expiry <= Duration::from_millis(3_500), "{elapsed:?}");
             }
         }
     }

@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow};
 use corten_client::leader::LeaderElector;
 use corten_client::{Client, ClientConfig};
 use corten_proxy::announce::{
-    ADDRESS_LIFETIME, Interface, LEASE_DURATION, RENEW_INTERVAL, election, lifetime_seconds,
+    ADDRESS_LIFETIME, Interface, LEASE_DURATION, RENEW_INTERVAL, election,
 };
 use prometheus_client::metrics::gauge::Gauge;
 
@@ -74,14 +74,18 @@ async fn campaign(context: &Context, vip: IpAddr, held: &Gauge) -> Result<()> {
         } else {
             Ok(false)
         };
-        match (holds, lifetime_seconds(sent.elapsed())) {
-            (Ok(true), Some(seconds)) => {
-                interface.add(vip, seconds).await?;
-                if renewed.replace(sent).is_none() {
+        let holds = match holds {
+            Ok(true) => Ok(interface.add(vip, sent).await?),
+            other => other,
+        };
+        match holds {
+            Ok(true) => {
+                let is_new = renewed.replace(sent).is_none();
+                if is_new {
                     tracing::info!(%vip, "holding the virtual IP");
                 }
             }
-            (Err(error), _) if renewed.is_none_or(|at| at.elapsed() < ADDRESS_LIFETIME) => {
+            Err(error) if renewed.is_none_or(|at| at.elapsed() < ADDRESS_LIFETIME) => {
                 tracing::debug!(%error, "cannot read or renew the Lease of the virtual IP");
             }
             _ if renewed.take().is_some() => {

@@ -1,6 +1,7 @@
 //! Competes for the Leases of load balancer addresses, one task each, and announces those that this node holds.
 //! Nodes elect the holder themselves, so a failover does not wait for the controllers, whose leader may be lost too.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
 
-use super::{ADDRESS_LIFETIME, Interface, RENEW_INTERVAL, election, lifetime_seconds};
+use super::{ADDRESS_LIFETIME, Interface, LEASE_DURATION, RENEW_INTERVAL, election};
 
 /// How often a task looks at the cache. A failover takes up to two of these longer than the Lease's duration.
 const POLL: Duration = Duration::from_millis(100);
@@ -68,32 +69,42 @@ impl Announcer {
             }
             announcer.nodes.wait_synced().await;
             let mut changes = announcer.leases.subscribe();
+            let mut lingering = Lingering::default();
             while let Some(change) = changes.next().await {
                 let lease = Arc::clone(change.object());
                 let is_new = !change.is_removed()
                     && change
                         .old()
                         .is_none_or(|old| old.metadata.uid != lease.metadata.uid);
+                let now = Instant::now();
+                match change.old() {
+                    Some(old) if is_new => lingering.note(old, &announcer.node, now),
+                    None if change.is_removed() => lingering.note(&lease, &announcer.node, now),
+                    _ => {}
+                }
                 if is_new && let Some(Ok(ip)) = annotation(&lease, ADDRESS).map(str::parse) {
                     spawn(
                         "announce",
                         TaskKind::Critical,
-                        Box::pin(announcer.clone().compete(ip, lease)),
+                        Box::pin(
+                            announcer
+                                .clone()
+                                .compete(ip, lease, lingering.free_at(ip, now)),
+                        ),
                     );
                 }
             }
         });
     }
 
-    /// Runs until the Lease is deleted.
-    async fn compete(self, ip: IpAddr, mut lease: Arc<Lease>) {
+    /// Runs until the Lease is deleted, and does not write it before `next_write`.
+    async fn compete(self, ip: IpAddr, mut lease: Arc<Lease>, mut next_write: Instant) {
         let config = election(
             lease.metadata.name.as_deref().unwrap_or_default(),
             &self.node,
         );
         let mut cached = Arc::clone(&lease);
         let (mut observed, mut since) = (lease.spec.clone(), Instant::now());
-        let mut next_write = Instant::now();
         while !self.shutdown.is_triggered() {
             match self.leases.get(LEASE_NAMESPACE, &config.name) {
                 // Otherwise the response to our last write is the newest version.
@@ -102,7 +113,10 @@ impl Announcer {
                         (lease, cached) = (Arc::clone(&new), new);
                     }
                 }
-                _ => return withdraw(ip).await,
+                _ => {
+                    withdraw(ip).await;
+                    return;
+                }
             }
             if observed != lease.spec {
                 (observed, since) = (lease.spec.clone(), Instant::now());
@@ -149,9 +163,7 @@ impl Announcer {
         if holder(lease) != self.node {
             tracing::info!(%ip, "holding a load balancer address");
         }
-        if let Some(seconds) = lifetime_seconds(sent.elapsed())
-            && let Err(error) = interface.add(ip, seconds).await
-        {
+        if let Err(error) = interface.add(ip, sent).await {
             tracing::error!(%ip, %error, "cannot announce a load balancer address");
             return self.release(ip, &renewed).await;
         }
@@ -160,7 +172,9 @@ impl Announcer {
 
     async fn release(&self, ip: IpAddr, lease: &Lease) -> Result<Lease, corten_client::Error> {
         // The address goes first: the next holder acts as soon as the Lease is free.
-        withdraw(ip).await;
+        if !withdraw(ip).await {
+            return Ok(lease.clone());
+        }
         let mut lease = lease.clone();
         lease.spec.get_or_insert_default().holder_identity = None;
         self.client.update(&lease).await
@@ -188,11 +202,35 @@ fn step(config: &LeaderConfig, lease: &Lease, unchanged: Duration, excluded: boo
     }
 }
 
-async fn withdraw(ip: IpAddr) {
-    if let Ok(Some(interface)) = Interface::with_address(ip)
-        && let Err(error) = interface.remove(ip).await
-    {
+/// Returns whether the address is known to be gone.
+async fn withdraw(ip: IpAddr) -> bool {
+    let removed = match Interface::with_address(ip) {
+        Ok(Some(interface)) => interface.remove(ip).await,
+        other => other.map(drop),
+    };
+    if let Err(error) = &removed {
         tracing::warn!(%ip, %error, "cannot remove a load balancer address; it will expire");
+    }
+    removed.is_ok()
+}
+
+/// The addresses that another node held when their Lease was deleted, with the time until which it may still have them.
+#[derive(Default)]
+struct Lingering(BTreeMap<IpAddr, Instant>);
+
+impl Lingering {
+    fn note(&mut self, deleted: &Lease, node: &str, now: Instant) {
+        self.0.retain(|_, until| *until > now);
+        if !["", node].contains(&holder(deleted))
+            && let Some(Ok(ip)) = annotation(deleted, ADDRESS).map(str::parse)
+        {
+            self.0.insert(ip, now + LEASE_DURATION);
+        }
+    }
+
+    /// When this node may first acquire a new Lease for the address.
+    fn free_at(&self, ip: IpAddr, now: Instant) -> Instant {
+        self.0.get(&ip).map_or(now, |until| now.max(*until))
     }
 }
 
@@ -214,6 +252,27 @@ fn annotation<'a>(lease: &'a Lease, key: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_lease_waits_for_the_holder_of_the_deleted_one() {
+        let (now, ip) = (Instant::now(), IpAddr::from([192, 0, 2, 9]));
+        for (holder, seconds) in [("", 0), ("n1", 0), ("n2", 5)] {
+            let mut lease = claim(
+                &election("a", holder),
+                Lease::default(),
+                Timestamp::UNIX_EPOCH,
+            );
+            lease.metadata.annotations = Some([(ADDRESS.to_owned(), ip.to_string())].into());
+            let mut lingering = Lingering::default();
+            lingering.note(&lease, "n1", now);
+            assert_eq!(
+                (lingering.free_at(ip, now) - now).as_secs(),
+                seconds,
+                "{holder}"
+            );
+            assert_eq!(lingering.free_at([192, 0, 2, 8].into(), now), now);
+        }
+    }
 
     #[test]
     fn an_address_moves_only_when_its_holder_is_silent_or_no_candidate() {

@@ -4,15 +4,18 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
 
-use corten_base::command::run;
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{
     AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrStorage, sendto, socket,
 };
 
+use super::{lifetime_seconds, netlink};
+
 /// An Ethernet interface of this host.
+#[derive(Clone)]
 pub struct Interface {
     name: String,
     link: LinkAddr,
@@ -40,28 +43,45 @@ impl Interface {
         }))
     }
 
-    /// Adds or refreshes the address with a lifetime, and announces it.
-    pub async fn add(&self, ip: IpAddr, seconds: u64) -> io::Result<()> {
+    /// Adds or refreshes the address after a renewal of its Lease that was sent at `sent`, and announces it. Returns false,
+    /// with the address removed, if it is too late for that.
+    pub async fn add(&self, ip: IpAddr, sent: Instant) -> io::Result<bool> {
+        // The kernel may wait for a lock, and the check after that must happen even if the caller is cancelled.
+        let interface = self.clone();
+        tokio::task::spawn_blocking(move || interface.add_in_time(ip, || sent.elapsed())).await?
+    }
+
+    /// Removes the address, unless it has expired already.
+    pub async fn remove(&self, ip: IpAddr) -> io::Result<()> {
+        let index = self.index()?;
+        tokio::task::spawn_blocking(move || netlink::delete(index, ip)).await?
+    }
+
+    fn index(&self) -> io::Result<u32> {
+        u32::try_from(self.link.ifindex()).map_err(io::Error::other)
+    }
+
+    fn add_in_time(&self, ip: IpAddr, mut elapsed: impl FnMut() -> Duration) -> io::Result<bool> {
+        // A lifetime counts only if it is still right after the kernel has it. Each turn shortens it.
+        let mut set = None;
+        while let Some(seconds) = lifetime_seconds(elapsed()) {
+            if set.replace(seconds) == Some(seconds) {
+                return self.announce(ip).map(|()| true);
+            }
+            netlink::replace(self.index()?, ip, seconds)?;
+        }
+        netlink::delete(self.index()?, ip).map(|()| false)
+    }
+
+    fn announce(&self, ip: IpAddr) -> io::Result<()> {
         let mac = self
             .link
             .addr()
             .ok_or_else(|| io::Error::other(format!("{} has no MAC address", self.name)))?;
-        // As a /32, or as a deprecated IPv6 address, it is never the source of the host's own connections.
-        let (preferred, frame) = match ip {
-            IpAddr::V4(ip) => (seconds.to_string(), arp_announcement(mac, ip)),
-            IpAddr::V6(ip) => (
-                "0 nodad noprefixroute".to_owned(),
-                neighbor_advertisement(mac, ip),
-            ),
+        let frame = match ip {
+            IpAddr::V4(ip) => arp_announcement(mac, ip),
+            IpAddr::V6(ip) => neighbor_advertisement(mac, ip),
         };
-        let line = format!(
-            "address replace {} dev {} valid_lft {seconds} preferred_lft {preferred}\n",
-            IpNet::from(ip),
-            self.name
-        );
-        run("ip", &["-batch", "-"], &line)
-            .await
-            .map_err(io::Error::other)?;
         let socket = socket(
             AddressFamily::Packet,
             SockType::Raw,
@@ -75,15 +95,6 @@ impl Interface {
             MsgFlags::MSG_DONTWAIT,
         )?;
         Ok(())
-    }
-
-    /// Removes the address, unless it has expired already.
-    pub async fn remove(&self, ip: IpAddr) -> io::Result<()> {
-        let line = format!("address delete {} dev {}\n", IpNet::from(ip), self.name);
-        match run("ip", &["-batch", "-"], &line).await {
-            Err(error) if Self::with_address(ip)?.is_some() => Err(io::Error::other(error)),
-            _ => Ok(()),
-        }
     }
 }
 
@@ -142,4 +153,64 @@ fn neighbor_advertisement(mac: [u8; 6], ip: Ipv6Addr) -> Vec<u8> {
         &message,
     ]
     .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(arguments: &str) -> String {
+        let output = std::process::Command::new("ip")
+            .args(arguments.split(' '))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let text = String::from_utf8(output.stdout).unwrap();
+        text.split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    fn check_lifetimes() {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("needs root");
+        ip("link add u0 up type veth peer name u1");
+        ip("link set u1 up");
+        for (own, address, flags) in [
+            ("192.0.2.1/24", "192.0.2.9", "/32 scope global dynamic u0"),
+            (
+                "fd00::1/64",
+                "fd00::9",
+                "/128 scope global nodad deprecated dynamic noprefixroute",
+            ),
+        ] {
+            ip(&format!("address add {own} dev u0"));
+            let parsed = address.parse().unwrap();
+            let interface = Interface::on_link(parsed).unwrap().unwrap();
+            // Milliseconds since the renewal was sent, before and after the kernel took the address.
+            for (before, after, lifetime_max) in [
+                (5, 6, Some(3)),
+                (5, 1_600, Some(1)),
+                (900, 901, Some(2)),
+                (5, 2_600, None),
+                (2_600, 2_601, None),
+            ] {
+                let mut clock = [before].into_iter();
+                let elapsed = || Duration::from_millis(clock.next().unwrap_or(after));
+                let held = interface.add_in_time(parsed, elapsed).unwrap();
+                let shown = ip(&format!("-o address show to {address}"));
+                assert_eq!(held, lifetime_max.is_some());
+                let Some((head, rest)) = shown.split_once("valid_lft ") else {
+                    // On a busy machine the last second may be over.
+                    assert!(lifetime_max.is_none_or(|it| it == 1), "{before} {after}");
+                    continue;
+                };
+                let left = rest.split("sec").next().unwrap().parse::<u32>().ok();
+                assert!(left.is_some() && left <= lifetime_max, "{after}: {shown}");
+                assert!(head.contains(flags), "{shown}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_address_that_the_kernel_takes_late_is_shortened_or_removed() {
+        std::thread::spawn(check_lifetimes).join().unwrap();
+    }
 }

@@ -353,13 +353,12 @@ async fn an_announcement_updates_neighbors_and_the_address_expires_by_itself() {
             ))
         });
         let interface = Interface::on_link(ip).unwrap().unwrap();
-        interface.add(ip, 60).await.unwrap();
+        assert!(interface.add(ip, Instant::now()).await.unwrap());
         assert!(Interface::with_address(ip).unwrap().is_some());
         until(&|| {
             node.inside(4, || shell(&format!("ip neighbor show {ip}")))
                 .contains("02:00:00:00:00:01")
         });
-        interface.add(ip, 1).await.unwrap();
         until(&|| Interface::with_address(ip).unwrap().is_none());
         interface.remove(ip).await.unwrap();
     }
