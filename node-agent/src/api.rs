@@ -14,7 +14,9 @@ use corten_client::object::{Object, Target, reference};
 use corten_client::{Client, Error};
 use futures::future::BoxFuture;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodStatus, Secret, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, ObjectReference, Pod, PodStatus, Secret, Service, ServiceAccount,
+};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::{Value, json};
@@ -49,6 +51,19 @@ impl ClusterApi {
             secrets: Objects::new("secret"),
             runtime_classes: Objects::new("runtimeclass"),
         }
+    }
+
+    /// Records a warning about the Node. As the kubelet's, it has the name as its UID, which `kubectl describe` expects.
+    pub(crate) fn warn_of_node(&self, node: &str, reason: &str, message: &str) {
+        let regarding = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Node".to_owned()),
+            name: Some(node.to_owned()),
+            uid: Some(node.to_owned()),
+            ..ObjectReference::default()
+        };
+        self.recorder
+            .record(regarding, EventKind::Warning, reason, message);
     }
 
     async fn read<K: Object>(

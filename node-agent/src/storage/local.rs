@@ -2,10 +2,11 @@
 //! connects it to the API: it publishes the pool's size and deletes reclaimed volumes.
 //!
 //! Invariant: data is deleted only for a Released volume with the policy Delete. A file that the API does not know,
-//! such as after a restore from backup, is kept.
+//! such as after a restore from backup, is kept and reported. A volume that has existed is never created again.
 
 mod controller;
 mod driver;
+mod inventory;
 mod loop_device;
 mod pool;
 
@@ -63,6 +64,8 @@ pub(super) fn start(config: &Config, storage: &Arc<Storage>, stop: &Shutdown) ->
     let own = ListOptions::default().labels(&format!("{NODE_LABEL}={}", storage.node));
     let volumes = Cache::start(&storage.client, CacheOptions::all().select(own), stop);
     let storage = storage.clone();
+    let inventory = inventory::keep(storage.clone(), driver.pool.clone(), volumes.clone());
+    spawn_until("local-inventory", stop, inventory);
     spawn_until("local-volumes", stop, async move {
         match storage.drivers.register(&plugin).await {
             Ok(()) => follow(&storage, &driver, &volumes).await,

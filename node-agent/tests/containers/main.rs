@@ -17,6 +17,7 @@ mod outage;
 mod propagation;
 mod reporting;
 mod resizing;
+mod restore;
 mod running;
 mod stopping;
 mod streams;

@@ -124,6 +124,7 @@ impl csi::node_server::Node for Driver {
             if let Some(bytes) = context.get(super::SIZE).and_then(|it| it.parse().ok()) {
                 // A volume written by hand, without a pool, adopts an existing file.
                 if context.contains_key(POOL) {
+                    volume.check_not_deleted()?;
                     volume.create(
                         bytes,
                         options.is_none(),

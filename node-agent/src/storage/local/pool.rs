@@ -3,14 +3,16 @@
 //! ```text
 //! <pool>/<volume>.img                the data; it gets this name only once it is complete
 //! <pool>/.state/id                   tells this disk from its replacement
+//! <pool>/.state/deleted              the volumes that were deleted, one a line: they are never made again
 //! <pool>/.state/<volume>.new         the file while it is being made
 //! <pool>/.state/<volume>.created     the volume has existed, so it is never made again
 //! <pool>/.state/<volume>.growing     the file may be larger than its file system
 //! <pool>/.state/<volume>.thin        space is not reserved
 //! ```
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -37,6 +39,9 @@ const MKFS: [&str; 10] = [
 ];
 /// The kernel's zeroing of inode tables would punch holes into the file, and so give reserved space back.
 const MOUNT_OPTIONS: &str = "noinit_itable";
+
+/// It grows by about 40 bytes for each volume, and never shrinks, since a backup of any age may be restored.
+const DELETED: &str = "deleted";
 
 /// A directory of volumes.
 #[derive(Clone)]
@@ -92,6 +97,14 @@ impl Pool {
         Ok(((taken + disk.f_bavail * disk.f_frsize).cast_signed() - headroom).max(0) >> 20 << 20)
     }
 
+    /// The names of the volumes that have a file.
+    pub(super) fn names(&self) -> io::Result<BTreeSet<String>> {
+        let files = fs::read_dir(&self.dir)?.flatten();
+        let names =
+            files.filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".img")?.to_owned()));
+        Ok(names.collect())
+    }
+
     fn state(&self) -> PathBuf {
         self.dir.join(".state")
     }
@@ -125,6 +138,25 @@ impl Volume {
             "the disk was replaced or is not mounted: the volume is in pool {expected}, but {dir} holds pool {found}. \
              Mount the disk, or delete the claim to start with an empty volume"
         )))
+    }
+
+    /// Fails for a volume that was deleted, and that a restore of the store has brought back.
+    pub(super) fn check_not_deleted(&self) -> io::Result<()> {
+        let list = self.pool.state().join(DELETED);
+        if self.image().try_exists()? || !list.try_exists()? {
+            return Ok(());
+        }
+        for line in BufReader::new(File::open(list)?).split(b'\n') {
+            if line? == self.name.as_bytes() {
+                let message = format!(
+                    "{} was deleted, and a restore of the store does not bring data back. \
+                     Restore the file, or delete the claim to start with an empty volume",
+                    self.image().display()
+                );
+                return Err(io::Error::new(ErrorKind::NotFound, message));
+            }
+        }
+        Ok(())
     }
 
     /// Creates the volume, unless it exists or has existed.
@@ -226,7 +258,7 @@ impl Volume {
         LoopDevice::find(&self.image())?.map_or(Ok(()), LoopDevice::detach)
     }
 
-    /// Deletes the data. It writes nothing, so it works on a full disk. A pod that was deleted by force keeps its
+    /// Deletes the data. It needs no space, so it works on a full disk. A pod that was deleted by force keeps its
     /// device until it has stopped.
     pub(super) fn delete(&self) -> io::Result<()> {
         if let Some(device) = LoopDevice::find(&self.image())?
@@ -240,8 +272,22 @@ impl Volume {
         self.detach()?;
         let files = [self.image()]
             .into_iter()
-            .chain(["new", "growing", "thin", "created"].map(|it| self.state(it)));
-        files.map(fs::remove_file).try_for_each(ignore_absent)
+            .chain(["new", "growing", "thin"].map(|it| self.state(it)));
+        files.map(fs::remove_file).try_for_each(ignore_absent)?;
+        // If the list cannot grow, the mark stays, which has the same effect.
+        if self.state("created").try_exists()? && self.list_as_deleted().is_ok() {
+            fs::remove_file(self.state("created"))?;
+        }
+        Ok(())
+    }
+
+    fn list_as_deleted(&self) -> io::Result<()> {
+        let path = self.pool.state().join(DELETED);
+        let mut list = File::options().append(true).create(true).open(path)?;
+        // The line break comes first, in case a crash has cut the last entry short.
+        list.write_all(format!("\n{}", self.name).as_bytes())?;
+        list.sync_all()?;
+        sync(&self.pool.state())
     }
 
     fn make(&self, path: &Path, bytes: u64, block: bool) -> io::Result<()> {
