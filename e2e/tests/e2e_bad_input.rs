@@ -221,9 +221,9 @@ fn cases() -> Vec<Case> {
             "MethodNotAllowed",
         ),
         (
-            "a forgotten revision",
+            "a revision of the future",
             &["-X", "GET"],
-            format!("{MAPS}?watch=1&resourceVersion=99999999999&timeoutSeconds=3"),
+            format!("{MAPS}?resourceVersion=99999999999"),
             Vec::new(),
             504,
             "",

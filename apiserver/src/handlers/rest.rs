@@ -151,10 +151,14 @@ impl Call<'_> {
                 lists::reply(self, list).await
             }
             "watch" if *request.method() != Method::GET => Err(Status::method_not_supported()),
-            "watch" => {
-                let watch = registry.watch(target, &self.query.watch()).await?;
-                Ok(stream::watch(self, watch))
-            }
+            "watch" => match registry.watch(target, &self.query.watch()).await {
+                Ok(watch) => Ok(stream::watch(self, watch)),
+                // Clients list again only when an event tells them that their revision is unusable.
+                Err(status) if matches!(status.code(), 410 | 504) => {
+                    Ok(stream::failed(self, &status))
+                }
+                Err(status) => Err(status),
+            },
             "create" => {
                 let object = self.read_object(request).await?;
                 self.reply(registry.create(context, target, object).await?)

@@ -170,7 +170,9 @@ impl Registry {
         }
     }
 
-    /// Starts a watch.
+    /// Starts a watch. One without initial events may start after a revision that is still to come, as upstream.
+    ///
+    /// Fails with 410 if the revision is too old, and with 504 if the initial events cannot be as new as requested.
     pub async fn watch(&self, target: &Target, options: &WatchOptions) -> Result<Watch, Status> {
         target.require_verb("watch")?;
         match target.custom {
@@ -199,7 +201,9 @@ impl Registry {
             (None, "" | "0") => true,
             (None, _) => false,
         };
-        self.wait_for_version(given).await?;
+        let waits = state || given.is_empty();
+        self.wait_for_version(if waits { given } else { "0" })
+            .await?;
         let observed = self.caches.observed();
         let start = match given {
             _ if state => WatchStart::State,
@@ -210,7 +214,7 @@ impl Registry {
     }
 
     /// Waits until the cache has this resourceVersion: empty means the latest, "0" means any.
-    async fn wait_for_version(&self, resource_version: &str) -> Result<(), Status> {
+    pub(crate) async fn wait_for_version(&self, resource_version: &str) -> Result<(), Status> {
         match resource_version {
             "" => {
                 self.caches.wait_fresh().await?;

@@ -13,3 +13,4 @@ mod overload;
 mod resources;
 mod security;
 mod shutdown;
+mod watches;

@@ -30,6 +30,10 @@ pub(super) async fn open(
         send_initial_events: initial_events.then_some(true),
         allow_bookmarks: true,
     };
+    if !initial_events {
+        // A component that is ahead of the store, as after a restore, must be told: its cache would never change again.
+        registry.wait_for_version(&message.resource_version).await?;
+    }
     let watch = registry.watch(&target, &options).await?;
     let state = Some((watch, Arc::clone(registry), target));
     let replies = futures::stream::unfold(state, |state| async move {

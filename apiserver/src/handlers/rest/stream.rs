@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use corten_api::status::Status;
 use futures::FutureExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
@@ -19,7 +20,7 @@ use super::encode::set_headers;
 use super::negotiate::{Format, Include, View};
 use super::{Call, binary, table};
 use crate::fairness::throttle::Throttle;
-use crate::http::request::{Body, BoxError};
+use crate::http::request::{Body, BoxError, full};
 use crate::registry::Target;
 use crate::storage::Revision;
 use crate::storage::cache::{Delivery, Event, EventType, Item, Watch, metadata_of};
@@ -48,7 +49,17 @@ pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
         let chunk = lines.next_chunk().await?;
         Some((Ok::<_, BoxError>(Frame::data(chunk)), lines))
     });
-    let mut response = Response::new(StreamBody::new(chunks).boxed_unsync());
+    respond(call, StreamBody::new(chunks).boxed_unsync())
+}
+
+/// A watch that consists of one ERROR event.
+pub(super) fn failed(call: &Call<'_>, status: &Status) -> Response<Body> {
+    let binary = call.accepted.format == Format::Protobuf;
+    respond(call, full(written(binary, "ERROR", &status.to_json())))
+}
+
+fn respond(call: &Call<'_>, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     set_headers(call, &mut response);
     let content_type = HeaderValue::from_static(call.accepted.stream_content_type());
     response.headers_mut().insert(CONTENT_TYPE, content_type);
@@ -77,7 +88,11 @@ impl WatchEncoder {
         loop {
             let delivery = if size == 0 {
                 let next = tokio::time::timeout_at(self.deadline, self.watch.next());
-                next.await.ok()??
+                let Some(delivery) = next.await.ok()? else {
+                    let status = self.watch.take_failure()?;
+                    return Some(written(self.binary, "ERROR", &status.to_json()));
+                };
+                delivery
             } else if let Some(Some(delivery)) = self.watch.next().now_or_never() {
                 delivery
             } else {
@@ -161,15 +176,6 @@ impl WatchEncoder {
         binary::frame(kind.as_str(), &binary::item(item, &self.target.descriptor))
     }
 
-    /// The line or frame of any object.
-    fn written(&self, kind: &str, object: &Value) -> Bytes {
-        if self.binary {
-            binary::frame(kind, &binary::object(object))
-        } else {
-            line(kind, object.to_string().as_bytes())
-        }
-    }
-
     fn object_line(
         &mut self,
         kind: EventType,
@@ -191,7 +197,7 @@ impl WatchEncoder {
             View::Metadata => table::partial(&object),
             View::Table(include) => self.table(object, include),
         };
-        self.written(kind.as_str(), &value)
+        written(self.binary, kind.as_str(), &value)
     }
 
     fn metadata_line(&self, kind: &str, metadata: &str) -> Bytes {
@@ -228,7 +234,7 @@ impl WatchEncoder {
             View::Table(Include::Nothing) if initial_end => self.table(object, Include::Metadata),
             View::Table(include) => self.table(object, include),
         };
-        self.written("BOOKMARK", &object)
+        written(self.binary, "BOOKMARK", &object)
     }
 }
 
@@ -242,6 +248,15 @@ pub(super) fn joined(mut lines: Vec<Bytes>, size: usize) -> Bytes {
         chunk.extend_from_slice(&line);
     }
     chunk.into()
+}
+
+/// The line or protobuf frame of any object.
+fn written(binary: bool, kind: &str, object: &Value) -> Bytes {
+    if binary {
+        binary::frame(kind, &binary::object(object))
+    } else {
+        line(kind, object.to_string().as_bytes())
+    }
 }
 
 fn tree(json: &[u8]) -> Value {

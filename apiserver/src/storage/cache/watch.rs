@@ -47,7 +47,10 @@ pub struct Watch {
     selection: Selection,
     mailbox: Arc<Mailbox>,
     budget: Arc<Budget>,
+    /// The revision after which the watch begins. The cache may not have reached it yet.
+    since: Revision,
     last: Revision,
+    failure: Option<Status>,
     convert: Option<Convert>,
     /// Kept here, so that a cancelled `next` loses nothing.
     converting: Option<Converting>,
@@ -78,7 +81,9 @@ impl Watch {
             selection,
             mailbox: subscription.mailbox,
             budget: Arc::clone(cache.budget()),
+            since: since.unwrap_or_default(),
             last: since.unwrap_or_default(),
+            failure: None,
             convert: None,
             converting: None,
         };
@@ -116,8 +121,8 @@ impl Watch {
                 match converted {
                     Ok(None) => {}
                     Ok(delivery) => return delivery,
-                    // The client resumes before this event, or lists again and is told the error.
-                    Err(_) => {
+                    Err(status) => {
+                        self.failure = Some(status);
                         self.mailbox.terminate();
                         return None;
                     }
@@ -142,6 +147,8 @@ impl Watch {
                         initial_end: true,
                     });
                 }
+                Next::Message(Message::Progress(revision)) if revision < self.since => continue,
+                Next::Message(Message::Event(event)) if event.revision <= self.since => continue,
                 Next::Message(Message::Progress(revision)) => {
                     self.last = self.last.max(revision);
                     return Some(Delivery::Bookmark {
@@ -156,6 +163,11 @@ impl Watch {
                 return Some(Delivery::Event(kind, event));
             }
         }
+    }
+
+    /// Takes the error of the conversion that ended the watch, if one did.
+    pub fn take_failure(&mut self) -> Option<Status> {
+        self.failure.take()
     }
 
     /// The revision up to which everything has been delivered.

@@ -25,6 +25,11 @@ async fn events(accept: &str, more: &str) -> Vec<Value> {
         .await;
     let delete = call(Method::DELETE, "/api/v1/namespaces/default/configmaps/a");
     assert_eq!(send(&api, delete).await.status(), StatusCode::OK);
+    events_of(response).await
+}
+
+async fn events_of(response: Response<Body>) -> Vec<Value> {
+    assert_eq!(response.status(), StatusCode::OK);
     let bytes = response.into_body().collect().await.unwrap().to_bytes();
     let lines = bytes.split(|byte| *byte == b'\n');
     let lines = lines.filter(|line| !line.is_empty());
@@ -101,4 +106,76 @@ fn batched_events_have_no_excess_capacity() {
     // A single line is not copied.
     let alone = super::super::stream::joined(vec![line.clone()], line.len());
     assert_eq!(alone.as_ptr(), line.as_ptr());
+}
+
+#[tokio::test]
+async fn an_unusable_revision_is_reported_in_an_error_event() {
+    let channel = corten_store::memory::channel();
+    let endpoints = || crate::storage::Endpoints::in_process(channel.clone());
+    let _first = TestApi::on(endpoints()).await;
+    let restarted = TestApi::on_used(endpoints());
+    let old = format!("{MAPS}?watch=1&resourceVersion=1");
+    for accept in [
+        "application/json",
+        "application/json;as=Table;v=v1;g=meta.k8s.io",
+        "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io",
+    ] {
+        let request = Call {
+            headers: &[("accept", accept)],
+            ..call(Method::GET, &old)
+        };
+        let events = events_of(send(&restarted, request).await).await;
+        assert_eq!(types(&events), ["ERROR"]);
+        let status = &events[0]["object"];
+        assert_eq!(
+            json!([status["kind"], status["code"], status["reason"]]),
+            json!(["Status", 410, "Expired"])
+        );
+    }
+    let request = Call {
+        headers: &[("accept", "application/vnd.kubernetes.protobuf")],
+        ..call(Method::GET, &old)
+    };
+    let frame = send(&restarted, request)
+        .await
+        .into_body()
+        .collect()
+        .await
+        .unwrap()
+        .to_bytes();
+    let text = String::from_utf8_lossy(&frame);
+    assert!(
+        text.contains("ERROR") && text.contains("too old resource version"),
+        "{text}"
+    );
+
+    let ahead = format!("{WATCH}&resourceVersion=99999");
+    let events = events_of(send(&restarted, call(Method::GET, &ahead)).await).await;
+    assert_eq!(types(&events), ["ERROR"]);
+    assert_eq!(
+        events[0]["object"]["details"]["causes"][0]["reason"],
+        "ResourceVersionTooLarge"
+    );
+}
+
+#[tokio::test]
+async fn a_watch_from_a_future_revision_starts_after_it() {
+    let api = TestApi::start().await;
+    let create = async |name| {
+        api.create("", "configmaps", "default", config_map(name, json!({})))
+            .await
+    };
+    let now = corten_api::meta::resource_version(&create("a").await)
+        .parse::<u64>()
+        .unwrap();
+    let path = format!(
+        "{MAPS}?watch=1&timeoutSeconds=2&resourceVersion={}",
+        now + 1
+    );
+    let response = send(&api, call(Method::GET, &path)).await;
+    create("b").await;
+    create("c").await;
+    let events = events_of(response).await;
+    assert_eq!(types(&events), ["ADDED"]);
+    assert_eq!(events[0]["object"]["metadata"]["name"], "c");
 }
