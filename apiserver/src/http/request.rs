@@ -156,8 +156,7 @@ impl RequestInfo {
 
     fn resolve_collection(&mut self, query: &str) {
         if self.name.is_empty() && self.verb == "get" {
-            let watch = query_value(query, "watch");
-            let watching = watch.is_some_and(|value| !matches!(&*value, "false" | "0"));
+            let watching = query_flag(query, "watch") == Some(true);
             self.verb = if watching { "watch" } else { "list" }.to_owned();
         } else if self.name.is_empty() && self.verb == "delete" {
             self.verb = "deletecollection".to_owned();
@@ -206,6 +205,16 @@ pub fn query_value<'a>(query: &'a str, name: &str) -> Option<Cow<'a, str>> {
     query_pairs(query)
         .find(|(key, _)| key == name)
         .map(|(_, value)| value)
+}
+
+/// The first value of a boolean query parameter; `None` if it is absent.
+pub fn query_flag(query: &str, name: &str) -> Option<bool> {
+    query_value(query, name).map(|value| parse_flag(&value))
+}
+
+/// A boolean in a query, as upstream converts it: `0` and `false` in any case are false, and all else is true.
+pub fn parse_flag(value: &str) -> bool {
+    value != "0" && !value.eq_ignore_ascii_case("false")
 }
 
 /// All query parameters in order, decoded (`+` is a blank).

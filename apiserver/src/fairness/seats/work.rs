@@ -3,7 +3,7 @@
 //! The numbers are upstream's. Invariant: the result is between 1 and [`SEATS_MAX`].
 
 use super::ObjectCounter;
-use crate::http::request::{RequestInfo, query_value};
+use crate::http::request::{RequestInfo, query_flag, query_value};
 
 /// Scanned objects per seat.
 const OBJECTS_PER_SEAT: usize = 100;
@@ -34,11 +34,10 @@ impl WorkEstimate {
                 ..Self::default()
             },
             "watch" => {
-                let initial = query_value(query, "sendInitialEvents");
                 let revision = query_value(query, "resourceVersion");
-                let asks = initial.is_some_and(|value| !matches!(&*value, "false" | "0"));
+                let unversioned = matches!(revision.as_deref(), None | Some("" | "0"));
                 Self {
-                    initial_events: asks || matches!(revision.as_deref(), None | Some("" | "0")),
+                    initial_events: query_flag(query, "sendInitialEvents").unwrap_or(unversioned),
                     ..Self::default()
                 }
             }
@@ -104,6 +103,7 @@ mod tests {
                 "/api/v1/pods?watch=1&resourceVersion=7&sendInitialEvents=true",
                 5,
             ),
+            ("GET", "/api/v1/pods?watch=1&sendInitialEvents=False", 1),
             ("POST", "/api/v1/namespaces/a/pods", 1),
             ("DELETE", "/api/v1/namespaces/a/pods", 1),
             ("GET", "/livez", 1),

@@ -1,6 +1,6 @@
 //! Parses the query parameters of resource requests.
 //!
-//! Invariant: an invalid value is rejected. Unknown parameters are ignored, as other client versions send them. The
+//! Invariant: an invalid value is rejected. Unknown parameters and those of other verbs are ignored, as upstream. The
 //! first occurrence of a repeated parameter wins, as it does for authorization.
 
 use std::collections::HashSet;
@@ -11,9 +11,10 @@ use corten_api::field::{FieldError, FieldPath};
 use corten_api::meta::GroupKind;
 use corten_api::status::Status;
 use rand::Rng;
+use serde_json::json;
 
 use crate::access::user::Caller;
-use crate::http::request::query_pairs;
+use crate::http::request::{parse_flag, query_pairs};
 use crate::registry::{
     Context, DeleteOptions, FieldValidation, ListOptions, PatchKind, RevisionMatch, WatchOptions,
 };
@@ -41,7 +42,9 @@ pub(super) struct Query {
     field_manager: String,
     force: Option<bool>,
     validation: FieldValidation,
-    grace_period_seconds: Option<i64>,
+    /// Not parsed yet: a delete with a body ignores the options in its query.
+    grace_period_seconds: Option<String>,
+    uid: Option<String>,
     propagation_policy: Option<String>,
     orphan_dependents: Option<bool>,
     pub(super) pretty: bool,
@@ -70,35 +73,47 @@ impl Query {
             // dryRun is a list.
             let repeated = name != "dryRun" && seen.contains(&name);
             if !repeated {
-                query.set(&name, &value)?;
+                query.set(verb, &name, &value)?;
                 seen.insert(name);
             }
         }
         Ok(query)
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<(), Status> {
+    fn set(&mut self, verb: &str, name: &str, value: &str) -> Result<(), Status> {
+        let lists = matches!(verb, "list" | "watch" | "deletecollection");
+        let stores = matches!(verb, "create" | "update" | "patch");
+        let deletes = matches!(verb, "delete" | "deletecollection");
         match name {
             "labelSelector" => self.label_selector = value.to_owned(),
             "fieldSelector" => self.field_selector = value.to_owned(),
-            "limit" => self.limit = number(name, value)?.unwrap_or(0),
+            "limit" if lists => self.limit = number(name, value)?,
             "continue" => self.continue_token = value.to_owned(),
             "resourceVersion" => self.resource_version = Some(value.to_owned()),
-            "resourceVersionMatch" => self.resource_version_match = revision_match(value)?,
-            "sendInitialEvents" => self.send_initial_events = Some(flag(value)),
-            "allowWatchBookmarks" => self.allow_bookmarks = flag(value),
-            "timeoutSeconds" => {
-                let seconds = number(name, value)?.unwrap_or(0);
+            "resourceVersionMatch" if lists => self.resource_version_match = revision_match(value)?,
+            "sendInitialEvents" => self.send_initial_events = Some(parse_flag(value)),
+            "allowWatchBookmarks" => self.allow_bookmarks = parse_flag(value),
+            "timeoutSeconds" if lists => {
+                let seconds = number(name, value)?;
                 self.timeout_seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0);
             }
-            "dryRun" => self.dry_run |= self.dry_run(value)?,
-            "fieldManager" => self.field_manager = self.manager(value)?,
-            "force" => self.force = Some(flag(value)),
-            "fieldValidation" => self.validation = self.validation(value)?,
-            "gracePeriodSeconds" => self.grace_period_seconds = number(name, value)?,
+            "export" if verb == "get" && parse_flag(value) => {
+                return Err(Status::bad_request(
+                    "the export parameter, deprecated since v1.14, is no longer supported",
+                ));
+            }
+            "dryRun" if stores || deletes => self.dry_run |= self.dry_run(value)?,
+            "fieldManager" if stores => self.field_manager = self.manager(value)?,
+            "force" => self.force = Some(parse_flag(value)),
+            "fieldValidation" if stores => self.validation = self.validation(value)?,
+            "gracePeriodSeconds" => self.grace_period_seconds = Some(value.to_owned()),
             "propagationPolicy" => self.propagation_policy = Some(value.to_owned()),
-            "orphanDependents" => self.orphan_dependents = Some(flag(value)),
-            "pretty" => self.pretty = flag(value),
+            "orphanDependents" => self.orphan_dependents = Some(parse_flag(value)),
+            "uid" => self.uid = Some(value.to_owned()),
+            // Upstream reads only this parameter with Go's `strconv.ParseBool`, and takes an error for false.
+            "pretty" if !value.is_empty() => {
+                self.pretty = matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True");
+            }
             "includeObject" => self.include_object = Some(value.to_owned()),
             _ => {}
         }
@@ -131,7 +146,7 @@ impl Query {
         let path = FieldPath::new("fieldManager");
         let error = if value.len() > MANAGER_MAX {
             FieldError::too_long(&path, MANAGER_MAX)
-        } else if value.chars().any(char::is_control) {
+        } else if value.contains(|c: char| c.is_control() || (c.is_whitespace() && c != ' ')) {
             FieldError::invalid(&path, value, "must have printable characters only")
         } else {
             return Ok(value.to_owned());
@@ -143,7 +158,8 @@ impl Query {
     pub(super) fn context(&self, caller: &Caller) -> Context {
         let manager = if self.field_manager.is_empty() {
             // As upstream: the program's name in front of the slash.
-            caller.user_agent.split('/').next().unwrap_or("").to_owned()
+            let program = caller.user_agent.split('/').next().unwrap_or("");
+            program[..program.floor_char_boundary(MANAGER_MAX)].to_owned()
         } else {
             self.field_manager.clone()
         };
@@ -216,32 +232,20 @@ impl Query {
     }
 
     pub(super) fn delete_options(&self) -> Result<DeleteOptions, Status> {
-        let mut body = serde_json::Map::new();
-        if let Some(seconds) = self.grace_period_seconds {
-            body.insert("gracePeriodSeconds".to_owned(), seconds.into());
-        }
-        if let Some(policy) = &self.propagation_policy {
-            body.insert("propagationPolicy".to_owned(), policy.as_str().into());
-        }
-        if let Some(orphan) = self.orphan_dependents {
-            body.insert("orphanDependents".to_owned(), orphan.into());
-        }
-        DeleteOptions::from_json(&body.into())
+        let seconds = self.grace_period_seconds.as_deref();
+        let seconds = seconds.map(|text| number("gracePeriodSeconds", text));
+        DeleteOptions::from_json(&json!({
+            "gracePeriodSeconds": seconds.transpose()?,
+            "propagationPolicy": self.propagation_policy,
+            "orphanDependents": self.orphan_dependents,
+            "preconditions": {"uid": self.uid, "resourceVersion": self.resource_version},
+        }))
     }
 }
 
-/// Absent, "false" and "0" are false, as upstream's conversion has it; everything else is true.
-fn flag(value: &str) -> bool {
-    !matches!(value, "false" | "0")
-}
-
-fn number(name: &str, value: &str) -> Result<Option<i64>, Status> {
-    if value.is_empty() {
-        return Ok(None);
-    }
+fn number(name: &str, value: &str) -> Result<i64, Status> {
     value
         .parse()
-        .map(Some)
         .map_err(|_| Status::bad_request(format!("{name}: {value:?} is not a number")))
 }
 

@@ -6,6 +6,7 @@ mod faults;
 mod lists;
 mod names;
 mod negotiation;
+mod queries;
 mod strictness;
 mod throttling;
 mod upstream;

@@ -8,10 +8,10 @@ use corten_api::status::Status;
 use http::{Request, Uri};
 use serde_json::{Value, json};
 
-use super::location::{is_true, ports};
+use super::location::ports;
 use super::proxy::path_suffix;
 use crate::access::user::Caller;
-use crate::http::request::{Body, RequestInfo, decode, query_pairs, query_value};
+use crate::http::request::{Body, RequestInfo, decode, query_flag, query_pairs, query_value};
 use crate::registry::admission::Operation;
 use crate::registry::admission::dynamic::Attributes;
 use crate::registry::{Context, Registry, Target};
@@ -58,10 +58,7 @@ fn options(kind: &str, info: &RequestInfo, uri: &Uri) -> Result<Value, Status> {
         "portforward" => set("ports", ports(query)?.into()),
         _ => {
             for flag in ["stdin", "stdout", "stderr", "tty"] {
-                set(
-                    flag,
-                    query_value(query, flag).map(|value| is_true(&value)).into(),
-                );
+                set(flag, query_flag(query, flag).into());
             }
             set("container", query_value(query, "container").into());
             let command = query_pairs(query).filter(|(name, _)| name == "command");

@@ -10,7 +10,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::container;
-use crate::http::request::{query_pairs, query_value};
+use crate::http::request::{query_flag, query_pairs, query_value};
 
 /// A path and its parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ fn log(pod: &Value, query: &str) -> Result<Location, Status> {
     let mut errors = Vec::new();
     let mut parameters = Vec::new();
     for flag in ["follow", "previous", "timestamps"] {
-        if query_value(query, flag).is_some_and(|value| is_true(&value)) {
+        if query_flag(query, flag) == Some(true) {
             parameters.push((flag, "true".to_owned()));
         }
     }
@@ -64,7 +64,7 @@ fn log(pod: &Value, query: &str) -> Result<Location, Status> {
         ("sinceSeconds", 1, "must be greater than 0"),
     ];
     for (name, min, complaint) in bounds {
-        let Some(text) = query_value(query, name).filter(|text| !text.is_empty()) else {
+        let Some(text) = query_value(query, name) else {
             continue;
         };
         match text.parse::<i64>() {
@@ -123,7 +123,7 @@ fn command(subresource: &str, pod: &Value, query: &str) -> Result<Location, Stat
         return Err(Status::bad_request(message));
     }
     let container = container::choose(pod, &query_value(query, "container").unwrap_or_default())?;
-    let asked = |name: &str| query_value(query, name).is_some_and(|value| is_true(&value));
+    let asked = |name: &str| query_flag(query, name) == Some(true);
     let mut parameters = Vec::new();
     for (theirs, agents) in [
         ("stdin", "input"),
@@ -182,10 +182,6 @@ pub(super) fn ports(query: &str) -> Result<Vec<u16>, Status> {
 
 fn name_of(pod: &Value) -> &str {
     pod["metadata"]["name"].as_str().unwrap_or_default()
-}
-
-pub(super) fn is_true(value: &str) -> bool {
-    !matches!(value, "false" | "0" | "False" | "FALSE" | "f")
 }
 
 /// Percent-encodes everything but the unreserved characters of RFC 3986.
