@@ -5,8 +5,8 @@
 //!   ─▶ validation ─▶ built-in checks ─▶ validating policies ─▶ validating webhooks, concurrently ─▶ quota
 //! ```
 //!
-//! A request that no rule names costs one index lookup. Invariant: neither webhooks nor policies see the kinds that
-//! configure them, so a broken one can always be deleted.
+//! A request that no rule names costs one index lookup. Invariant: nothing sees policies and their bindings, and webhooks
+//! do not see webhook configurations, so whatever is broken can be deleted.
 
 mod configuration;
 mod evaluation;
@@ -168,7 +168,8 @@ impl Registry {
             review.target.descriptor.resource(),
         );
         // Webhook servers authenticate their callers with the reviews.
-        let exempt = group == GROUP || reviews::kind_of(group, resource).is_some();
+        let is_policy = group == GROUP && !resource.ends_with("webhookconfigurations");
+        let exempt = is_policy || reviews::kind_of(group, resource).is_some();
         if exempt || review.context.skip_dynamic_admission {
             return Ok(None);
         }

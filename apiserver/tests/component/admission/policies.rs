@@ -439,3 +439,43 @@ async fn a_service_account_can_limit_the_secrets_of_its_pods() {
         );
     }
 }
+
+#[tokio::test]
+async fn policies_guard_webhook_configurations_but_not_themselves() {
+    let api = start().await;
+    let label = mutation("Object{metadata: Object.metadata{labels: {'seen': 'yes'}}}");
+    let unbound = json!({"validationActions": null});
+    configure(
+        &api,
+        MUTATING,
+        policy("mutatingwebhookconfigurations", label),
+        unbound,
+    )
+    .await;
+    let only_creates = must("request.operation == 'CREATE'");
+    configure(&api, VALIDATING, policy("*", only_creates), json!({})).await;
+    for phase in ["mutating", "validating"] {
+        let all = format!("{GROUP}/v1/{phase}webhookconfigurations");
+        let created = create(&api, &all, named("w")).await;
+        assert_eq!(
+            created["metadata"]["labels"]["seen"] == "yes",
+            phase == "mutating"
+        );
+        let path = format!("{all}/w");
+        let change = json!({"metadata": {"annotations": {"a": "b"}}});
+        expect(&patch(&api, &path, change).await, 422, "denied request");
+        for path in [&path, &all] {
+            expect(
+                &api.rest("jane", "DELETE", path, None).await,
+                422,
+                "denied request",
+            );
+        }
+    }
+    delete(&api, &format!("{GROUP}/{VALIDATING}policybindings/b")).await;
+    delete(
+        &api,
+        &format!("{GROUP}/v1/validatingwebhookconfigurations/w"),
+    )
+    .await;
+}

@@ -184,6 +184,9 @@ impl Phase {
         review: &Review<'_>,
     ) -> Option<Candidates<'_>> {
         let (mut policies, mut webhooks) = (self.policies.find(review), self.webhooks.find(review));
+        if review.target.descriptor.group() == GROUP {
+            webhooks.clear();
+        }
         if policies.is_empty() && webhooks.is_empty() {
             return None;
         }
