@@ -7,6 +7,7 @@
 pub mod admission;
 pub mod allocators;
 mod apply;
+mod batch;
 mod bootstrap;
 mod components;
 mod context;
@@ -81,6 +82,7 @@ pub struct Registry {
     pub(crate) lists: Arc<Throttle>,
     converter: Arc<custom::Converter>,
     name_locks: custom::NameLocks,
+    batches: batch::Batches,
     virtual_resources: RwLock<HashMap<ResourceKey, Arc<dyn VirtualResource>>>,
     authorizer: Arc<ClusterAuthorizer>,
 }
@@ -98,6 +100,7 @@ impl Registry {
             dynamic: admission::dynamic::DynamicAdmission::new(&caches),
             converter: custom::Converter::new(&caches),
             name_locks: custom::NameLocks::default(),
+            batches: batch::Batches::default(),
             store,
             caches,
             admission,

@@ -180,7 +180,7 @@ impl Admission {
         new: &Value,
         old: Option<&Value>,
     ) -> Result<(), Status> {
-        // Boxed because it recurses: updating a quota goes through the write path.
+        // Boxed, so that the future of every write does not have the size of this one.
         Box::pin(quota::charge(registry, review, new, old)).await
     }
 

@@ -3,6 +3,8 @@
 //! Invariant: a pod is bound once and never again, and an eviction that is let through has been counted against the
 //! budget before the pod is deleted.
 
+use std::sync::Arc;
+
 use corten_api::kinds::core::pod::binding::bind as apply;
 use corten_api::kinds::policy::eviction::ignores_budgets;
 use corten_api::meta;
@@ -202,27 +204,29 @@ impl Registry {
         pod: &Value,
         dry_run: bool,
     ) -> Result<bool, Status> {
-        let context = Context {
-            dry_run,
-            ..context.clone()
+        if dry_run {
+            let mut budget = self.item(budget, Some("0")).await?.value();
+            return take_disruption(&mut budget, pod, context.now);
+        }
+        let (name, pod, now) = (budget.name.clone(), pod.clone(), context.now);
+        let change = move |budgets: &mut [Value]| {
+            let budget = budgets.iter_mut().find(|budget| meta::name(budget) == name);
+            budget.map_or(Ok(false), |budget| take_disruption(budget, &pod, now))
         };
-        let mut counted = false;
-        let mut compute = |old: &Value| {
-            let mut new = old.clone();
-            counted = needs_budget(old, pod);
-            if !counted {
-                return Ok(new);
-            }
-            check_budget(&budget.name, old)?;
-            let allowed = old["status"]["disruptionsAllowed"].as_i64().unwrap_or(0);
-            new["status"]["disruptionsAllowed"] = (allowed - 1).into();
-            new["status"]["disruptedPods"][meta::name(pod)] = meta::format_time(context.now).into();
-            Ok(new)
-        };
-        self.modify(&context, budget, Part::Internal, &mut compute)
-            .await?;
-        Ok(counted)
+        self.modify_batched(&budget.named(""), Arc::new(change))
+            .await
     }
+}
+
+fn take_disruption(budget: &mut Value, pod: &Value, now: jiff::Timestamp) -> Result<bool, Status> {
+    if !needs_budget(budget, pod) {
+        return Ok(false);
+    }
+    check_budget(meta::name(budget), budget)?;
+    let status = &mut budget["status"];
+    status["disruptionsAllowed"] = (status["disruptionsAllowed"].as_i64().unwrap_or(0) - 1).into();
+    status["disruptedPods"][meta::name(pod)] = meta::format_time(now).into();
+    Ok(true)
 }
 
 fn set_disruption_target(pod: &mut Value, now: jiff::Timestamp) {

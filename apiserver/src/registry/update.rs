@@ -20,7 +20,10 @@ use crate::storage::cache::Item;
 use crate::storage::{Committed, Stored, Txn};
 
 /// Attempts before the request times out; each failed one means that another writer succeeded.
-const ATTEMPTS_MAX: usize = 50;
+pub(super) const ATTEMPTS_MAX: usize = 50;
+/// After this many attempts a request waits for its turn. Otherwise the last of n writers would need n attempts. The
+/// first conflict is often only that of a stale cache.
+const ATTEMPTS_UNQUEUED: usize = 2;
 
 /// Computes the new object from the current one.
 pub(super) type Compute<'a> = dyn FnMut(&Value) -> Result<Value, Status> + Send + 'a;
@@ -119,7 +122,11 @@ impl Registry {
         compute: &mut Compute<'_>,
     ) -> Result<Reply, Status> {
         let (mut current, mut fresh) = self.current(context, target, Operation::Update).await?;
-        for _ in 0..ATTEMPTS_MAX {
+        let mut _turn = None;
+        for attempts in 0..ATTEMPTS_MAX {
+            if attempts == ATTEMPTS_UNQUEUED {
+                _turn = Some(self.batches.turn(target.store_key()).await);
+            }
             let attempt = self.attempt(context, target, (part, ownership), &current, compute);
             let attempt = attempt.await;
             let result = match attempt {

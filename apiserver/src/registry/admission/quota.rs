@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use corten_api::rules::quota::{self, Quantities};
 use corten_api::status::Status;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{Operation, Review};
 use crate::registry::{Registry, Target};
@@ -15,7 +15,14 @@ use crate::registry::{Registry, Target};
 /// Kinds whose use can grow by an update.
 const GROWING: [&str; 2] = ["persistentvolumeclaims", "services"];
 
-/// Checks all quotas of the namespace against the cache, then charges each.
+/// What a write adds to the usage of its namespace.
+struct Charge<'a> {
+    target: &'a Target,
+    new: &'a Value,
+    old: Option<&'a Value>,
+}
+
+/// Checks all quotas of the namespace against the cache, then charges all or none.
 pub(super) async fn charge(
     registry: &Registry,
     review: &Review<'_>,
@@ -25,37 +32,35 @@ pub(super) async fn charge(
     if !is_charged(review, new, old) {
         return Ok(());
     }
-    let namespace = &review.target.namespace;
-    let cache = registry.caches().builtin("", "resourcequotas");
-    let quotas: Vec<_> = cache
-        .snapshot()
-        .range(Some(namespace), None)
-        .map(Arc::clone)
-        .collect();
-    let mut charged = Vec::new();
-    for item in quotas {
-        if charge_of(review, &item.value(), new, old)?.is_some() {
-            charged.push(item);
-        }
-    }
-    if review.context.dry_run {
+    let target = review.target;
+    let snapshot = registry.caches().builtin("", "resourcequotas").snapshot();
+    let cached = snapshot.range(Some(&target.namespace), None);
+    let mut cached: Vec<Value> = cached.map(|item| item.value()).collect();
+    if !(Charge { target, new, old }).apply(&mut cached)? || review.context.dry_run {
         return Ok(());
     }
-    for item in charged {
-        let target = Target::of("", "resourcequotas", namespace, &item.name)?;
-        let written = registry
-            .modify_internal(&target, &mut |current| {
-                let charged = charge_of(review, current, new, old)?;
-                Ok(charged.unwrap_or_else(|| current.clone()))
-            })
-            .await;
-        match written {
-            // The quota was deleted meanwhile.
-            Err(status) if status.code() == 404 => {}
-            written => written?,
-        }
-    }
+    let quotas = Target::of("", "resourcequotas", &target.namespace, "")?;
+    let (target, new, old) = (target.clone(), new.clone(), old.cloned());
+    let change = move |quotas: &mut [Value]| {
+        let (target, new, old) = (&target, &new, old.as_ref());
+        Charge { target, new, old }.apply(quotas)
+    };
+    registry.modify_batched(&quotas, Arc::new(change)).await?;
     Ok(())
+}
+
+impl Charge<'_> {
+    /// Adds the usage to every quota that limits it, and returns whether one does.
+    fn apply(&self, quotas: &mut [Value]) -> Result<bool, Status> {
+        let sums = quotas.iter().map(|quota| used_after(self, quota));
+        let sums: Vec<Option<Quantities>> = sums.collect::<Result<_, _>>()?;
+        for (quota, sums) in quotas.iter_mut().zip(&sums) {
+            if let Some(sums) = sums {
+                quota["status"]["used"] = quota::to_json(sums);
+            }
+        }
+        Ok(sums.iter().any(Option::is_some))
+    }
 }
 
 /// Whether the write can raise usage. Decreases are left to the controller, because the write may still fail.
@@ -91,17 +96,13 @@ fn is_claim_status(review: &Review<'_>) -> bool {
         && review.operation == Operation::Update
 }
 
-/// The quota with the object's usage added; `None` if it does not change.
-fn charge_of(
-    review: &Review<'_>,
-    quota: &Value,
-    new: &Value,
-    old: Option<&Value>,
-) -> Result<Option<Value>, Status> {
-    let descriptor = &review.target.descriptor;
+/// The quota's usage with the charge added; `None` if it does not change.
+fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, Status> {
+    let Charge { target, new, old } = *charge;
+    let descriptor = &target.descriptor;
     let (group, resource) = (descriptor.group(), descriptor.resource());
     let name = quota["metadata"]["name"].as_str().unwrap_or_default();
-    let forbidden = |why: String| review.target.forbidden(&why);
+    let forbidden = |why: String| target.forbidden(&why);
     let hard = quota::quantities(&quota["status"]["hard"]);
     let usage = |object: &Value| -> Quantities {
         if !quota::matches_scopes(&quota["spec"], group, resource, object) {
@@ -150,12 +151,7 @@ fn charge_of(
             "exceeded quota: {name}, {exceeded_message}"
         )));
     }
-    if sums == used {
-        return Ok(None);
-    }
-    let mut charged = quota.clone();
-    charged["status"]["used"] = json!(quota::to_json(&sums));
-    Ok(Some(charged))
+    Ok((sums != used).then_some(sums))
 }
 
 /// Upstream's message for the exceeded resources; `None` if the request fits.
@@ -185,6 +181,8 @@ fn exceeded_message(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::registry::{Context, Reply};
     use crate::testing::{TestApi, config_map, pod};
@@ -195,7 +193,12 @@ mod tests {
 
     async fn with_scoped_quota(hard: Value, scopes: Value) -> TestApi {
         let api = TestApi::start().await;
-        let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard, "scopes": scopes}});
+        add_quota(&api, "q", hard, scopes).await;
+        api
+    }
+
+    async fn add_quota(api: &TestApi, name: &str, hard: Value, scopes: Value) {
+        let quota = json!({"metadata": {"name": name}, "spec": {"hard": hard, "scopes": scopes}});
         let mut made = api.create("", "resourcequotas", "default", quota).await;
         let zeros: serde_json::Map<_, _> = hard
             .as_object()
@@ -204,14 +207,13 @@ mod tests {
             .map(|name| (name.clone(), json!("0")))
             .collect();
         made["status"] = json!({"hard": hard, "used": zeros});
-        let mut target = Target::of("", "resourcequotas", "default", "q").unwrap();
+        let mut target = Target::of("", "resourcequotas", "default", name).unwrap();
         target.subresource = "status".to_owned();
         api.registry
             .update(&Context::internal(), &target, made)
             .await
             .unwrap();
         api.registry.caches().wait_fresh().await.unwrap();
-        api
     }
 
     async fn create(
@@ -276,6 +278,56 @@ mod tests {
                 .all(|status| status.code() == 403)
         );
         assert_eq!(used(&api).await["configmaps"], "5");
+    }
+
+    #[tokio::test]
+    async fn concurrent_requests_within_a_quota_all_succeed_and_share_writes() {
+        let api = with_quota(json!({"configmaps": "1000"})).await;
+        let before = api.registry.caches().wait_fresh().await.unwrap();
+        let internal = Context::internal();
+        let map = |i| config_map(&format!("m{i}"), json!({}));
+        let all = (0..200).map(|i| create(&api, &internal, "configmaps", map(i)));
+        futures::future::try_join_all(all).await.unwrap();
+        assert_eq!(used(&api).await["configmaps"], "200");
+        let writes = api.registry.caches().observed().get() - before.get();
+        assert!(writes < 250, "{writes}");
+    }
+
+    #[tokio::test]
+    async fn a_request_that_one_quota_refuses_charges_no_other() {
+        let api = with_quota(json!({"configmaps": "1000"})).await;
+        add_quota(&api, "small", json!({"configmaps": "3"}), json!([])).await;
+        let internal = Context::internal();
+        let map = |i| config_map(&format!("m{i}"), json!({}));
+        let all = (0..20).map(|i| create(&api, &internal, "configmaps", map(i)));
+        futures::future::join_all(all).await;
+        assert_eq!(used(&api).await["configmaps"], "3");
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_request_does_not_fail_those_that_it_was_charging() {
+        let api = with_quota(json!({"configmaps": "1000"})).await;
+        let quotas = Target::of("", "resourcequotas", "default", "").unwrap();
+        let evaluated = Arc::new(parking_lot::Mutex::new(Vec::new()));
+        let mark = |name: &'static str| {
+            let evaluated = Arc::clone(&evaluated);
+            let change = move |quotas: &mut [Value]| {
+                evaluated.lock().push(name);
+                quotas[0]["status"]["used"][name] = json!("1");
+                Ok(true)
+            };
+            Box::pin(api.registry.modify_batched(&quotas, Arc::new(change)))
+        };
+        let (mut first, mut cancelled, mut last) = (mark("first"), mark("cancelled"), mark("last"));
+        for request in [&mut first, &mut cancelled, &mut last] {
+            assert!(futures::poll!(request).is_pending());
+        }
+        first.await.unwrap();
+        assert!(futures::poll!(&mut cancelled).is_pending());
+        assert_eq!(evaluated.lock().last(), Some(&"last"));
+        drop(cancelled);
+        last.await.unwrap();
+        assert_eq!(used(&api).await["last"], "1");
     }
 
     #[tokio::test]

@@ -184,3 +184,24 @@ async fn an_apply_that_creates_requires_the_create_permission() {
         assert_eq!(api.registry.get(&target, None).await.is_ok(), code == 201);
     }
 }
+
+#[tokio::test]
+async fn concurrent_patches_of_one_object_all_succeed() {
+    let api = TestApi::start().await;
+    api.create("", "configmaps", "default", config_map("a", json!({})))
+        .await;
+    let patch = async |i: usize| {
+        let patch = json!({"data": {"a": i.to_string()}}).to_string();
+        api.registry
+            .patch(
+                &Context::internal(),
+                &maps("a"),
+                PatchKind::Merge,
+                patch.as_bytes(),
+            )
+            .await
+    };
+    futures::future::try_join_all((0..70).map(patch))
+        .await
+        .unwrap();
+}

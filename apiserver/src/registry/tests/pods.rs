@@ -277,3 +277,49 @@ async fn scale_changes_replicas_and_nothing_else() {
         .unwrap_err();
     assert!(stale.is(&Reason::Conflict), "{stale}");
 }
+
+#[tokio::test]
+async fn concurrent_evictions_use_exactly_what_the_budget_allows() {
+    let api = TestApi::start().await;
+    let context = Context::internal();
+    let names: Vec<String> = (0..80).map(|i| format!("p{i}")).collect();
+    for name in &names {
+        let mut ready = api.create("", "pods", "default", pod(name)).await;
+        ready["status"] =
+            json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+        api.registry
+            .update(&context, &target(name, "status"), ready)
+            .await
+            .unwrap();
+    }
+    let budget = json!({"metadata": {"name": "b"}, "spec": {"minAvailable": 10, "selector": {}}});
+    let mut budget = api
+        .create("policy", "poddisruptionbudgets", "default", budget)
+        .await;
+    budget["status"] = json!({"observedGeneration": 1, "disruptionsAllowed": 70});
+    let status = Target {
+        subresource: "status".to_owned(),
+        ..Target::of("policy", "poddisruptionbudgets", "default", "b").unwrap()
+    };
+    api.registry
+        .update(&context, &status, budget)
+        .await
+        .unwrap();
+    let evict = async |name: &String| {
+        let evicted = api
+            .registry
+            .create(&context, &target(name, "eviction"), json!({}))
+            .await;
+        evicted.map_or_else(|status| status.code(), |_| 201)
+    };
+    let mut codes = futures::future::join_all(names.iter().map(evict)).await;
+    codes.sort_unstable();
+    assert_eq!(codes, [[201; 70].as_slice(), &[429; 10]].concat());
+    let budget = api
+        .get("policy", "poddisruptionbudgets", "default", "b")
+        .await;
+    assert_eq!(
+        budget["status"]["disruptedPods"].as_object().unwrap().len(),
+        70
+    );
+}
