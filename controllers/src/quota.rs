@@ -111,13 +111,15 @@ pub(crate) fn needs_full_object(kind: &Target) -> bool {
     )
 }
 
-/// Whether an update changed a pod's resource usage or quota scope.
+/// Whether an update changed a pod's resource usage, its quota scope, or the time at which its usage ends.
 fn usage_changed(old: &Pod, new: &Pod) -> bool {
     let has_deadline = |pod: &Pod| {
         let spec = pod.spec.as_ref();
         spec.is_some_and(|spec| spec.active_deadline_seconds.is_some())
     };
-    has_deadline(old) != has_deadline(new) || is_resized(old, new)
+    has_deadline(old) != has_deadline(new)
+        || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp
+        || is_resized(old, new)
 }
 
 /// Whether a container's reported resources changed. The first report is ignored: admission already charged for it.
@@ -139,16 +141,21 @@ fn is_resized(old: &Pod, new: &Pod) -> bool {
 }
 
 impl Quotas {
-    /// Enqueues a quota only if its status is incomplete or its limits changed, not on every charge.
+    /// Enqueues a quota if it is new, its limits changed or its usage lost a name. A recount on every charge would
+    /// release the charges of objects that are still being stored.
     pub fn of_quota(&self, change: &Change<ResourceQuota>) -> Vec<ObjectName> {
         let quota = change.object();
         let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
-        let status = quota.status.as_ref();
-        let known = status.and_then(|status| status.hard.as_ref());
-        let counted = status
-            .and_then(|status| status.used.as_ref())
-            .map(BTreeMap::len);
-        if hard == known && counted == hard.map(BTreeMap::len) && counted.is_some() {
+        let known = quota
+            .status
+            .as_ref()
+            .and_then(|status| status.hard.as_ref());
+        let counted = |quota: &ResourceQuota| Some(quota.status.as_ref()?.used.as_ref()?.len());
+        if hard == known
+            && change
+                .old()
+                .is_some_and(|old| counted(old) <= counted(quota))
+        {
             return Vec::new();
         }
         vec![ObjectName::of(&**quota)]
@@ -207,35 +214,19 @@ impl Quotas {
     }
 
     /// Counts objects from the metadata caches, for the kinds that the quota limits.
-    /// A custom kind that is not cached yet keeps its last count: 0 would let creates exceed the limit.
-    fn counts(&self, namespace: &str, hard: &Quantities, used: &Value) -> BTreeMap<String, i64> {
-        let last = |name: &String| {
-            let count = used[name].as_str()?.parse::<Quantity>().ok()?;
-            Some((name.clone(), count.value()))
-        };
+    /// A kind that is not cached yet is left out: 0 would let creates exceed the limit.
+    fn counts(&self, namespace: &str, hard: &Quantities) -> BTreeMap<String, i64> {
         let mut counts = BTreeMap::new();
-        if !self.graph.custom.is_synced() {
-            let may_be_custom = |name: &&String| {
-                name.starts_with("count/")
-                    && name.contains('.')
-                    && !name.ends_with(".resource.k8s.io")
-            };
-            counts.extend(hard.keys().filter(may_be_custom).filter_map(last));
-        }
-        for kind in self
-            .graph
-            .kinds()
-            .filter(|kind| !needs_full_object(kind.cache.target()))
-        {
+        for kind in self.graph.kinds() {
             let (cache, target) = (&kind.cache, kind.cache.target());
-            let names = quota::counted(&target.group, &target.resource).into_iter();
-            let names: Vec<String> = names.filter(|name| hard.contains_key(name)).collect();
-            if names.is_empty() || !cache.is_synced() {
-                counts.extend(names.iter().filter_map(last));
+            if !kind.namespaced || needs_full_object(target) || !cache.is_synced() {
                 continue;
             }
-            let count = i64::try_from(cache.list_namespace(namespace).len()).unwrap_or(i64::MAX);
-            counts.extend(names.into_iter().map(|name| (name, count)));
+            let names = quota::counted(&target.group, &target.resource).into_iter();
+            for name in names.filter(|name| hard.contains_key(name)) {
+                let count = cache.list_namespace(namespace).len();
+                counts.insert(name, i64::try_from(count).unwrap_or(i64::MAX));
+            }
         }
         counts
     }
@@ -270,25 +261,34 @@ impl Controller for Quotas {
             .map(|claim| ("resource.k8s.io", "resourceclaims", value(&**claim)));
         View {
             objects: pods.chain(services).chain(claims).chain(devices).collect(),
-            counts: self.counts(&key.namespace, &hard, &value(&quota.status)["used"]),
+            counts: self.counts(&key.namespace, &hard),
             quota: Some(quota),
         }
     }
 
-    fn plan(&self, view: &View, _now: Timestamp) -> Plan {
+    fn plan(&self, view: &View, now: Timestamp) -> Plan {
         let Some(quota) = &view.quota else {
             return Plan::nothing();
         };
         let mut plan = Plan::nothing();
         plan.requeue(RECOUNT);
-        let spec = value(&quota.spec);
-        let hard = hard_of(quota);
-        let status = json!({"hard": quota::to_json(&hard), "used": quota::to_json(&used(&spec, &hard, view))});
-        let before = value(&quota.status);
+        let releases = view
+            .objects
+            .iter()
+            .filter(|(_, resource, _)| *resource == "pods");
+        let releases = releases.filter_map(|(.., pod)| quota::pod_released_at(pod));
+        if let Some(next) = releases.filter(|time| *time > now).min() {
+            plan.requeue(next.duration_since(now).unsigned_abs());
+        }
+        let (hard, before) = (hard_of(quota), value(&quota.status));
+        // A name that nothing counts keeps its last value, or stays absent, which shows that the limit has no effect.
+        let mut all = quota::quantities(&before["used"]);
+        all.extend(used(&value(&quota.spec), &hard, view, now));
+        all.retain(|name, _| hard.contains_key(name));
+        let status = json!({"hard": quota::to_json(&hard), "used": quota::to_json(&all)});
         let same =
             |which: &str| quota::quantities(&status[which]) == quota::quantities(&before[which]);
-        let complete = before["used"].as_object().is_some() || hard.is_empty();
-        if !(same("hard") && same("used") && complete) {
+        if !(same("hard") && same("used")) {
             let mut changed = (**quota).clone();
             changed.status = serde_json::from_value(status).ok();
             plan.push(Action::update_status(&changed));
@@ -301,16 +301,17 @@ fn hard_of(quota: &ResourceQuota) -> Quantities {
     quota::quantities(&value(&quota.spec)["hard"])
 }
 
-fn used(spec: &Value, hard: &Quantities, view: &View) -> Quantities {
+fn used(spec: &Value, hard: &Quantities, view: &View, now: Timestamp) -> Quantities {
     let mut used: Quantities = hard
         .iter()
+        .filter(|(name, _)| quota::is_computed(name) || view.counts.contains_key(*name))
         .map(|(name, amount)| (name.clone(), Quantity::new(0, amount.format())))
         .collect();
     for (group, resource, object) in &view.objects {
         if !quota::matches_scopes(spec, group, resource, object) {
             continue;
         }
-        for (name, amount) in quota::usage(group, resource, object) {
+        for (name, amount) in quota::usage(group, resource, object, now) {
             if let Some(sum) = used.get_mut(&name) {
                 *sum = sum.plus(amount);
             }
@@ -381,7 +382,7 @@ mod tests {
                 pod("1", "Failed"),
             ]
         };
-        let counts = [("secrets", 2)];
+        let counts = [("secrets", 2), ("count/jobs.batch", 0)];
         let first = plan(quota(json!({})), objects(), &counts);
         let [Action::Update { object, .. }] = &first.actions[..] else {
             panic!("{first:?}")
@@ -396,6 +397,45 @@ mod tests {
         );
         assert!(settled.actions.is_empty(), "{settled:?}");
         assert_eq!(settled.requeue_after, Some(RECOUNT));
+    }
+
+    fn written_usage(plan: &Plan) -> &Value {
+        let [Action::Update { object, .. }] = &plan.actions[..] else {
+            panic!("{plan:?}")
+        };
+        &object["status"]["used"]
+    }
+
+    #[test]
+    fn a_pod_that_stays_terminating_is_released_on_time() {
+        let deleted = |deadline: &str| {
+            let mut pod = pod("1", "Running");
+            pod.2["metadata"] =
+                json!({"deletionTimestamp": deadline, "deletionGracePeriodSeconds": 10});
+            pod
+        };
+        let pods = vec![
+            deleted("1969-12-31T23:59:49Z"),
+            deleted("1969-12-31T23:59:57Z"),
+        ];
+        let plan = plan(quota(json!({})), pods, &[]);
+        assert_eq!(written_usage(&plan)["pods"], "1");
+        assert_eq!(plan.requeue_after, Some(Duration::from_secs(7)));
+        let mut terminating = Pod::default();
+        terminating.metadata.deletion_timestamp =
+            serde_json::from_value(json!("1970-01-01T00:00:00Z")).expect("a time");
+        assert!(usage_changed(&Pod::default(), &terminating));
+    }
+
+    #[test]
+    fn names_that_nothing_counts_have_no_usage() {
+        let hard = json!({"limits.nvidia.com/gpu": "1", "count/typo": "1", "count/unsynced.example.com": "3"});
+        let used = json!({"count/unsynced.example.com": "2"});
+        let mut stored = quota(json!({"used": used}));
+        stored["spec"]["hard"] = hard.clone();
+        assert_eq!(written_usage(&plan(stored.clone(), Vec::new(), &[])), &used);
+        stored["status"] = json!({"hard": hard});
+        assert!(plan(stored, Vec::new(), &[]).actions.is_empty());
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::kinds::value::Get;
@@ -16,7 +17,7 @@ mod pod;
 #[cfg(test)]
 mod tests;
 
-pub use pod::missing as missing_in_pod;
+pub use pod::{missing as missing_in_pod, released_at as pod_released_at};
 
 /// Quantities by resource name.
 pub type Quantities = BTreeMap<String, Quantity>;
@@ -45,8 +46,11 @@ pub fn count_name(group: &str, resource: &str) -> String {
     }
 }
 
-/// The object count quota names to which every object of a resource adds one.
+/// The object count quota names to which every object of a resource adds one. Events expire, and are not counted.
 pub fn counted(group: &str, resource: &str) -> Vec<String> {
+    if matches!((group, resource), ("" | "events.k8s.io", "events")) {
+        return Vec::new();
+    }
     let mut names = vec![count_name(group, resource)];
     // `pods` excludes terminal pods, so it depends on the object.
     if group.is_empty() && PLAIN.contains(&resource) && resource != "pods" {
@@ -55,12 +59,36 @@ pub fn counted(group: &str, resource: &str) -> Vec<String> {
     names
 }
 
-/// Everything that an object uses.
-pub fn usage(group: &str, resource: &str, object: &Value) -> Quantities {
+/// Whether pods, Services or claims can use a quota's resource name. Any other name is an object count, or limits nothing.
+pub fn is_computed(name: &str) -> bool {
+    const NAMES: [&str; 10] = [
+        "count/persistentvolumeclaims",
+        "count/pods",
+        "count/resourceclaims.resource.k8s.io",
+        "count/services",
+        "persistentvolumeclaims",
+        "pods",
+        "requests.storage",
+        "services",
+        "services.loadbalancers",
+        "services.nodeports",
+    ];
+    const PER_CLASS: [&str; 3] = [
+        ".deviceclass.resource.k8s.io/devices",
+        ".storageclass.storage.k8s.io/persistentvolumeclaims",
+        ".storageclass.storage.k8s.io/requests.storage",
+    ];
+    NAMES.contains(&name)
+        || PER_CLASS.iter().any(|suffix| name.ends_with(suffix))
+        || pod::is_tracked(name)
+}
+
+/// Everything that an object uses at the time `now`.
+pub fn usage(group: &str, resource: &str, object: &Value, now: Timestamp) -> Quantities {
     let counts = counted(group, resource);
     let mut quantities: Quantities = counts.into_iter().map(|name| (name, one())).collect();
     match (group, resource) {
-        ("", "pods") => quantities.extend(pod::usage(object)),
+        ("", "pods") => quantities.extend(pod::usage(object, now)),
         ("", "services") => quantities.extend(service(object)),
         ("", "persistentvolumeclaims") => quantities.extend(claim::usage(object)),
         ("resource.k8s.io", "resourceclaims") => quantities.extend(devices::usage(object)),

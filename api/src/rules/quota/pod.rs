@@ -2,39 +2,54 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::{Quantities, one};
 use crate::kinds::value::Get;
+use crate::meta;
 use crate::rules::json;
 use crate::rules::qos::QosClass;
-use crate::rules::resources::{Field, in_use};
+use crate::rules::resources::{Field, in_use, is_extended_resource};
 use crate::selector::Operator;
 
-/// The pod's quota usage; empty if it is terminal.
-pub(super) fn usage(pod: &Value) -> Quantities {
-    if json::is_terminal(pod) {
+/// The pod's quota usage; empty if it is terminal or released.
+pub(super) fn usage(pod: &Value, now: Timestamp) -> Quantities {
+    if json::is_terminal(pod) || released_at(pod).is_some_and(|time| time <= now) {
         return Quantities::new();
     }
-    let mut quantities = Quantities::from([("pods".to_owned(), one())]);
+    let mut quantities = Quantities::new();
     let pod = json::pod_resources(pod);
     for (name, quantity) in in_use(&pod, Field::Requests) {
-        if is_native(name) {
-            quantities.insert(name.to_owned(), quantity);
-        }
-        // Extended resources are tracked only under `requests.`.
+        quantities.insert(name.to_owned(), quantity);
         quantities.insert(format!("requests.{name}"), quantity);
     }
     for (name, quantity) in in_use(&pod, Field::Limits) {
-        if is_native(name) && !name.starts_with("hugepages-") {
-            quantities.insert(format!("limits.{name}"), quantity);
-        }
+        quantities.insert(format!("limits.{name}"), quantity);
     }
+    quantities.retain(|name, _| is_tracked(name));
+    quantities.insert("pods".to_owned(), one());
     quantities
 }
 
-fn is_native(name: &str) -> bool {
-    matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-")
+/// When a deleted pod stops using quota although it still exists, as on a lost node: one grace period after its
+/// `deletionTimestamp`, which itself lies one grace period after the deletion.
+pub fn released_at(pod: &Value) -> Option<Timestamp> {
+    let grace = SignedDuration::from_secs(meta::deletion_grace_seconds(pod)?);
+    meta::parse_time(meta::deletion_timestamp(pod))?
+        .checked_add(grace)
+        .ok()
+}
+
+/// Whether a quota's resource name sums up the requests or limits of pods.
+pub(super) fn is_tracked(name: &str) -> bool {
+    let overcommitted = |name: &str| matches!(name, "cpu" | "memory" | "ephemeral-storage");
+    let native = |name: &str| overcommitted(name) || name.starts_with("hugepages-");
+    match name.split_once('.') {
+        Some(("requests", name)) => native(name) || is_extended_resource(name),
+        Some(("limits", name)) => overcommitted(name),
+        _ => native(name),
+    }
 }
 
 /// Lists the CPU and memory quota names that some containers do not specify, with those containers. Empty if there are

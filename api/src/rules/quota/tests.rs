@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 
 fn usage_text(group: &str, resource: &str, object: &Value) -> String {
-    display(&usage(group, resource, object))
+    display(&usage(group, resource, object, Timestamp::UNIX_EPOCH))
 }
 
 fn pod(requests: Value, limits: Value) -> Value {
@@ -37,7 +37,7 @@ fn a_pod_that_changes_its_size_uses_the_larger_one() {
             "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": promised},
                 "resources": {"requests": {"cpu": has}, "limits": {"cpu": "700m"}}}],
         });
-        let used = usage("", "pods", &object);
+        let used = usage("", "pods", &object, Timestamp::UNIX_EPOCH);
         ["cpu", "limits.cpu"].map(|name| used[name].to_string())
     };
     assert_eq!(resized("500m", "500m", ""), ["500m", "1"]);
@@ -54,7 +54,7 @@ fn peak_init_usage_is_charged() {
     sidecar["restartPolicy"] = json!("Always");
     let of = |init: Value| {
         let object = json!({"spec": {"containers": [container("200m")], "initContainers": init, "overhead": {"cpu": "10m"}}});
-        usage("", "pods", &object)["cpu"].to_string()
+        usage("", "pods", &object, Timestamp::UNIX_EPOCH)["cpu"].to_string()
     };
     assert_eq!(of(json!([])), "210m");
     assert_eq!(of(json!([container("50m")])), "210m");
@@ -141,7 +141,7 @@ fn claims_that_grow_use_what_is_allocated() {
     let mut claim = json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": "old"}},
         "spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "2Gi"}}},
         "status": {"allocatedResources": {"storage": "3Gi"}}});
-    let used = usage("", "persistentvolumeclaims", &claim);
+    let used = usage("", "persistentvolumeclaims", &claim, Timestamp::UNIX_EPOCH);
     assert_eq!(used["requests.storage"].to_string(), "3Gi");
     assert_eq!(
         used["old.storageclass.storage.k8s.io/requests.storage"].to_string(),
@@ -149,7 +149,7 @@ fn claims_that_grow_use_what_is_allocated() {
     );
     claim["spec"]["resources"]["requests"]["storage"] = json!("1500m");
     claim["status"] = json!({});
-    let used = usage("", "persistentvolumeclaims", &claim);
+    let used = usage("", "persistentvolumeclaims", &claim, Timestamp::UNIX_EPOCH);
     assert_eq!(used["requests.storage"].to_string(), "2");
 }
 
@@ -173,5 +173,33 @@ fn a_scope_chooses_claims_by_the_class_of_their_attributes() {
         let found = [&plain, &fast, &changing]
             .map(|c| matches_scopes(&spec, "", "persistentvolumeclaims", c));
         assert_eq!(found, expected, "{spec}");
+    }
+}
+
+#[test]
+fn a_deleted_pod_uses_only_its_object_count_after_twice_its_grace_period() {
+    let metadata =
+        json!({"deletionTimestamp": "2026-01-01T00:00:30Z", "deletionGracePeriodSeconds": 30});
+    let container = json!({"resources": {"requests": {"cpu": "1"}}});
+    let pod = json!({"metadata": metadata, "spec": {"containers": [container]}});
+    let at = |time: &str| display(&usage("", "pods", &pod, time.parse().expect("a time")));
+    assert_eq!(
+        at("2026-01-01T00:00:59Z"),
+        "count/pods=1,cpu=1,pods=1,requests.cpu=1"
+    );
+    assert_eq!(at("2026-01-01T00:01:01Z"), "count/pods=1");
+}
+
+#[test]
+fn only_names_that_an_object_can_use_are_computed() {
+    let computed = "cpu limits.memory requests.hugepages-2Mi hugepages-1Gi requests.nvidia.com/gpu services.nodeports \
+        a.storageclass.storage.k8s.io/requests.storage a.deviceclass.resource.k8s.io/devices count/pods";
+    let others = "limits.nvidia.com/gpu nvidia.com/gpu limits.hugepages-2Mi requests.kubernetes.io/x count/pod secrets";
+    for name in computed.split(' ').chain(others.split(' ')) {
+        assert_eq!(
+            is_computed(name),
+            computed.split(' ').any(|it| it == name),
+            "{name}"
+        );
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use corten_api::rules::quota::{self, Quantities};
 use corten_api::status::Status;
+use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{Operation, Review};
@@ -20,6 +21,7 @@ struct Charge<'a> {
     target: &'a Target,
     new: &'a Value,
     old: Option<&'a Value>,
+    now: Timestamp,
 }
 
 /// Checks all quotas of the namespace against the cache, then charges all or none.
@@ -32,18 +34,32 @@ pub(super) async fn charge(
     if !is_charged(review, new, old) {
         return Ok(());
     }
-    let target = review.target;
+    let (target, now) = (review.target, review.context.now);
     let snapshot = registry.caches().builtin("", "resourcequotas").snapshot();
     let cached = snapshot.range(Some(&target.namespace), None);
     let mut cached: Vec<Value> = cached.map(|item| item.value()).collect();
-    if !(Charge { target, new, old }).apply(&mut cached)? || review.context.dry_run {
+    if !(Charge {
+        target,
+        new,
+        old,
+        now,
+    })
+    .apply(&mut cached)?
+        || review.context.dry_run
+    {
         return Ok(());
     }
     let quotas = Target::of("", "resourcequotas", &target.namespace, "")?;
     let (target, new, old) = (target.clone(), new.clone(), old.cloned());
     let change = move |quotas: &mut [Value]| {
         let (target, new, old) = (&target, &new, old.as_ref());
-        Charge { target, new, old }.apply(quotas)
+        Charge {
+            target,
+            new,
+            old,
+            now,
+        }
+        .apply(quotas)
     };
     registry.modify_batched(&quotas, Arc::new(change)).await?;
     Ok(())
@@ -81,11 +97,7 @@ fn is_charged(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
         Operation::Update => group.is_empty() && GROWING.contains(&resource),
         Operation::Delete | Operation::Connect => false,
     };
-    // Events expire by themselves and are not charged.
-    namespaced
-        && written
-        && (resource != "events" || descriptor.is_custom())
-        && !review.target.descriptor.is_virtual()
+    namespaced && written && !descriptor.is_virtual()
 }
 
 /// A claim's allocated resources and attributes class are in its status.
@@ -98,7 +110,12 @@ fn is_claim_status(review: &Review<'_>) -> bool {
 
 /// The quota's usage with the charge added; `None` if it does not change.
 fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, Status> {
-    let Charge { target, new, old } = *charge;
+    let Charge {
+        target,
+        new,
+        old,
+        now,
+    } = *charge;
     let descriptor = &target.descriptor;
     let (group, resource) = (descriptor.group(), descriptor.resource());
     let name = quota["metadata"]["name"].as_str().unwrap_or_default();
@@ -108,7 +125,7 @@ fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, 
         if !quota::matches_scopes(&quota["spec"], group, resource, object) {
             return Quantities::new();
         }
-        let all = quota::usage(group, resource, object).into_iter();
+        let all = quota::usage(group, resource, object, now).into_iter();
         all.filter(|(name, _)| hard.contains_key(name)).collect()
     };
     let (after, before) = (usage(new), old.map(usage).unwrap_or_default());
