@@ -22,7 +22,7 @@ pub use definition::{Definition, Names, ScalePaths, Version, version_priority};
 pub use json_path::{field_at, set_field_at};
 pub use kind::CustomKind;
 pub use schema::Schema;
-pub use strategy::Findings;
+pub use strategy::{Findings, same_content};
 
 /// In place of a version, over gRPC: reads return each object in the version in which it is stored. Controllers that
 /// need only metadata use it, so that they do not depend on conversion webhooks.

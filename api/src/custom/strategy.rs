@@ -85,6 +85,15 @@ impl CustomKind {
     }
 }
 
+/// Whether two custom objects are equal apart from their metadata.
+pub fn same_content(a: &Value, b: &Value) -> bool {
+    let mut names = [a, b]
+        .into_iter()
+        .filter_map(Value::as_object)
+        .flat_map(|fields| fields.keys());
+    names.all(|name| name == "metadata" || a.get(name) == b.get(name))
+}
+
 const fn rules(namespaced: bool, status: bool) -> Rules {
     // `carry_over` increments the generation.
     Rules {
@@ -111,12 +120,7 @@ impl Strategy for CustomKind {
     }
 
     fn carry_over(&self, new: &mut Value, old: &Value) {
-        let differs = |name: &String| name != "metadata" && new.get(name) != old.get(name);
-        if [&*new, old]
-            .iter()
-            .filter_map(|object| object.as_object())
-            .any(|fields| fields.keys().any(differs))
-        {
+        if !same_content(new, old) {
             meta::set_generation(new, meta::generation(old) + 1);
         }
     }

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::custom::same_content;
 use corten_api::field::{FieldError, FieldPath};
 use corten_api::kinds::core::service;
 use corten_api::meta;
@@ -93,7 +94,9 @@ impl Write<'_> {
         }
 
         // Defaulting, so that all later steps see a complete object.
-        self.target.descriptor.strategy().default(&mut object);
+        if !self.is_unchanged_apply(&object) {
+            self.target.descriptor.strategy().default(&mut object);
+        }
 
         // Field ownership precedes admission: the client must not own what a plugin adds.
         let managers =
@@ -209,6 +212,14 @@ impl Write<'_> {
         meta::set_name(object, target.name.clone());
         meta::set_namespace(object, target.namespace.clone());
         Ok(())
+    }
+
+    /// Whether an apply left a custom object's content as it was. The stored object lacks the defaults that only the
+    /// request's version has, so adding them would count as a change each time.
+    fn is_unchanged_apply(&self, object: &Value) -> bool {
+        self.ownership == Ownership::Keep
+            && self.target.descriptor.is_custom()
+            && self.old.is_some_and(|(old, _)| same_content(object, old))
     }
 
     /// The new `managedFields`. `given` is the value that the object arrived with.

@@ -214,3 +214,29 @@ async fn apply_follows_a_field_that_the_webhook_renames() {
         json!({"size": 2})
     );
 }
+
+#[tokio::test]
+async fn repeating_an_apply_writes_nothing_although_its_version_has_another_default() {
+    let (renaming, (converting, _remote, _)) = (with_widget().await, with_webhook().await);
+    for api in [renaming, converting] {
+        let mut v2 = version("v2", "hue");
+        v2["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["extra"] =
+            json!({"type": "integer", "default": 5});
+        redefine(&api, json!({"versions": [version("v1", "color"), v2]})).await;
+        let apply = async |size: i64, code| {
+            let mut object = widget("b", json!({"size": size}));
+            object["apiVersion"] = "example.com/v2".into();
+            call(
+                &api,
+                "apply",
+                &format!("{V2}/b?fieldManager=m"),
+                object,
+                code,
+            )
+            .await
+        };
+        let created = apply(2, 201).await;
+        assert_eq!(apply(2, 200).await, created);
+        assert_eq!(apply(3, 200).await["metadata"]["generation"], 2);
+    }
+}
