@@ -7,6 +7,7 @@
 
 pub(crate) mod conditions;
 mod descriptor;
+mod disabled;
 mod errors;
 mod handle;
 mod registry;

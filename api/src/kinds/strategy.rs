@@ -164,6 +164,9 @@ pub trait Strategy: Send + Sync {
     /// Fills in the defaults of the API; run after every decode, on objects of clients and of the store alike.
     fn default(&self, _object: &mut Value) {}
 
+    /// Drops the fields of features that are off, unless `old` uses them. `old` is null for a new object.
+    fn drop_disabled(&self, _new: &mut Value, _old: &Value) {}
+
     /// Sets what the server owns in a new object.
     fn init(&self, _object: &mut Value) {}
 
@@ -279,6 +282,7 @@ pub trait Strategy: Send + Sync {
                 set(meta, "generation", 1);
             }
         }
+        self.drop_disabled(object, &Value::Null);
         self.init(object);
     }
 
@@ -287,6 +291,7 @@ pub trait Strategy: Send + Sync {
         let rules = self.rules();
         keep_system_metadata(new, old);
         self.keep_status(new, old);
+        self.drop_disabled(new, old);
         self.carry_over(new, old);
         let changed = match rules.generation {
             Generation::None | Generation::First => false,
@@ -311,6 +316,7 @@ pub trait Strategy: Send + Sync {
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value) {
         keep_but_metadata(new, old, &["status"]);
         keep_system_metadata(new, old);
+        self.drop_disabled(new, old);
         self.carry_over_status(new, old);
     }
 

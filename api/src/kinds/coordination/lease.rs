@@ -4,7 +4,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, remove};
+use crate::kinds::disabled::drop_unused;
+use crate::kinds::value::Get;
 use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
 
 /// `leases` of coordination.k8s.io/v1.
@@ -42,12 +43,9 @@ impl Strategy for Lease {
         &RULES
     }
 
-    fn init(&self, object: &mut Value) {
-        drop_unserved(object, &Value::Null);
-    }
-
-    fn carry_over(&self, new: &mut Value, old: &Value) {
-        drop_unserved(new, old);
+    /// Coordinated leader election is off.
+    fn drop_disabled(&self, new: &mut Value, old: &Value) {
+        drop_unused(new, old, "/spec", &[&["strategy"], &["preferredHolder"]]);
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {
@@ -89,17 +87,6 @@ impl Strategy for Lease {
             object.at("spec").text("holderIdentity").into(),
             duration::age(meta.at("creationTimestamp"), now).into(),
         ]
-    }
-}
-
-/// Drops the fields of coordinated leader election, which is disabled, as it is upstream by default.
-fn drop_unserved(lease: &mut Value, old: &Value) {
-    if let Some(spec) = lease.get_mut("spec") {
-        for key in ["strategy", "preferredHolder"] {
-            if !old.at("spec").has(key) {
-                remove(spec, key);
-            }
-        }
     }
 }
 

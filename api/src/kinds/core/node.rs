@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::pod::{validate_quantity, validate_taint_effect};
 use crate::kinds::addresses::{range_warnings, sloppy_range};
 use crate::kinds::descriptor::{ALL_VERBS, PROXY};
+use crate::kinds::disabled::drop_unused;
 use crate::kinds::value::{Get, default_absent, default_to, items_at, object_at, remove, set};
 use crate::kinds::{
     Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, names,
@@ -72,6 +73,15 @@ impl Strategy for Node {
         &RULES
     }
 
+    fn drop_disabled(&self, new: &mut Value, old: &Value) {
+        drop_unused(
+            new,
+            old,
+            "",
+            &[&["spec/configSource"], &["status/declaredFeatures"]],
+        );
+    }
+
     fn default(&self, object: &mut Value) {
         if let Some(spec) = object
             .get_mut("spec")
@@ -104,6 +114,7 @@ impl Strategy for Node {
     }
 
     fn prepare_for_create(&self, object: &mut Value) {
+        self.drop_disabled(object, &Value::Null);
         // Agents register with their status in one write, so unlike for other kinds it is kept.
         if let Some(meta) = object_at(object, "metadata") {
             for key in [

@@ -6,6 +6,7 @@ pub mod binding;
 
 mod annotations;
 mod defaults;
+mod features;
 mod generations;
 mod label_keys;
 mod resize;
@@ -21,6 +22,7 @@ use serde_json::{Value, json};
 
 pub(crate) use defaults::canonicalize_quantities;
 pub use defaults::{default_spec, default_template};
+pub(crate) use features::drop_disabled;
 pub use validate::validate_spec;
 pub(crate) use validate::{
     validate_quantity, validate_resource_name, validate_resources, validate_taint_effect,
@@ -112,6 +114,11 @@ pub fn set_service_account(spec: &mut Value, name: &str) {
 impl Strategy for Pod {
     fn rules(&self) -> &Rules {
         &RULES
+    }
+
+    fn drop_disabled(&self, new: &mut Value, old: &Value) {
+        drop_disabled(new, old, "/spec");
+        features::drop_disabled_status(new, old);
     }
 
     fn default(&self, object: &mut Value) {
@@ -228,6 +235,7 @@ impl Strategy for Pod {
             set(spec, "ephemeralContainers", containers);
             defaults::containers(spec, "ephemeralContainers");
         }
+        self.drop_disabled(new, old);
         grow_generation(new, old);
     }
 

@@ -3,7 +3,8 @@
 use serde_json::Value;
 
 use super::checks::{bounded, configuration, fully_qualified_name, label, selectors, unique};
-use crate::kinds::value::{Get, default_to, items_at, remove, set};
+use crate::kinds::disabled::Feature;
+use crate::kinds::value::{Get, default_to, items_at, set};
 use crate::kinds::{Errors, Path, names};
 
 /// Also the most devices that a claim can be given.
@@ -38,25 +39,25 @@ fn default_request(request: &mut Value) {
     }
 }
 
-/// Drops the fields of disabled features.
-pub(super) fn drop_disabled(spec: &mut Value) {
-    let Some(devices) = spec.get_mut("devices") else {
-        return;
-    };
-    let drop = |request: &mut Value| {
-        remove(request, "tolerations");
-        remove(request, "capacity");
-    };
-    for request in items_at(devices, "requests") {
-        if let Some(exactly) = request.get_mut("exactly") {
-            drop(exactly);
-        }
-        items_at(request, "firstAvailable").for_each(drop);
-    }
-    for constraint in items_at(devices, "constraints") {
-        remove(constraint, "distinctAttribute");
-    }
-}
+/// Tolerations, consumable capacity and binding conditions, in a claim or in the `spec` of its template.
+pub(super) const DISABLED: [Feature; 3] = [
+    &[
+        "spec/devices/requests/*/exactly/tolerations",
+        "spec/devices/requests/*/firstAvailable/*/tolerations",
+    ],
+    &[
+        "spec/devices/requests/*/exactly/capacity",
+        "spec/devices/requests/*/firstAvailable/*/capacity",
+        "spec/devices/constraints/*/distinctAttribute",
+        "status/allocation/devices/results/*/shareID",
+        "status/allocation/devices/results/*/consumedCapacity",
+        "status/devices/*/shareID",
+    ],
+    &[
+        "status/allocation/devices/results/*/bindingConditions",
+        "status/allocation/devices/results/*/bindingFailureConditions",
+    ],
+];
 
 /// The names under which a claim's requests can be referred to.
 pub(super) struct RequestNames<'a>(Vec<(&'a str, Vec<&'a str>)>);

@@ -5,8 +5,9 @@ use serde_json::Value;
 use super::checks::{bounded, configuration, selectors};
 use super::claim_spec::CONFIGS_MAX;
 use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::disabled::drop_unused;
 use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, object_at, remove, same};
+use crate::kinds::value::{Get, same};
 use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy};
 
 /// `deviceclasses` of resource.k8s.io/v1.
@@ -39,12 +40,8 @@ impl Strategy for DeviceClass {
         &RULES
     }
 
-    fn init(&self, object: &mut Value) {
-        drop_disabled(object);
-    }
-
-    fn carry_over(&self, new: &mut Value, _old: &Value) {
-        drop_disabled(new);
+    fn drop_disabled(&self, new: &mut Value, old: &Value) {
+        drop_unused(new, old, "/spec", &[&["extendedResourceName"]]);
     }
 
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
@@ -53,13 +50,6 @@ impl Strategy for DeviceClass {
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         validate_spec(new.at("spec"), old.at("spec"), errors);
-    }
-}
-
-/// Extended resource names are an alpha feature.
-fn drop_disabled(object: &mut Value) {
-    if let Some(spec) = object_at(object, "spec") {
-        remove(spec, "extendedResourceName");
     }
 }
 

@@ -8,8 +8,9 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use self::status::{drop_stale, validate_status};
-use super::claim_spec::{default_spec, drop_disabled, validate_spec};
+use super::claim_spec::{DISABLED, default_spec, validate_spec};
 use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::disabled::drop_unused;
 use crate::kinds::strategy::{immutable, keep_client_metadata};
 use crate::kinds::value::{Get, set};
 use crate::kinds::{
@@ -59,11 +60,10 @@ impl Strategy for ResourceClaim {
 
     fn init(&self, object: &mut Value) {
         set(object, "status", serde_json::json!({}));
-        object.get_mut("spec").map(drop_disabled);
     }
 
-    fn carry_over(&self, new: &mut Value, _old: &Value) {
-        new.get_mut("spec").map(drop_disabled);
+    fn drop_disabled(&self, new: &mut Value, old: &Value) {
+        drop_unused(new, old, "", &DISABLED);
     }
 
     fn carry_over_status(&self, new: &mut Value, old: &Value) {

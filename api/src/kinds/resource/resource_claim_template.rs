@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
-use super::claim_spec::{default_spec, drop_disabled, validate_spec};
+use super::claim_spec::{DISABLED, default_spec, validate_spec};
 use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::disabled::drop_unused;
 use crate::kinds::object_meta::validate_bare_template;
 use crate::kinds::strategy::immutable;
 use crate::kinds::value::{Get, object_at};
@@ -47,15 +48,11 @@ impl Strategy for ResourceClaimTemplate {
         }
     }
 
-    fn init(&self, object: &mut Value) {
-        claim(object).map(drop_disabled);
+    fn drop_disabled(&self, new: &mut Value, old: &Value) {
+        drop_unused(new, old, "/spec", &DISABLED);
     }
 
-    fn carry_over(&self, new: &mut Value, _old: &Value) {
-        claim(new).map(drop_disabled);
-    }
-
-    fn validate(&self, object: &Value, errors: &mut Errors) {
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
         let path = Path::new("spec");
         let spec = object.at("spec");
         validate_bare_template(spec.at("metadata"), &path.child("metadata"), errors);

@@ -8,10 +8,11 @@ use serde_json::Value;
 use self::device::validate_device;
 use super::checks::{bounded, pool_name, unique};
 use crate::kinds::descriptor::ALL_VERBS;
+use crate::kinds::disabled::{Feature, drop_unused};
 use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
 use crate::kinds::strategy::{Generation, immutable};
-use crate::kinds::value::{Get, default_to, items_at, object_at, remove};
+use crate::kinds::value::{Get, default_to, object_at};
 use crate::kinds::{
     Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, duration, names,
 };
@@ -60,12 +61,8 @@ impl Strategy for ResourceSlice {
         }
     }
 
-    fn init(&self, object: &mut Value) {
-        drop_disabled(object);
-    }
-
-    fn carry_over(&self, new: &mut Value, _old: &Value) {
-        drop_disabled(new);
+    fn drop_disabled(&self, new: &mut Value, old: &Value) {
+        drop_unused(new, old, "/spec", &DISABLED);
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {
@@ -120,33 +117,27 @@ impl Strategy for ResourceSlice {
     }
 }
 
-/// Drops the fields of disabled features: taints, parts of devices, shared devices, conditions for binding.
-fn drop_disabled(object: &mut Value) {
-    let Some(spec) = object_at(object, "spec") else {
-        return;
-    };
-    remove(spec, "sharedCounters");
-    remove(spec, "perDeviceNodeSelection");
-    for device in items_at(spec, "devices") {
-        for key in [
-            "taints",
-            "consumesCounters",
-            "nodeName",
-            "nodeSelector",
-            "allNodes",
-            "bindingConditions",
-            "bindingFailureConditions",
-            "bindsToNode",
-            "allowMultipleAllocations",
-        ] {
-            remove(device, key);
-        }
-        let capacities = device.get_mut("capacity").and_then(Value::as_object_mut);
-        for capacity in capacities.into_iter().flat_map(|map| map.values_mut()) {
-            remove(capacity, "requestPolicy");
-        }
-    }
-}
+/// Taints, partitionable devices, binding conditions and consumable capacity.
+const DISABLED: [Feature; 4] = [
+    &["devices/*/taints"],
+    &[
+        "sharedCounters",
+        "perDeviceNodeSelection",
+        "devices/*/consumesCounters",
+        "devices/*/nodeName",
+        "devices/*/nodeSelector",
+        "devices/*/allNodes",
+    ],
+    &[
+        "devices/*/bindingConditions",
+        "devices/*/bindingFailureConditions",
+        "devices/*/bindsToNode",
+    ],
+    &[
+        "devices/*/allowMultipleAllocations",
+        "devices/*/capacity/*/requestPolicy",
+    ],
+];
 
 fn pool(pool: &Value, path: &Path<'_>, errors: &mut Errors) {
     pool_name(pool.text("name"), &path.child("name"), errors);
@@ -193,6 +184,10 @@ fn nodes(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
             errors.invalid(&path.child("allNodes"), false, detail);
         }
         _ => {}
+    }
+    // Only a slice that was stored with this field still has it.
+    if spec.flag("perDeviceNodeSelection") {
+        ways.push("`perDeviceNodeSelection`");
     }
     let one = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
     match ways.len() {

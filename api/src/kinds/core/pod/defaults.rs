@@ -137,7 +137,6 @@ pub(super) fn containers(spec: &mut Value, key: &str) {
 }
 
 fn default_container(container: &mut Value) {
-    drop_stop_signal(container);
     for port in items_at(container, "ports") {
         default_to(port, "protocol", "TCP");
     }
@@ -171,16 +170,6 @@ fn default_container(container: &mut Value) {
     if container.is_empty_at("imagePullPolicy") {
         let policy = pull_policy(container.text("image"));
         set(container, "imagePullPolicy", policy);
-    }
-}
-
-/// Custom stop signals are an alpha feature (KEP-4960), disabled as upstream.
-fn drop_stop_signal(container: &mut Value) {
-    if let Some(lifecycle) = container.get_mut("lifecycle")
-        && remove(lifecycle, "stopSignal").is_some()
-        && lifecycle.as_object().is_some_and(serde_json::Map::is_empty)
-    {
-        remove(container, "lifecycle");
     }
 }
 
@@ -278,10 +267,6 @@ fn default_volume(volume: &mut Value) {
     }
     if let Some(projected) = volume.get_mut("projected") {
         for source in items_at(projected, "sources") {
-            // Upstream drops what belongs to a feature that is off.
-            for key in ["clusterTrustBundle", "podCertificate"] {
-                remove(source, key);
-            }
             if let Some(downward) = source.get_mut("downwardAPI") {
                 default_downward(downward);
             }

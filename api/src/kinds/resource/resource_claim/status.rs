@@ -12,7 +12,7 @@ use crate::kinds::resource::claim_spec::{CONFIGS_MAX, REQUESTS_MAX, RequestNames
 use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
 use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, items_at, object_at, remove};
+use crate::kinds::value::{Get, object_at, remove};
 use crate::kinds::{Errors, Path};
 use crate::rules::devices::CONSUMERS_MAX;
 
@@ -31,29 +31,14 @@ fn results(status: &Value) -> &[Value] {
     status.at("allocation").at("devices").list("results")
 }
 
-/// Drops fields of disabled features, and the statuses of devices that are no longer allocated.
+/// Drops the statuses of devices that are no longer allocated.
 pub(super) fn drop_stale(new: &mut Value, old: &Value) {
     let given: BTreeSet<String> = results(new.at("status")).iter().map(id).collect();
     let before: BTreeSet<String> = results(old.at("status")).iter().map(id).collect();
     let Some(status) = object_at(new, "status") else {
         return;
     };
-    if let Some(devices) = status.pointer_mut("/allocation/devices") {
-        for result in items_at(devices, "results") {
-            for key in [
-                "shareID",
-                "consumedCapacity",
-                "bindingConditions",
-                "bindingFailureConditions",
-            ] {
-                remove(result, key);
-            }
-        }
-    }
     if let Some(devices) = status.get_mut("devices").and_then(Value::as_array_mut) {
-        for device in devices.iter_mut() {
-            remove(device, "shareID");
-        }
         devices.retain(|device| {
             let id = id(device);
             given.contains(&id) || !before.contains(&id)

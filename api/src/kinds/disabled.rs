@@ -1,0 +1,60 @@
+//! Drops the fields of features that are off, as they are upstream by default.
+//!
+//! Invariant: an object that already uses a feature keeps it. A newer release may have written it, and dropping a
+//! field of an immutable spec would refuse every later update, even the removal of a finalizer.
+
+use serde_json::Value;
+
+use super::value::{Get, remove};
+
+/// The fields of one feature. In their paths `/` separates steps, `*` is every item of a list or map, and a step that
+/// ends in `?` is removed too if that leaves it empty.
+pub(super) type Feature = &'static [&'static str];
+
+/// Removes each feature from `new` that `old` does not use. Paths start at the JSON pointer `root`.
+pub(super) fn drop_unused(new: &mut Value, old: &Value, root: &str, features: &[Feature]) {
+    let (Some(new), old) = (new.pointer_mut(root), old.pointer(root)) else {
+        return;
+    };
+    for paths in features {
+        if !old.is_some_and(|old| paths.iter().any(|path| has(old, path))) {
+            for path in *paths {
+                remove_all(new, path);
+            }
+        }
+    }
+}
+
+fn has(value: &Value, path: &str) -> bool {
+    match (path.split_once('/'), value) {
+        (None, _) => value.has(path),
+        (Some(("*", rest)), Value::Array(items)) => items.iter().any(|item| has(item, rest)),
+        (Some(("*", rest)), Value::Object(map)) => map.values().any(|item| has(item, rest)),
+        (Some((step, rest)), _) => has(value.at(step.trim_end_matches('?')), rest),
+    }
+}
+
+/// Returns whether anything was removed.
+fn remove_all(value: &mut Value, path: &str) -> bool {
+    let Some((step, rest)) = path.split_once('/') else {
+        return remove(value, path).is_some();
+    };
+    let any = |before: bool, item: &mut Value| remove_all(item, rest) || before;
+    match (step, value) {
+        ("*", Value::Array(items)) => items.iter_mut().fold(false, any),
+        ("*", Value::Object(map)) => map.values_mut().fold(false, any),
+        (_, value) => {
+            let key = step.trim_end_matches('?');
+            let removed = value
+                .get_mut(key)
+                .is_some_and(|child| remove_all(child, rest));
+            if removed && key != step && value.is_empty_at(key) {
+                remove(value, key);
+            }
+            removed
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

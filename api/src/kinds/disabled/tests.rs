@@ -1,0 +1,104 @@
+//! The disabled features of all kinds, through the strategies' entry points.
+
+use serde_json::{Value, json};
+
+use crate::kinds::registry;
+
+/// The object that has only `value`, at `path`.
+fn nested(path: &str, value: Value) -> Value {
+    path.rsplit('/').fold(value, |value, step| match step {
+        "0" => json!([value]),
+        name => json!({name: value}),
+    })
+}
+
+/// Expects that the field is dropped unless the old object has it.
+fn check(api_version: &str, kind: &str, path: &str) {
+    let strategy = registry()
+        .type_meta(api_version, kind)
+        .expect("a kind")
+        .strategy;
+    let (given, pointer) = (nested(path, json!("x")), format!("/{path}"));
+    let is_kept = |old: Option<&Value>| {
+        let mut new = given.clone();
+        strategy.default(&mut new);
+        match old {
+            None => strategy.prepare_for_create(&mut new),
+            Some(old) if path.starts_with("status") => {
+                strategy.prepare_for_status_update(&mut new, old)
+            }
+            Some(old) => strategy.prepare_for_update(&mut new, old),
+        }
+        new.pointer(&pointer).is_some()
+    };
+    let kept = [None, Some(&json!({})), Some(&given)].map(is_kept);
+    assert_eq!(kept, [false, false, true], "{kind} {path}");
+}
+
+#[test]
+fn disabled_fields_of_pod_specs_stay_only_where_they_are_in_use() {
+    for (api_version, kind, spec) in [
+        ("v1", "Pod", "spec"),
+        ("v1", "PodTemplate", "template/spec"),
+        ("v1", "ReplicationController", "spec/template/spec"),
+        ("apps/v1", "DaemonSet", "spec/template/spec"),
+        ("apps/v1", "Deployment", "spec/template/spec"),
+        ("apps/v1", "ReplicaSet", "spec/template/spec"),
+        ("apps/v1", "StatefulSet", "spec/template/spec"),
+        ("batch/v1", "Job", "spec/template/spec"),
+        ("batch/v1", "CronJob", "spec/jobTemplate/spec/template/spec"),
+    ] {
+        for field in [
+            "workloadRef",
+            "initContainers/0/lifecycle/stopSignal",
+            "volumes/0/projected/sources/0/clusterTrustBundle",
+            "volumes/0/projected/sources/0/podCertificate",
+        ] {
+            check(api_version, kind, &format!("{spec}/{field}"));
+        }
+    }
+}
+
+#[test]
+fn other_disabled_fields_stay_only_where_they_are_in_use() {
+    check("v1", "Node", "status/declaredFeatures");
+    check("v1", "Node", "spec/configSource");
+    check("v1", "Pod", "status/extendedResourceClaimStatus");
+    check("v1", "Pod", "status/allocatedResources");
+    check(
+        "v1",
+        "Pod",
+        "status/containerStatuses/0/allocatedResourcesStatus",
+    );
+    check("coordination.k8s.io/v1", "Lease", "spec/strategy");
+    for (kind, path) in [
+        ("DeviceClass", "spec/extendedResourceName"),
+        ("ResourceSlice", "spec/devices/0/taints"),
+        (
+            "ResourceSlice",
+            "spec/devices/0/capacity/memory/requestPolicy",
+        ),
+        (
+            "ResourceClaim",
+            "spec/devices/requests/0/exactly/tolerations",
+        ),
+        (
+            "ResourceClaim",
+            "status/allocation/devices/results/0/shareID",
+        ),
+        (
+            "ResourceClaimTemplate",
+            "spec/spec/devices/constraints/0/distinctAttribute",
+        ),
+    ] {
+        check("resource.k8s.io/v1", kind, path);
+    }
+}
+
+#[test]
+fn a_lifecycle_goes_with_its_only_field() {
+    let mut pod = json!({"spec": {"containers": [{"lifecycle": {"stopSignal": "SIGINT"}}, {"lifecycle": {}}]}});
+    let kind = registry().type_meta("v1", "Pod").expect("a kind");
+    kind.strategy.drop_disabled(&mut pod, &Value::Null);
+    assert_eq!(pod["spec"]["containers"], json!([{}, {"lifecycle": {}}]));
+}
