@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use serde_json::Value;
+
 use crate::meta::GroupVersionKind;
 
 mod by_value;
@@ -207,6 +209,16 @@ impl Type {
         &self.fields
     }
 
+    /// Removes the fields that the type does not have, at any depth. Values are not checked.
+    pub fn prune(&self, object: &mut Value) {
+        if let Some(fields) = object.as_object_mut() {
+            fields.retain(|name, value| {
+                let field = self.field(name);
+                field.inspect(|field| field.shape.prune(value)).is_some()
+            });
+        }
+    }
+
     /// The last part of the name, as Go calls the struct: `DeploymentSpec`.
     pub fn go_name(&self) -> &'static str {
         self.name.rsplit('.').next().unwrap_or(self.name)
@@ -221,6 +233,19 @@ impl Type {
 }
 
 impl Shape {
+    fn prune(&self, value: &mut Value) {
+        match (self, value) {
+            (Shape::Object(id), value) => id.get().prune(value),
+            (Shape::List(item), Value::Array(items)) => {
+                items.iter_mut().for_each(|value| item.prune(value))
+            }
+            (Shape::Map(item), Value::Object(map)) => {
+                map.values_mut().for_each(|value| item.prune(value))
+            }
+            _ => {}
+        }
+    }
+
     /// The type as Go prints it in messages.
     pub fn go_type(&self) -> String {
         match self {

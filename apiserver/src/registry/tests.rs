@@ -5,6 +5,7 @@ mod faults;
 mod jobs;
 mod pods;
 mod services;
+mod stored;
 mod watches;
 
 use corten_api::status::Reason;

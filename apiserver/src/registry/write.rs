@@ -346,6 +346,11 @@ impl Write<'_> {
             .registry
             .plan_allocations(target, old, Some(&mut object))?;
         target.descriptor.strategy().encode_for_storage(&mut object);
+        if !target.descriptor.is_custom() && self.registry.caches.converts(&target.descriptor) {
+            // A read adds the storage version's defaults, and an update that changes nothing must equal what was read.
+            let storage = &self.registry.cache(target)?.descriptor;
+            storage.strategy().default(&mut object);
+        }
         meta::set_revision(&mut object, None);
         Ok(Prepared {
             object,

@@ -8,8 +8,9 @@ mod custom;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use corten_api::kinds::Descriptor;
+use corten_api::kinds::{self, Descriptor};
 use corten_api::selector::Labels;
+use corten_api::{meta, schema};
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -66,6 +67,9 @@ pub struct DeflatedEntries {
 
 impl Item {
     /// Parses a stored value, sets its resourceVersion and builds the index.
+    ///
+    /// Another release may have written the value, so it is pruned and defaulted like a request. Otherwise every update
+    /// would seem to change it.
     pub fn decode(
         descriptor: &Descriptor,
         key: &str,
@@ -76,8 +80,9 @@ impl Item {
             key: key.to_owned(),
             source: Some(source),
         })?;
-        if let Some(kind) = descriptor.custom() {
-            custom::read_stored(kind, &mut object);
+        match descriptor.custom() {
+            Some(kind) => custom::read_stored(kind, &mut object),
+            None => read_built_in(descriptor, &mut object),
         }
         Self::from_value(descriptor, key, object, revision)
     }
@@ -237,6 +242,25 @@ impl Item {
             .expect("a tree of JSON values always encodes")
             .into()
     }
+}
+
+fn read_built_in(descriptor: &Descriptor, object: &mut Value) {
+    // The caller reports a value without metadata.
+    if !object["metadata"].is_object() {
+        return;
+    }
+    let gvk = descriptor.gvk();
+    let stored_as = object["apiVersion"].as_str().unwrap_or_default();
+    if stored_as != gvk.api_version() {
+        if let Some(other) = kinds::registry().type_meta(stored_as, &gvk.kind) {
+            other.strategy.encode_for_storage(object);
+        }
+        meta::set_gvk(object, &gvk);
+    }
+    if let Some(ty) = schema::lookup(&gvk) {
+        ty.prune(object);
+    }
+    descriptor.strategy().default(object);
 }
 
 /// The JSON of the metadata of an object that the cache encoded.

@@ -1,0 +1,103 @@
+//! Objects that another release has stored. The expected values are those of kube-apiserver.
+
+use corten_api::patch::merge_patch;
+
+use super::*;
+use crate::registry::write::encode;
+use crate::storage::Txn;
+use crate::testing::pod;
+
+/// Creates an object, changes it in the store, and returns it as it is read.
+async fn store(api: &TestApi, target: &Target, object: Value, change: Value) -> Value {
+    let created = api
+        .registry
+        .create(&Context::internal(), &target.named(""), object)
+        .await;
+    let mut stored = merge_patch(&created.unwrap().into_value(), &change).unwrap();
+    let revision = corten_api::meta::revision(&stored);
+    corten_api::meta::set_revision(&mut stored, None);
+    let txn = Txn::put(&target.store_key(), encode(&stored), revision, None);
+    api.store.commit(&txn).await.unwrap();
+    api.registry.get(target, None).await.unwrap().into_value()
+}
+
+/// Changes a label in every way of writing, strictly, and returns the last result.
+async fn relabel(api: &TestApi, target: &Target, mut read: Value) -> Value {
+    let context = Context {
+        validation: FieldValidation::Strict,
+        force: true,
+        ..Context::internal()
+    };
+    read["metadata"]["labels"] = json!({"by": "put"});
+    let mut last = api
+        .registry
+        .update(&context, target, read)
+        .await
+        .unwrap()
+        .into_value();
+    for kind in [PatchKind::Merge, PatchKind::Strategic, PatchKind::Apply] {
+        let metadata = json!({"name": target.name, "labels": {"by": format!("{kind:?}")}});
+        let patch = json!({"apiVersion": target.descriptor.api_version(), "kind": target.descriptor.kind(), "metadata": metadata});
+        let patched = api
+            .registry
+            .patch(&context, target, kind, patch.to_string().as_bytes())
+            .await;
+        last = patched.unwrap().into_value();
+    }
+    last
+}
+
+#[tokio::test]
+async fn a_stored_pod_is_pruned_and_defaulted_so_that_it_can_be_updated() {
+    let api = TestApi::start().await;
+    let target = Target::of("", "pods", "default", "p").unwrap();
+    let source = json!({"clusterTrustBundle": {"name": "b", "path": "b"}});
+    let change = json!({"spec": {
+        "future": 1, "enableServiceLinks": null,
+        "containers": [{"name": "c", "image": "i", "future": {"a": 1}}],
+        "volumes": [{"name": "v", "projected": {"sources": [source]}}],
+    }});
+    let read = store(&api, &target, pod("p"), change).await;
+    for pod in [read.clone(), relabel(&api, &target, read).await] {
+        assert!(!pod["spec"].to_string().contains("future"), "{pod}");
+        assert_eq!(pod["spec"]["enableServiceLinks"], true);
+        assert_eq!(pod["spec"]["volumes"][0]["projected"]["sources"][0], source);
+        assert_eq!(pod["metadata"]["generation"], 1);
+    }
+}
+
+#[tokio::test]
+async fn an_object_stored_in_an_unknown_version_is_served_in_the_known_one() {
+    let api = TestApi::start().await;
+    let (group, resource) = (
+        "admissionregistration.k8s.io",
+        "mutatingadmissionpolicybindings",
+    );
+    let target = Target::of(group, resource, "", "b").unwrap();
+    let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p"}});
+    let read = store(
+        &api,
+        &target,
+        binding,
+        json!({"apiVersion": format!("{group}/v1")}),
+    )
+    .await;
+    assert_eq!(read["apiVersion"], format!("{group}/v1beta1"));
+    relabel(&api, &target, read).await;
+}
+
+#[tokio::test]
+async fn an_empty_patch_in_a_converted_version_writes_nothing() {
+    let api = TestApi::start().await;
+    let event = json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}});
+    let created = api.create("", "events", "default", event).await;
+    let target = Target::of("events.k8s.io", "events", "default", "e").unwrap();
+    let patched = api
+        .registry
+        .patch(&Context::internal(), &target, PatchKind::Merge, b"{}")
+        .await;
+    assert_eq!(
+        patched.unwrap().into_value()["metadata"],
+        created["metadata"]
+    );
+}
