@@ -344,6 +344,12 @@ fn claim_port<'a>(
 
 fn check_rule(rule: &Rule) -> Result<(), Fault> {
     let unsupported = |what: &str| fault("UnsupportedValue", format!("{what} is not supported"));
+    if rule.retry.is_some() {
+        return unsupported("retry");
+    }
+    if rule.session_persistence.is_some() {
+        return unsupported("sessionPersistence");
+    }
     let mut fields = rule
         .matches
         .iter()
@@ -384,4 +390,23 @@ fn check_rule(rule: &Rule) -> Result<(), Fault> {
 
 fn namespace(meta: &ObjectMeta) -> &str {
     meta.namespace.as_deref().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_rule_is_refused_if_a_field_would_be_ignored() {
+        let check = |rule| check_rule(&serde_json::from_value(rule).expect("a rule"));
+        assert!(check(json!({"timeouts": {"request": "1s"}})).is_ok());
+        for rule in [
+            json!({"retry": {"attempts": 2}}),
+            json!({"sessionPersistence": {}}),
+        ] {
+            assert!(check(rule).is_err_and(|fault| fault.reason == "UnsupportedValue"));
+        }
+    }
 }

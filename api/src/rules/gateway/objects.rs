@@ -171,6 +171,10 @@ pub struct Rule {
     pub backend_refs: Vec<BackendRef>,
     /// `request` and `backendRequest`, as in `1m30s`.
     pub timeouts: BTreeMap<String, String>,
+    /// Not supported.
+    pub retry: Option<Value>,
+    /// Not supported.
+    pub session_persistence: Option<Value>,
 }
 
 /// Conditions that must all hold.
