@@ -202,6 +202,13 @@ fn node_object(write: &Write<'_>, node: &str) -> Result<(), String> {
             ));
         }
     }
+    // Every host routes a node's pod CIDRs to it, so only node IPAM and administrators assign them.
+    if ["podCIDR", "podCIDRs"]
+        .iter()
+        .any(|key| old["spec"][key] != new["spec"][key])
+    {
+        return Err(format!("node {node:?} is not allowed to set its pod CIDRs"));
+    }
     if old["metadata"]["ownerReferences"] != new["metadata"]["ownerReferences"] {
         return Err(format!(
             "node {node:?} is not allowed to modify ownerReferences"

@@ -64,13 +64,14 @@ impl Streaming {
             "services" => {
                 let service = self.found("services", info, &name).await?;
                 let endpoints = self.found("endpoints", info, &name).await?;
-                dial(&destination::of_service(
+                let to = destination::of_service(
+                    &*self.objects,
                     &service,
                     &endpoints,
                     &name,
                     rand::random(),
-                )?)
-                .await?
+                );
+                dial(&to.await?).await?
             }
             "nodes" => self.node(info, &name).await?,
             _ => return Err(Status::method_not_supported()),
@@ -95,8 +96,9 @@ impl Streaming {
         let endpoint = agent::endpoint(&node)
             .ok_or_else(|| Status::internal(format!("node {} has no address", name.name)))?;
         let (address, agents_port) = endpoint;
-        let port = destination::number(name.port)?;
-        if port.is_none_or(|port| port == agents_port) {
+        let port = destination::number(name.port)?.unwrap_or(agents_port);
+        let to = destination::of_node(&address, port, name).await?;
+        if port == agents_port {
             let agents = self.agents.as_ref().ok_or_else(|| {
                 Status::service_unavailable(
                     "this server has no certificate to reach node agents with",
@@ -104,12 +106,7 @@ impl Streaming {
             })?;
             return agents.connect(name.name, &node).await;
         }
-        dial(&Destination {
-            address,
-            port: port.unwrap_or(agents_port),
-            tls: name.is_tls(),
-        })
-        .await
+        dial(&to).await
     }
 }
 
@@ -140,16 +137,13 @@ fn redirect_to_root(uri: &Uri) -> Result<Response<Body>, Status> {
 }
 
 async fn dial(to: &Destination) -> Result<agent::Connection, Status> {
-    let host = match to.address.parse() {
-        Ok(ip) => std::net::SocketAddr::new(ip, to.port).to_string(),
-        Err(_) => format!("{}:{}", to.address, to.port),
-    };
+    let host = to.address.to_string();
     let refused = |error: String| {
         Status::service_unavailable(format!(
             "error trying to reach service: dial tcp {host}: {error}"
         ))
     };
-    let connect = TcpStream::connect((to.address.as_str(), to.port));
+    let connect = TcpStream::connect(to.address);
     let stream = tokio::time::timeout(agent::CONNECT_TIMEOUT, connect)
         .await
         .map_err(|_| refused("i/o timeout".to_owned()))?
@@ -157,7 +151,7 @@ async fn dial(to: &Destination) -> Result<agent::Connection, Status> {
     if !to.tls {
         return connection(stream, host).await;
     }
-    let name = ServerName::try_from(to.address.clone()).map_err(Status::internal)?;
+    let name = ServerName::from(to.address.ip());
     let config = unverified_client_config().map_err(Status::internal)?;
     let handshake = TlsConnector::from(config).connect(name, stream);
     let stream = tokio::time::timeout(agent::CONNECT_TIMEOUT, handshake)

@@ -205,3 +205,43 @@ async fn concurrent_patches_of_one_object_all_succeed() {
         .await
         .unwrap();
 }
+
+#[tokio::test]
+async fn a_node_cannot_choose_its_pod_cidrs() {
+    let api = TestApi::start().await;
+    let user = crate::access::user::User::authenticated("system:node:n1", ["system:nodes"]);
+    let (node, target) = (
+        Context::new(Arc::new(user)),
+        Target::of("", "nodes", "", "n1").unwrap(),
+    );
+    let register = async |spec: Value| {
+        let object = json!({"metadata": {"name": "n1"}, "spec": spec});
+        api.registry
+            .create(&node, &target.named(""), object)
+            .await
+            .map(drop)
+            .map_err(|status| status.code())
+    };
+    let patch = async |context: &Context, spec: Value| {
+        let patch = json!({"spec": spec}).to_string();
+        let patched = api
+            .registry
+            .patch(context, &target, PatchKind::Merge, patch.as_bytes());
+        patched.await.map(drop).map_err(|status| status.code())
+    };
+    assert_eq!(
+        register(json!({"podCIDR": "198.51.100.0/24"})).await,
+        Err(403)
+    );
+    assert_eq!(
+        register(json!({"podCIDRs": ["198.51.100.0/24"]})).await,
+        Err(403)
+    );
+    assert_eq!(register(json!({})).await, Ok(()));
+    let assigned = json!({"podCIDR": "10.244.0.0/24"});
+    assert_eq!(patch(&node, assigned.clone()).await, Err(403));
+    assert_eq!(patch(&Context::internal(), assigned).await, Ok(()));
+    let second_family = json!({"podCIDRs": ["10.244.0.0/24", "2001:db8::/64"]});
+    assert_eq!(patch(&node, second_family).await, Err(403));
+    assert_eq!(patch(&node, json!({"unschedulable": true})).await, Ok(()));
+}

@@ -1,9 +1,14 @@
 //! Resolves the backend of a proxied request.
 //!
 //! Names have the form `[scheme:]name[:port]`. A Service port may be named, and its endpoint is chosen at random.
+//! Invariant: nodes and users write these addresses, so none leads to the server's loopback or to a link-local service.
+
+use std::net::{IpAddr, SocketAddr};
 
 use corten_api::status::Status;
 use serde_json::Value;
+
+use crate::objects::{Objects, Resource};
 
 /// `[scheme:]name[:port]`.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,9 +40,45 @@ impl<'a> Name<'a> {
 /// The backend's address and port, and whether it uses TLS.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Destination {
-    pub(super) address: String,
-    pub(super) port: u16,
+    pub(super) address: SocketAddr,
     pub(super) tls: bool,
+}
+
+/// Whether an address is global unicast in Go's sense, which includes private ones.
+fn is_global_unicast(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_link_scoped = match address {
+        IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    !(is_link_scoped || address.is_unspecified() || address.is_loopback() || address.is_multicast())
+}
+
+fn not_allowed() -> Status {
+    Status::bad_request("address not allowed")
+}
+
+fn allowed(address: &Value) -> Option<IpAddr> {
+    address
+        .as_str()?
+        .parse()
+        .ok()
+        .filter(|address| is_global_unicast(*address))
+}
+
+/// Resolves a node's address or host name. The result is what must be dialed, as the name may resolve differently later.
+pub(super) async fn of_node(host: &str, port: u16, name: &Name<'_>) -> Result<Destination, Status> {
+    let found = tokio::net::lookup_host((host, port)).await;
+    let found = found.map_err(|error| Status::bad_request(format!("lookup {host}: {error}")))?;
+    match found.collect::<Vec<_>>().as_slice() {
+        all @ [first, ..] if all.iter().all(|address| is_global_unicast(address.ip())) => {
+            Ok(Destination {
+                address: *first,
+                tls: name.is_tls(),
+            })
+        }
+        _ => Err(not_allowed()),
+    }
 }
 
 /// Parses a port number; `None` for an empty string.
@@ -62,19 +103,16 @@ pub(super) fn of_pod(pod: &Value, name: &Name<'_>) -> Result<Destination, Status
         u16::try_from(first["containerPort"].as_u64()?).ok()
     };
     let port = number(name.port)?.or_else(declared).unwrap_or(80);
-    let address = pod["status"]["podIP"].as_str().unwrap_or_default();
-    if address.is_empty() {
-        return Err(Status::bad_request("address not allowed"));
-    }
+    let address = allowed(&pod["status"]["podIP"]).ok_or_else(not_allowed)?;
     Ok(Destination {
-        address: address.to_owned(),
-        port,
+        address: (address, port).into(),
         tls: name.is_tls(),
     })
 }
 
-/// One of a Service's endpoints.
-pub(super) fn of_service(
+/// One of a Service's endpoints that is the address of a pod in its namespace.
+pub(super) async fn of_service(
+    objects: &dyn Objects,
     service: &Value,
     endpoints: &Value,
     name: &Name<'_>,
@@ -94,20 +132,47 @@ pub(super) fn of_service(
             continue;
         };
         let addresses = subset["addresses"].as_array().into_iter().flatten();
-        found.extend(addresses.filter_map(|address| Some((address["ip"].as_str()?, port))));
+        found.extend(addresses.map(|address| (address, port)));
     }
-    if found.is_empty() {
-        return Err(Status::service_unavailable(format!(
-            "no endpoints available for service {:?}",
-            name.name
-        )));
+    let first = usize::try_from(chance).unwrap_or(0) % found.len().max(1);
+    found.rotate_left(first);
+    let namespace = service["metadata"]["namespace"]
+        .as_str()
+        .unwrap_or_default();
+    for (endpoint, port) in found {
+        if let Some(address) = pod_address(objects, namespace, endpoint).await? {
+            return Ok(Destination {
+                address: (address, port).into(),
+                tls: name.is_tls(),
+            });
+        }
     }
-    let (address, port) = found[usize::try_from(chance).unwrap_or(0) % found.len()];
-    Ok(Destination {
-        address: address.to_owned(),
-        port,
-        tls: name.is_tls(),
-    })
+    Err(Status::service_unavailable(format!(
+        "no endpoints available for service {:?}",
+        name.name
+    )))
+}
+
+/// The endpoint's address, if the pod that it refers to has it.
+async fn pod_address(
+    objects: &dyn Objects,
+    namespace: &str,
+    endpoint: &Value,
+) -> Result<Option<IpAddr>, Status> {
+    let reference = &endpoint["targetRef"];
+    let Some(name) = reference["name"]
+        .as_str()
+        .filter(|_| reference["namespace"] == namespace)
+    else {
+        return Ok(None);
+    };
+    // The cache is as new as the consistent read of the Endpoints.
+    let pod = objects
+        .get(Resource::core("pods"), namespace, name)
+        .await?
+        .unwrap_or_default();
+    let mut own = pod["status"]["podIPs"].as_array().into_iter().flatten();
+    Ok(allowed(&endpoint["ip"]).filter(|_| own.any(|own| own["ip"] == endpoint["ip"])))
 }
 
 /// Maps a Service port number to its name, by which Endpoints identify ports.
@@ -130,6 +195,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::objects::fake::Fake;
 
     fn name(text: &str) -> Name<'_> {
         Name::parse(text).expect("a name")
@@ -155,37 +221,106 @@ mod tests {
         });
         let port = |text| {
             of_pod(&pod, &name(text))
-                .map(|to| to.port)
+                .map(|to| to.address.port())
                 .map_err(|status| status.code())
         };
         assert_eq!(port("p"), Ok(8080));
         assert_eq!(port("p:81"), Ok(81));
         assert_eq!(port("p:web"), Err(400));
         let secure = of_pod(&pod, &name("https:p:443")).expect("a destination");
-        assert!(secure.tls && secure.port == 443);
+        assert!(secure.tls && secure.address.port() == 443);
         assert_eq!(
             of_pod(&json!({}), &name("p")).map_err(|status| status.code()),
             Err(400)
         );
     }
 
-    #[test]
-    fn services_are_reached_by_the_name_or_number_of_a_port() {
-        let service =
-            json!({"spec": {"ports": [{"name": "web", "port": 80}, {"name": "alt", "port": 81}]}});
+    #[tokio::test]
+    async fn only_global_unicast_addresses_are_dialed() {
+        let refused = "127.0.0.1 127.1.2.3 ::1 ::ffff:127.0.0.1 0.0.0.0 :: 169.254.1.1 fe80::1 224.0.0.1 ff02::1 \
+            255.255.255.255 localhost";
+        let allowed = ["10.0.0.1", "192.0.2.1", "fd00::1"];
+        for address in refused.split(' ').chain(allowed) {
+            let pod = of_pod(&json!({"status": {"podIP": address}}), &name("p"));
+            for to in [pod, of_node(address, 80, &name("n")).await] {
+                let expected = if allowed.contains(&address) {
+                    Ok(())
+                } else {
+                    Err(400)
+                };
+                assert_eq!(
+                    to.map(drop).map_err(|status| status.code()),
+                    expected,
+                    "{address}"
+                );
+            }
+        }
+    }
+
+    fn endpoint(ip: &str, namespace: &str, pod: &str) -> Value {
+        json!({"ip": ip, "targetRef": {"kind": "Pod", "namespace": namespace, "name": pod}})
+    }
+
+    /// Resolves a Service of `ns`, where pods `p1` and `p2` exist, as they do in `other`.
+    async fn resolve(addresses: Value, text: &str, chance: u32) -> Result<String, u16> {
+        let pods = [("ns", 1), ("ns", 2), ("other", 1)].map(|(namespace, i)| {
+            let metadata = json!({"namespace": namespace, "name": format!("p{i}")});
+            let status = json!({"podIPs": [{"ip": "fd00::1"}, {"ip": format!("10.0.0.{i}")}]});
+            (
+                Resource::core("pods"),
+                json!({"metadata": metadata, "status": status}),
+            )
+        });
+        let ports = json!([{"name": "web", "port": 80}, {"name": "alt", "port": 81}]);
+        let service = json!({"metadata": {"namespace": "ns"}, "spec": {"ports": ports}});
         let endpoints = json!({"subsets": [
-            {"addresses": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}], "ports": [{"name": "web", "port": 8080}]},
-            {"notReadyAddresses": [{"ip": "10.0.0.3"}], "ports": [{"name": "alt", "port": 8081}]},
+            {"addresses": addresses, "ports": [{"name": "web", "port": 8080}]},
+            {"notReadyAddresses": addresses, "ports": [{"name": "alt", "port": 8081}]},
         ]});
-        let to = |text, chance| {
-            of_service(&service, &endpoints, &name(text), chance)
-                .map(|to| format!("{}:{}", to.address, to.port))
-                .map_err(|status| status.code())
-        };
-        assert_eq!(to("s:web", 0), Ok("10.0.0.1:8080".to_owned()));
-        assert_eq!(to("s:80", 3), Ok("10.0.0.2:8080".to_owned()));
-        assert_eq!(to("s:alt", 0), Err(503), "nobody is ready");
-        assert_eq!(to("s:82", 0), Err(503));
-        assert_eq!(to("s", 0), Err(503), "both ports have names");
+        let to = of_service(
+            &*Fake::with(&pods),
+            &service,
+            &endpoints,
+            &name(text),
+            chance,
+        )
+        .await;
+        to.map(|to| to.address.to_string())
+            .map_err(|status| status.code())
+    }
+
+    #[tokio::test]
+    async fn services_are_reached_by_the_name_or_number_of_a_port() {
+        let addresses = json!([
+            endpoint("10.0.0.1", "ns", "p1"),
+            endpoint("10.0.0.2", "ns", "p2")
+        ]);
+        let to = async |text, chance| resolve(addresses.clone(), text, chance).await;
+        assert_eq!(to("s:web", 0).await, Ok("10.0.0.1:8080".to_owned()));
+        assert_eq!(to("s:80", 3).await, Ok("10.0.0.2:8080".to_owned()));
+        assert_eq!(to("s:alt", 0).await, Err(503), "nobody is ready");
+        assert_eq!(to("s:82", 0).await, Err(503));
+        assert_eq!(to("s", 0).await, Err(503), "both ports have names");
+    }
+
+    #[tokio::test]
+    async fn only_addresses_of_the_namespaces_pods_are_dialed() {
+        for foreign in [
+            json!({"ip": "10.0.0.1"}),
+            endpoint("10.0.0.1", "other", "p1"),
+            endpoint("10.0.0.1", "ns", "missing"),
+            endpoint("192.0.2.1", "ns", "p1"),
+        ] {
+            assert_eq!(
+                resolve(json!([foreign]), "s:web", 0).await,
+                Err(503),
+                "{foreign}"
+            );
+            let both = json!([foreign, endpoint("10.0.0.2", "ns", "p2")]);
+            assert_eq!(
+                resolve(both, "s:web", 0).await,
+                Ok("10.0.0.2:8080".to_owned())
+            );
+        }
     }
 }
