@@ -1,9 +1,11 @@
 //! The HTTPS client for webhooks, identity providers and aggregated API servers.
 //!
-//! It speaks HTTP/1.1 and dials a Service's endpoints in turn, so that the load spreads over the pods. Invariant: it
-//! follows no redirect, and sends a request again only if no byte of it was sent.
+//! It speaks HTTP/1.1 and dials a Service's endpoints in turn, so that the load spreads over the pods. Invariant: a
+//! request is sent to a server again only if no byte of it was sent, and a bearer token never follows a redirect to
+//! another server.
 
 mod destination;
+mod extensions;
 mod pool;
 mod tls;
 
@@ -12,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION, USER_AGENT};
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
@@ -21,6 +23,7 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 pub use destination::{Address, Destination, Resolver, ServiceReference, Unresolved};
@@ -36,6 +39,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Endpoints that one request tries to connect to.
 const ENDPOINTS_TRIED_MAX: usize = 3;
+/// Requests of one call that follows redirects, as in Go's client.
+const REQUESTS_MAX: usize = 10;
 
 /// Why a call failed. The texts never quote a response body, which may hold secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -75,18 +80,28 @@ pub struct Client {
 impl Client {
     /// Connects only at the first call. Fails with [`Error::Config`].
     pub fn new(destination: Destination, options: Options) -> Result<Self, Error> {
-        let invalid = |what: &str| Error::Config(format!("invalid {what}"));
-        let token = options.bearer_token.map(|token| {
-            HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid("bearer token"))
-        });
+        let invalid = |_| Error::Config("invalid bearer token".to_owned());
+        let token = options
+            .bearer_token
+            .map(|token| HeaderValue::try_from(format!("Bearer {token}")).map_err(invalid));
         let config = tls::config(&options.trust, options.identity.as_ref());
+        let connector = TlsConnector::from(Arc::new(config.map_err(Error::Config)?));
+        Ok(Self {
+            authorization: token.transpose()?,
+            resolver: options.resolver,
+            ..Self::with_connector(destination, connector)?
+        })
+    }
+
+    fn with_connector(destination: Destination, connector: TlsConnector) -> Result<Self, Error> {
+        let invalid = |what: &str| Error::Config(format!("invalid {what}"));
         Ok(Self {
             server_name: ServerName::try_from(destination.address.host.clone())
                 .map_err(|_| invalid("host name"))?,
             host: HeaderValue::from_str(&destination.authority).map_err(|_| invalid("host"))?,
-            authorization: token.transpose()?,
-            connector: TlsConnector::from(Arc::new(config.map_err(Error::Config)?)),
-            resolver: options.resolver,
+            authorization: None,
+            connector,
+            resolver: None,
             pool: Pool::default(),
             destination,
         })
@@ -129,29 +144,47 @@ impl Client {
         self.call(Some(body), timeout, limit_bytes).await
     }
 
+    /// Follows redirects as Go's client does, but only to `https`.
     async fn call(
         &self,
-        body: Option<Bytes>,
+        mut body: Option<Bytes>,
         timeout: Duration,
         limit_bytes: usize,
     ) -> Result<Bytes, Error> {
-        let path = &self.destination.path;
-        let request = match body {
-            Some(_) => Request::post(path).header(CONTENT_TYPE, JSON),
-            None => Request::get(path),
-        };
-        let request = request
-            .header(ACCEPT, "application/json, */*")
-            .header(USER_AGENT, "corten-apiserver")
-            .body(full(body.unwrap_or_default()))
-            .map_err(|error| Error::Config(format!("invalid path: {error}")))?;
-        let call = self.describe(&request);
-        let response = self.fetch(request, timeout, limit_bytes).await?;
-        if !response.status().is_success() {
+        let deadline = Instant::now() + timeout;
+        let (mut path, mut elsewhere) = (self.destination.path.clone(), None);
+        let mut requests = 1..=REQUESTS_MAX;
+        loop {
+            let client = elsewhere.as_deref().unwrap_or(self);
+            let request = json_request(&path, body.clone())?;
+            let call = client.describe(&request);
+            if requests.next().is_none() {
+                let reason = format!("stopped after {REQUESTS_MAX} redirects");
+                return Err(Error::Transport { call, reason });
+            }
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let response = client.fetch(request, remaining, limit_bytes).await?;
             let code = response.status().as_u16();
-            return Err(Error::Status { call, code });
+            let location = response
+                .headers()
+                .get(LOCATION)
+                .and_then(|value| value.to_str().ok());
+            let next = location.and_then(|location| client.destination.redirected(&path, location));
+            let next = match (code, next) {
+                (200..=299, _) => return Ok(response.into_body()),
+                (301..=303 | 307 | 308, Some(next)) => next,
+                _ => return Err(Error::Status { call, code }),
+            };
+            body = body.filter(|_| code >= 307);
+            path.clone_from(&next.path);
+            elsewhere = match next.address == self.destination.address {
+                true => None,
+                false => Some(Box::new(Self::with_connector(
+                    next,
+                    self.connector.clone(),
+                )?)),
+            };
         }
-        Ok(response.into_body())
     }
 
     /// Like [`Client::send`], and reads the whole response within `timeout`.
@@ -269,6 +302,19 @@ impl Client {
         let authority = &self.destination.authority;
         format!("{verb} \"https://{authority}{}\"", request.uri())
     }
+}
+
+/// A POST of `body`, or else a GET.
+fn json_request(path: &str, body: Option<Bytes>) -> Result<Request<Body>, Error> {
+    let request = match body {
+        Some(_) => Request::post(path).header(CONTENT_TYPE, JSON),
+        None => Request::get(path),
+    };
+    request
+        .header(ACCEPT, "application/json, */*")
+        .header(USER_AGENT, "corten-apiserver")
+        .body(full(body.unwrap_or_default()))
+        .map_err(|error| Error::Config(format!("invalid path: {error}")))
 }
 
 fn with_cause(error: &hyper::Error) -> String {

@@ -80,6 +80,22 @@ impl Destination {
         })
     }
 
+    /// Where the `Location` of the response to `path` points; `None` unless that is an `https` URL.
+    pub(super) fn redirected(&self, path: &str, location: &str) -> Option<Self> {
+        let (authority, path) = (&self.authority, path.split('?').next()?);
+        let url = match location
+            .find([':', '/', '?'])
+            .map(|at| location.split_at(at))
+        {
+            Some((_, rest)) if rest.starts_with(':') => location.to_owned(),
+            Some(("", rest)) if rest.starts_with("//") => format!("https:{location}"),
+            Some(("", rest)) if rest.starts_with('/') => format!("https://{authority}{location}"),
+            Some(("", _)) => format!("https://{authority}{path}{location}"),
+            _ => format!("https://{authority}{}/{location}", path.rsplit_once('/')?.0),
+        };
+        Self::url(&url).ok()
+    }
+
     /// A path, which may be empty, on a port of a Service.
     pub fn service(namespace: &str, name: &str, port: u16, path: &str) -> Self {
         let host = format!("{name}.{namespace}.svc");
@@ -110,6 +126,30 @@ impl fmt::Display for Address {
         match self.host.contains(':') {
             true => write!(f, "[{}]:{}", self.host, self.port),
             false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locations_are_resolved_against_the_request_and_must_be_https() {
+        let from = Destination::service("n", "s", 443, "");
+        for (location, expected) in [
+            ("/c/", Some("s.n.svc:443/c/")),
+            ("c?x=a:b", Some("s.n.svc:443/a/c?x=a:b")),
+            ("?x", Some("s.n.svc:443/a/b?x")),
+            ("https://s.n.svc/a/b/", Some("s.n.svc:443/a/b/")),
+            ("//other:8443/c", Some("other:8443/c")),
+            ("http://s.n.svc/a/b/", None),
+        ] {
+            let to = from.redirected("/a/b?timeout=1s", location);
+            assert_eq!(
+                to.map(|to| format!("{}{}", to.address, to.path)).as_deref(),
+                expected
+            );
         }
     }
 }

@@ -7,15 +7,19 @@ use std::sync::{Arc, LazyLock};
 use base64::Engine;
 use corten_base::tls::{self, TlsFiles};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm, UnixTime,
+};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use serde_json::Value;
 
 use super::Error;
+use super::extensions::{Originals, Unmasking};
 
 /// Read at first use; most clusters never need them.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
@@ -60,14 +64,25 @@ impl Trust {
 
 pub(super) fn config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, String> {
     tls::install_provider();
-    let mut config = match trust {
-        Trust::System => ClientConfig::builder()
-            .with_root_certificates(Arc::clone(&SYSTEM_ROOTS))
-            .with_no_client_auth(),
-        Trust::Bundle(pem) => ClientConfig::builder()
+    let verifying = |roots, pinned| {
+        let builder = ClientConfig::builder();
+        let algorithms = builder.crypto_provider().signature_verification_algorithms;
+        let verifier = Arc::new(Verifier {
+            roots,
+            pinned,
+            algorithms,
+        });
+        builder
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(BundleVerifier::new(pem)?))
-            .with_no_client_auth(),
+            .with_custom_certificate_verifier(verifier)
+            .with_no_client_auth()
+    };
+    let mut config = match trust {
+        Trust::System => verifying(Arc::clone(&SYSTEM_ROOTS), Vec::new()),
+        Trust::Bundle(pem) => {
+            let bundle = certificates(pem);
+            verifying(Arc::new(roots_of(&bundle)?), bundle)
+        }
         Trust::Any => {
             Arc::unwrap_or_clone(tls::unverified_client_config().map_err(|e| e.to_string())?)
         }
@@ -92,47 +107,71 @@ pub(super) fn config(trust: &Trust, identity: Option<&Identity>) -> Result<Clien
     Ok(config)
 }
 
+/// The certificates of a PEM text. Like Go, it skips blocks that are damaged.
 fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    let sections = CertificateDer::pem_slice_iter(pem);
-    sections.map_while(Result::ok).collect()
+    const BEGIN: &str = "-----BEGIN ";
+    let read = |rest| CertificateDer::from_pem_slice(format!("{BEGIN}{rest}").as_bytes()).ok();
+    String::from_utf8_lossy(pem)
+        .split(BEGIN)
+        .skip(1)
+        .filter_map(read)
+        .collect()
 }
 
-/// Verifies like Go: a server's certificate is also trusted if it is itself in the bundle. WebPKI alone refuses the
-/// self-signed certificates of `openssl req -x509`, which many webhooks use.
-#[derive(Debug)]
-struct BundleVerifier {
-    bundle: Vec<CertificateDer<'static>>,
-    webpki: Arc<WebPkiServerVerifier>,
-}
-
-impl BundleVerifier {
-    fn new(pem: &[u8]) -> Result<Self, String> {
-        let bundle = certificates(pem);
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(bundle.iter().cloned());
-        let webpki = WebPkiServerVerifier::builder(Arc::new(roots))
-            .build()
-            .map_err(|_| "unable to load root certificates: unable to parse bytes as PEM block")?;
-        Ok(Self { bundle, webpki })
+fn roots_of(bundle: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(
+        bundle
+            .iter()
+            .map(|root| Originals::default().mask(root, false)),
+    );
+    match roots.is_empty() {
+        true => {
+            Err("unable to load root certificates: unable to parse bytes as PEM block".to_owned())
+        }
+        false => Ok(roots),
     }
 }
 
-impl ServerCertVerifier for BundleVerifier {
+/// Verifies like Go, where WebPKI alone refuses certificates that webhooks use.
+#[derive(Debug)]
+struct Verifier {
+    roots: Arc<RootCertStore>,
+    /// A server's certificate is also trusted if it is itself in the bundle.
+    pinned: Vec<CertificateDer<'static>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let pinned = self.bundle.iter().any(|known| known[..] == leaf[..])
+        let pinned = self.pinned.iter().any(|known| known[..] == leaf[..])
             && x509_parser::parse_x509_certificate(leaf)
                 .is_ok_and(|(_, parsed)| parsed.validity().is_valid());
+        let mut originals = Originals::default();
+        let leaf = originals.mask(leaf, true);
+        let leaf = ParsedCertificate::try_from(&leaf)?;
         if !pinned {
-            return self.webpki.verify_server_cert(leaf, chain, name, ocsp, now);
+            let chain: Vec<_> = chain.iter().map(|der| originals.mask(der, false)).collect();
+            let originals = &originals;
+            let all = self.algorithms.all.iter();
+            let all: Vec<_> = all
+                .map(|&algorithm| Unmasking {
+                    algorithm,
+                    originals,
+                })
+                .collect();
+            let all: Vec<&dyn SignatureVerificationAlgorithm> =
+                all.iter().map(|it| it as _).collect();
+            verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, &chain, now, &all)?;
         }
-        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        verify_server_name(&leaf, name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -142,7 +181,8 @@ impl ServerCertVerifier for BundleVerifier {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.webpki.verify_tls12_signature(message, leaf, signed)
+        let leaf = Originals::default().mask(leaf, true);
+        crypto::verify_tls12_signature(message, &leaf, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -151,10 +191,14 @@ impl ServerCertVerifier for BundleVerifier {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.webpki.verify_tls13_signature(message, leaf, signed)
+        let leaf = Originals::default().mask(leaf, true);
+        crypto::verify_tls13_signature(message, &leaf, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.webpki.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests;

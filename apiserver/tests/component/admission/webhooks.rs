@@ -22,7 +22,13 @@ fn webhook(head: &http::request::Parts, review: &Value) -> Option<http::Response
     };
     let response = match &head.uri.path()[1..] {
         "hang" => return None,
-        "redirect" => return redirect("/allow"),
+        "redirect" => return redirect("/label"),
+        "loop" => return redirect("/loop"),
+        "downgrade" => return redirect("http://localhost/label"),
+        "elsewhere" => {
+            let (_, port) = head.headers["host"].to_str().ok()?.rsplit_once(':')?;
+            return redirect(&format!("https://localhost:{port}/label"));
+        }
         "deny" => {
             json!({"allowed": false, "status": {"code": 403, "message": "no"}, "warnings": ["careful"]})
         }
@@ -324,11 +330,12 @@ async fn a_misbehaving_webhook_is_judged_by_its_failure_policy() {
             true,
         ),
         (
-            of("redirect"),
+            of("downgrade"),
             500,
             "status 307 (from mutatingwebhookconfiguration/test)",
             true,
         ),
+        (of("loop"), 500, "stopped after 10 redirects", true),
         (of("wrong-uid"), 500, "expected response.uid", true),
         (of("huge"), 500, "the response is larger than", true),
         (of("garbled"), 500, "undecodable patch", true),
@@ -515,4 +522,14 @@ async fn a_denial_with_404_does_not_turn_an_apply_into_a_create() {
         full(object.to_string()),
     );
     expect(&api.send("jane", apply).await, 404, "no such team");
+}
+
+#[tokio::test]
+async fn redirects_of_a_webhook_are_followed() {
+    let (api, remote) = start_both().await;
+    for path in ["redirect", "elsewhere"] {
+        configure(&api, "mutating", &[hook(&remote, path, &["configmaps"])]).await;
+        let created = create(&api, CONFIG_MAPS, named(path)).await;
+        assert_eq!(created["metadata"]["labels"]["mutated"], "yes", "{path}");
+    }
 }

@@ -1,0 +1,92 @@
+//! Hides from WebPKI the certificate extensions that it refuses and that Go accepts.
+//!
+//! WebPKI has no setting for them, and a second verifier of chains would be a risk. So it gets a copy in which these
+//! extensions have an unknown identifier and are not critical. Invariant: signatures are verified over the original bytes.
+
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+};
+use x509_parser::extensions::{ParsedExtension, X509Extension};
+
+/// The DER of an extension's identifier up to its last byte: 2.5.29.
+const IDENTIFIER_PREFIX: [u8; 4] = [0x06, 0x03, 0x55, 0x1d];
+/// A last byte that identifies no extension.
+const UNASSIGNED: u8 = 0x7f;
+/// The DER of the flag `critical`, if it is set.
+const CRITICAL: [u8; 3] = [0x01, 0x01, 0xff];
+
+/// The signed parts of the certificates that were changed: each as WebPKI sees it, and as it was signed.
+#[derive(Debug, Default)]
+pub(super) struct Originals(Vec<(Vec<u8>, Vec<u8>)>);
+
+impl Originals {
+    /// The certificate as WebPKI is to see it.
+    pub(super) fn mask(&mut self, der: &[u8], is_leaf: bool) -> CertificateDer<'static> {
+        let mut masked = der.to_vec();
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else {
+            return masked.into();
+        };
+        let offset = |part: &[u8]| part.as_ptr().addr() - der.as_ptr().addr();
+        for extension in parsed
+            .extensions()
+            .iter()
+            .filter(|it| is_accepted(it, is_leaf))
+        {
+            let before = &der[..offset(extension.value)];
+            let Some(at) = before
+                .windows(4)
+                .rposition(|bytes| bytes == IDENTIFIER_PREFIX)
+            else {
+                continue;
+            };
+            masked[at + 4] = UNASSIGNED;
+            if masked[at + 5..].starts_with(&CRITICAL) {
+                masked[at + 7] = 0;
+            }
+        }
+        if masked != der {
+            let signed = parsed.tbs_certificate.as_ref();
+            let seen = masked[offset(signed)..][..signed.len()].to_vec();
+            self.0.push((seen, signed.to_vec()));
+        }
+        masked.into()
+    }
+}
+
+/// Whether Go's verifier accepts an extension whatever else the chain has. No policy is ever required of a server.
+fn is_accepted(extension: &X509Extension<'_>, is_leaf: bool) -> bool {
+    match extension.parsed_extension() {
+        ParsedExtension::ExtendedKeyUsage(usage) => usage.any,
+        ParsedExtension::CertificatePolicies(_) => extension.critical,
+        ParsedExtension::BasicConstraints(constraints) => is_leaf && constraints.ca,
+        _ => false,
+    }
+}
+
+/// A signature algorithm that verifies a masked certificate by its original.
+#[derive(Debug)]
+pub(super) struct Unmasking<'a> {
+    pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
+    pub(super) originals: &'a Originals,
+}
+
+impl SignatureVerificationAlgorithm for Unmasking<'_> {
+    fn verify_signature(
+        &self,
+        key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
+        let found = self.originals.0.iter().find(|(seen, _)| seen == message);
+        let message = found.map_or(message, |(_, signed)| signed);
+        self.algorithm.verify_signature(key, message, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}

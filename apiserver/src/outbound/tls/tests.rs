@@ -1,0 +1,126 @@
+//! Handshakes with servers whose certificates Go accepts, or refuses.
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair,
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::*;
+
+type Change = fn(&mut CertificateParams);
+
+fn as_ca(params: &mut CertificateParams) {
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+}
+
+fn any_usage(params: &mut CertificateParams) {
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any];
+}
+
+/// Adds a critical extension whose content is a list of the one policy 1.2.3.
+fn critical(params: &mut CertificateParams, oid: &[u64]) {
+    let mut extension =
+        CustomExtension::from_oid_content(oid, vec![0x30, 6, 0x30, 4, 6, 2, 0x2a, 3]);
+    extension.set_criticality(true);
+    params.custom_extensions.push(extension);
+}
+
+fn policy(params: &mut CertificateParams) {
+    critical(params, &[2, 5, 29, 32]);
+}
+
+/// A server with a leaf for `hook` and an intermediate CA, and its root in PEM.
+fn server(intermediate: Change, leaf: Change) -> (TlsAcceptor, String) {
+    tls::install_provider();
+    let make = |name: &str, changes: &[Change]| {
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, name);
+        changes.iter().for_each(|change| change(&mut params));
+        (params, KeyPair::generate().unwrap())
+    };
+    let (root, middle, leaf) = (
+        make("root", &[as_ca]),
+        make("middle", &[as_ca, intermediate]),
+        make("hook", &[leaf]),
+    );
+    let chain = [(&leaf, &middle), (&middle, &root)].map(|((params, key), by)| {
+        params
+            .signed_by(key, &Issuer::from_params(&by.0, &by.1))
+            .unwrap()
+            .der()
+            .clone()
+    });
+    let key = PrivateKeyDer::try_from(leaf.1.serialize_der()).unwrap();
+    let builder = rustls::ServerConfig::builder().with_no_client_auth();
+    let key = builder
+        .crypto_provider()
+        .key_provider
+        .load_private_key(key)
+        .unwrap();
+    let pair = SingleCertAndKey::from(CertifiedKey::new(chain.into(), key));
+    let config = builder.with_cert_resolver(Arc::new(pair));
+    (
+        Arc::new(config).into(),
+        root.0.self_signed(&root.1).unwrap().pem(),
+    )
+}
+
+async fn connects(server: &TlsAcceptor, bundle: &str, name: &'static str) -> bool {
+    let client = TlsConnector::from(Arc::new(
+        config(&Trust::Bundle(bundle.into()), None).unwrap(),
+    ));
+    let (near, far) = tokio::io::duplex(1 << 16);
+    tokio::join!(
+        client.connect(name.try_into().unwrap(), near),
+        server.accept(far)
+    )
+    .0
+    .is_ok()
+}
+
+#[tokio::test]
+async fn extensions_are_accepted_where_go_accepts_them() {
+    let plain: Change = |_| {};
+    let other_root = server(plain, plain).1;
+    let cases: [(Change, Change, bool); 9] = [
+        (plain, plain, true),
+        (plain, any_usage, true),
+        (plain, policy, true),
+        (plain, as_ca, true),
+        (policy, any_usage, true),
+        (any_usage, policy, true),
+        (|it| it.is_ca = IsCa::ExplicitNoCa, any_usage, false),
+        (
+            plain,
+            |it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth],
+            false,
+        ),
+        (plain, |it| critical(it, &[1, 2, 3]), false),
+    ];
+    for (index, (intermediate, leaf, accepted)) in cases.into_iter().enumerate() {
+        let (server, root) = server(intermediate, leaf);
+        assert_eq!(connects(&server, &root, "hook").await, accepted, "{index}");
+        assert!(!connects(&server, &root, "other").await, "{index}");
+        assert!(!connects(&server, &other_root, "hook").await, "{index}");
+    }
+}
+
+#[tokio::test]
+async fn damaged_blocks_of_a_bundle_are_skipped() {
+    let (server, root) = server(|_| {}, |_| {});
+    for damaged in [
+        "!\n-----END CERTIFICATE-----\n",
+        "AAAA\n-----END CERTIFICATE-----\n",
+        "AAAA\n",
+    ] {
+        let damaged = format!("-----BEGIN CERTIFICATE-----\n{damaged}");
+        assert!(
+            connects(&server, &format!("{damaged}{root}"), "hook").await,
+            "{damaged}"
+        );
+        assert!(config(&Trust::Bundle(damaged.into()), None).is_err());
+    }
+}
