@@ -18,10 +18,12 @@ mod patched;
 mod scalar;
 #[cfg(test)]
 mod tests;
+mod unicode;
 mod walk;
 mod yaml;
 
 pub use patched::{check_patched, decode_applied, parse_with_duplicates};
+pub use unicode::repair_json;
 use walk::Fault;
 use yaml::from_yaml;
 
@@ -80,7 +82,8 @@ pub fn decode(
 ) -> Result<Decoded, Status> {
     match encoding {
         Encoding::Json => {
-            let mut json = serde_json::Deserializer::from_slice(bytes);
+            let repaired = repair_json(bytes);
+            let mut json = serde_json::Deserializer::from_slice(&repaired);
             let context = walk::Context::default();
             let seed = walk::root(gvk, &context);
             let result = seed
@@ -113,9 +116,8 @@ pub fn check(
 /// Reads JSON or YAML that has no schema, such as delete options.
 pub fn parse(bytes: &[u8], encoding: Encoding) -> Result<Value, Status> {
     match encoding {
-        Encoding::Json => {
-            serde_json::from_slice(bytes).map_err(|error| Status::bad_request(syntax_error(&error)))
-        }
+        Encoding::Json => serde_json::from_slice(&repair_json(bytes))
+            .map_err(|error| Status::bad_request(syntax_error(&error))),
         Encoding::Yaml => parse_with_duplicates(bytes).map(|(value, _)| value),
     }
 }

@@ -33,8 +33,9 @@ pub fn decode(
     let (object, duplicates) = match encoding {
         Encoding::Yaml => parse_yaml(bytes)?,
         Encoding::Json => {
+            let repaired = super::repair_json(bytes);
             let (mut json, context) = (
-                serde_json::Deserializer::from_slice(bytes),
+                serde_json::Deserializer::from_slice(&repaired),
                 Context::default(),
             );
             let object = AnyVisitor::reporting_duplicates(&context)

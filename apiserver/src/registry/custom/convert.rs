@@ -153,7 +153,8 @@ impl Converter {
             .client(&webhook["clientConfig"])?
             .post_json(body.into(), TIMEOUT, limit)
             .await;
-        let response = serde_json::from_slice(&response.map_err(|error| error.to_string())?);
+        let response = response.map_err(|error| error.to_string())?;
+        let response = serde_json::from_slice(&decode::repair_json(&response));
         converted_objects(
             &request,
             response.map_err(|error| format!("the response is not JSON: {error}"))?,

@@ -3,6 +3,7 @@
 //! Invariant: errors quote nothing of the response, since they are logged and it may hold a Secret's data.
 
 use base64::Engine;
+use corten_api::decode::repair_json;
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
@@ -28,7 +29,7 @@ impl Response {
     ) -> Result<Self, String> {
         let invalid = |why: &str| format!("received invalid webhook response: {why}");
         let mut review: Value =
-            serde_json::from_slice(body).map_err(|_| invalid("it is not JSON"))?;
+            serde_json::from_slice(&repair_json(body)).map_err(|_| invalid("it is not JSON"))?;
         let fields = review
             .get_mut("response")
             .map(Value::take)
@@ -49,12 +50,14 @@ impl Response {
         }
         let mut patch = None;
         if mutating && fields["allowed"] == true && !encoded.is_empty() {
+            // The encoders of Ruby and others break lines, which Go ignores.
             let decoded = base64::engine::general_purpose::STANDARD
-                .decode(encoded)
+                .decode(encoded.replace(['\r', '\n'], ""))
                 .ok();
             // Go webhooks encode an empty patch as null.
-            let operations =
-                decoded.and_then(|json| serde_json::from_slice::<Option<Vec<Value>>>(&json).ok());
+            let operations = decoded.and_then(|json| {
+                serde_json::from_slice::<Option<Vec<Value>>>(&repair_json(&json)).ok()
+            });
             let operations = operations.ok_or("received undecodable patch in webhook response")?;
             patch = operations
                 .filter(|operations| !operations.is_empty())
@@ -109,5 +112,19 @@ fn check_patch_type(
         (true, true, None) => Err("webhook returned response.patch but not response.patchType"),
         (true, false, Some(_)) => Err("webhook returned response.patchType but not response.patch"),
         (true, true, Some(_)) => Err("unsupported patch type"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn responses_are_decoded_as_leniently_as_in_go() {
+        let body =
+            br#"{"response":{"allowed":true,"warnings":["cut \ud83d"],"patch":"W3t9\nXQ==\n"}}"#;
+        let response = Response::parse(body, "admission.k8s.io/v1beta1", "", true).unwrap();
+        assert_eq!(response.warnings().next(), Some("cut \u{fffd}"));
+        assert_eq!(response.patch, Some(json!([{}])));
     }
 }
