@@ -59,6 +59,14 @@ use crate::storage::cache::{Caches, ResourceCache};
 /// Handles creates of a resource that is not stored, such as the reviews and `serviceaccounts/token`.
 #[async_trait]
 pub trait VirtualResource: Send + Sync {
+    /// Fills in the defaults that all of admission sees.
+    fn default(&self, _body: &mut Value) {}
+
+    /// The body as validating admission sees it, if that has more than the defaults.
+    fn completed(&self, _target: &Target, _body: &Value) -> Option<Value> {
+        None
+    }
+
     /// Computes the response object from the decoded body.
     async fn create(
         &self,

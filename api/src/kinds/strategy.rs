@@ -170,6 +170,9 @@ pub trait Strategy: Send + Sync {
     /// Sets what the server owns in a new object.
     fn init(&self, _object: &mut Value) {}
 
+    /// Completes the labels of a new object whose client gave none, after [`Strategy::prepare_for_create`].
+    fn init_labels(&self, _object: &mut Value) {}
+
     /// Notes who sent a request and when, for kinds that keep it. Called between `prepare_*` and `validate_*` of any
     /// write; `old` is `None` for a new object.
     fn note_request(&self, _new: &mut Value, _old: Option<&Value>, _request: &Request<'_>) {}

@@ -5,6 +5,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use corten_api::kinds::authentication::token_request;
+use corten_api::meta;
 use corten_api::status::Status;
 use serde_json::Value;
 
@@ -48,6 +50,18 @@ struct TokenRequests {
 
 #[async_trait]
 impl VirtualResource for TokenRequests {
+    fn default(&self, body: &mut Value) {
+        token_request::default(body);
+    }
+
+    fn completed(&self, target: &Target, body: &Value) -> Option<Value> {
+        let mut completed = body.clone();
+        token_request::default(&mut completed);
+        meta::set_name(&mut completed, target.name.clone());
+        completed["spec"]["audiences"] = self.tokens.requested_audiences(body).into();
+        Some(completed)
+    }
+
     async fn create(
         &self,
         context: &Context,

@@ -34,7 +34,14 @@ impl Registry {
         }
         let attributes = Attributes::new(context, target, Operation::Create);
         if let Some(virtual_resource) = self.virtual_resource(target) {
-            let object = self.admit_dynamic(attributes, object).await?;
+            virtual_resource.default(&mut object);
+            let object = self
+                .mutate_dynamic(attributes, &object)
+                .await?
+                .unwrap_or(object);
+            let completed = virtual_resource.completed(target, &object);
+            self.validate_dynamic(attributes, completed.as_ref().unwrap_or(&object))
+                .await?;
             let reply = virtual_resource.create(context, target, object).await?;
             return Ok(Reply::value(reply).created());
         }

@@ -13,7 +13,7 @@ use corten_api::field::{FieldError, FieldPath};
 use corten_api::kinds::core::service;
 use corten_api::meta;
 use corten_api::status::Status;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::admission::dynamic::Attributes;
 use super::admission::{Operation, Review};
@@ -93,6 +93,8 @@ impl Write<'_> {
             return self.finish(object, Vec::new());
         }
 
+        let mut is_unlabelled = old.is_none() && meta::labels(&object).is_none_or(Map::is_empty);
+
         // Defaulting, so that all later steps see a complete object.
         if !self.is_unchanged_apply(&object) {
             self.target.descriptor.strategy().default(&mut object);
@@ -112,11 +114,15 @@ impl Write<'_> {
             .await?
         {
             object = mutated;
+            is_unlabelled = false;
             // A mutation may name a new object, but cannot move one or rename an existing one.
             self.identify(&mut object)?;
             meta::name(&object).clone_into(&mut self.target.to_mut().name);
         }
         self.apply_strategy(&mut object);
+        if is_unlabelled {
+            self.target.descriptor.strategy().init_labels(&mut object);
+        }
         self.generate_name(&mut object)?;
         self.assign_ip_families(&mut object)?;
 

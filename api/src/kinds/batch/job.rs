@@ -103,6 +103,12 @@ impl Strategy for Job {
         default_labels(object);
     }
 
+    /// Upstream's Job then shares one map with its template, and so gets the generated labels too.
+    fn init_labels(&self, object: &mut Value) {
+        crate::meta::metadata_mut(object).shift_remove("labels");
+        default_labels(object);
+    }
+
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
         validate::job(object, true, errors);
     }

@@ -4,7 +4,7 @@
 //! that does not exist, or about a pod that runs under another account or, for a node agent, on another node.
 
 use corten_api::field::{FieldError, FieldPath};
-use corten_api::meta::{GroupKind, GroupResource};
+use corten_api::meta::{self, GroupKind, GroupResource};
 use corten_api::status::Status;
 use serde_json::{Map, Value, json};
 
@@ -38,6 +38,7 @@ impl Tokens {
             .latest(Resource::core("serviceaccounts"), namespace, name)
             .await?
             .ok_or_else(|| Status::not_found(&accounts, name))?;
+        check_uid(&mut request, &account)?;
         let seconds = self.expiration(&request)?;
         let audiences = self.requested_audiences(&request);
         let mut private = Map::new();
@@ -95,7 +96,8 @@ impl Tokens {
         Ok(())
     }
 
-    fn requested_audiences(&self, request: &Value) -> Vec<String> {
+    /// The audiences of a TokenRequest; the server's own if it names none.
+    pub(crate) fn requested_audiences(&self, request: &Value) -> Vec<String> {
         let asked = request["spec"]["audiences"]
             .as_array()
             .map(Vec::as_slice)
@@ -220,6 +222,20 @@ impl Tokens {
         }
         Ok(())
     }
+}
+
+/// The request's UID is a precondition on the account, and the response has the account's.
+fn check_uid(request: &mut Value, account: &Value) -> Result<(), Status> {
+    let (wanted, uid) = (meta::uid(request), meta::uid(account));
+    if !wanted.is_empty() && wanted != uid {
+        let resource = GroupResource::new("authentication.k8s.io", "TokenRequest");
+        let why = format!(
+            "the UID in the token request ({wanted}) does not match the UID of the service account ({uid})"
+        );
+        return Err(Status::conflict(&resource, meta::name(account), &why));
+    }
+    request["metadata"]["uid"] = uid.into();
+    Ok(())
 }
 
 /// Applies NodeRestriction to the request.

@@ -47,3 +47,23 @@ async fn deleting_a_job_warns_about_orphaned_pods() {
         );
     }
 }
+
+#[tokio::test]
+async fn only_a_job_without_labels_gets_the_generated_ones() {
+    let api = TestApi::start().await;
+    let own = json!({"a": "b"});
+    let mut job = job();
+    job["spec"]["template"]["metadata"] = json!({"labels": own});
+    let made = api.create("batch", "jobs", "default", job.clone()).await;
+    assert_eq!(
+        made["metadata"]["labels"],
+        made["spec"]["template"]["metadata"]["labels"]
+    );
+    assert_eq!(
+        made["metadata"]["labels"]["job-name"],
+        made["metadata"]["name"]
+    );
+    job["metadata"]["labels"] = own.clone();
+    let made = api.create("batch", "jobs", "default", job).await;
+    assert_eq!(made["metadata"]["labels"], own);
+}

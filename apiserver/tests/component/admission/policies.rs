@@ -479,3 +479,28 @@ async fn policies_guard_webhook_configurations_but_not_themselves() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn a_policy_sees_a_token_request_with_its_defaults() {
+    let api = start().await;
+    let limited = must(
+        "object.spec.expirationSeconds <= 3600 && size(object.spec.audiences) > 0 && object.metadata.name == 'default'",
+    );
+    configure(
+        &api,
+        VALIDATING,
+        policy("serviceaccounts/token", limited),
+        json!({}),
+    )
+    .await;
+    let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
+    expect(&post(&api, path, json!({})).await, 201, "");
+    let long = json!({"spec": {"expirationSeconds": 7200}});
+    expect(&post(&api, path, long).await, 422, "denied request");
+    let of_another = json!({"metadata": {"uid": "x"}});
+    expect(
+        &post(&api, path, of_another).await,
+        409,
+        "does not match the UID of the service account",
+    );
+}
