@@ -147,7 +147,7 @@ impl Binder {
         }
         let ranked = candidates
             .into_iter()
-            .filter_map(|it| Some((volume::rank(&it, claim)?, it)));
+            .filter_map(|it| Some((volume::rank_immediate(&it, claim)?, it)));
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, best)| best)
     }
 }

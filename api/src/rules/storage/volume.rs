@@ -143,6 +143,15 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     }
 }
 
+/// Like [`rank`], for a claim that is bound without waiting for a pod. Few access modes then count before size, which
+/// leaves volumes that can be shared to the claims that need them.
+pub fn rank_immediate(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+) -> Option<(bool, usize, i64, u64)> {
+    rank(volume, claim).map(|(free, capacity, modes, tie)| (free, modes, capacity, tie))
+}
+
 /// How well the volume fits a claim that names none; lower is better, `None` is no fit. Reserved volumes come first,
 /// then small ones, then those with few access modes. Each claim breaks ties in its own order, so that claims that are
 /// bound concurrently rarely pick the same volume.
@@ -160,4 +169,25 @@ pub fn rank(
             .hash_one((&claim.metadata.uid, name(volume)));
         (!reserved, capacity(volume), access_modes(volume).len(), tie)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn immediate_binding_prefers_few_access_modes_and_the_scheduler_a_small_volume() {
+        let volume = |size: &str, modes: &[&str]| -> PersistentVolume {
+            let spec = json!({"capacity": {"storage": size}, "accessModes": modes});
+            from_value(json!({"spec": spec, "status": {"phase": "Available"}})).expect("a volume")
+        };
+        let claim =
+            from_value(json!({"spec": {"accessModes": ["ReadWriteOnce"]}})).expect("a claim");
+        let large = volume("5Gi", &["ReadWriteOnce"]);
+        let shared = volume("1Gi", &["ReadWriteOnce", "ReadWriteMany"]);
+        assert!(rank_immediate(&large, &claim) < rank_immediate(&shared, &claim));
+        assert!(rank(&shared, &claim) < rank(&large, &claim));
+    }
 }
