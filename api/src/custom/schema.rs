@@ -85,8 +85,6 @@ pub(super) enum Check {
     /// Compiled when a value first needs it: most patterns of a large schema never see one.
     Pattern(Box<str>, Box<OnceLock<Option<Pattern>>>),
     Format(Box<str>, fn(&str) -> bool),
-    /// A numeric format and its range.
-    Range(&'static str, std::ops::RangeInclusive<f64>),
     AllOf(Box<[Schema]>),
     AnyOf(Box<[Schema]>),
     OneOf(Box<[Schema]>),
@@ -211,11 +209,8 @@ impl Check {
             },
             "multipleOf" => Self::MultipleOf(number()?),
             "pattern" => Self::Pattern(value.as_str()?.into(), Box::default()),
-            "format" => match (source.text("type"), value.as_str()?) {
-                ("integer", "int32") => Self::Range("int32", i32::MIN.into()..=i32::MAX.into()),
-                ("number", "float") => Self::Range("float", f32::MIN.into()..=f32::MAX.into()),
-                (_, name) => Self::Format(name.into(), formats::named(name)?),
-            },
+            // Upstream 1.35 ignores `int32` and `float`, and published definitions have bounds beyond them.
+            "format" => Self::Format(value.as_str()?.into(), formats::named(value.as_str()?)?),
             "allOf" => Self::AllOf(schemas()),
             "anyOf" => Self::AnyOf(schemas()),
             "oneOf" => Self::OneOf(schemas()),

@@ -74,7 +74,7 @@ fn values_are_validated_with_the_messages_that_clients_know() {
         {not: {required: [a]}} | {a: 1} | <nil>: Invalid value: "": "f" must not validate the schema (not)
         {oneOf: [{required: [a]}, {required: [b]}]} | {b: 1} | ok
         {x-kubernetes-embedded-resource: true} | {apiVersion: v1} | f.kind: Required value
-        {type: integer, format: int32} | 2147483648 | f: Invalid value: 2147483648: f in body must be within the range of format int32"#;
+        {type: integer, format: int32, maximum: 4294967295} | 4200000000 | ok"#;
     for [schema, value, expected] in rows(table) {
         assert_eq!(first_error(schema, value, None), expected, "{schema}");
     }
@@ -87,12 +87,6 @@ fn only_changed_parts_must_satisfy_a_stricter_schema() {
         format!("{{x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [k], items: {item}}}");
     for (schema, old, new, valid) in [
         (item, "{a: 5}", "{a: 5, b: 1}", true),
-        (
-            "{properties: {a: {type: integer, format: int32}}}",
-            "{a: 2147483648}",
-            "{a: 2147483648, b: 1}",
-            true,
-        ),
         (item, "{a: 5}", "{a: 6}", false),
         (&keyed, "[{k: 1, a: 5}]", "[{k: 2}, {k: 1, a: 5}]", true),
         (&keyed, "[{k: 1, a: 5}]", "[{k: 2, a: 5}]", false),

@@ -286,9 +286,6 @@ fn number_fault(check: &Check, number: &Number) -> Option<String> {
         Check::MultipleOf(factor) if !is_multiple(number, factor)? => {
             return Some(format!("should be a multiple of {factor}"));
         }
-        Check::Range(format, range) if !range.contains(&number.as_f64()?) => {
-            return Some(format!("must be within the range of format {format}"));
-        }
         _ => return None,
     };
     // Floats cannot tell large integers apart.

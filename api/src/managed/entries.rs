@@ -113,6 +113,13 @@ impl Managers {
         self.entries.is_empty()
     }
 
+    /// Whether a manager that uses `api_version` owns the field at a path such as `.spec.replicas`.
+    pub fn owns(&self, api_version: &str, path: &str) -> bool {
+        let path: Vec<&str> = path.split('.').skip(1).collect();
+        self.entries()
+            .any(|entry| entry.writer.api_version == api_version && entry.set.has_path(&path))
+    }
+
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter()
     }

@@ -134,6 +134,18 @@ impl Set {
             .map(|(element, node)| (element, node.member, &node.below))
     }
 
+    /// Whether a path of fields is a member.
+    pub(super) fn has_path(&self, path: &[&str]) -> bool {
+        let field = |name: &str| Element::Field(name.to_owned());
+        match path {
+            [] => false,
+            [last] => self.has(&field(last)),
+            [first, rest @ ..] => self
+                .below(&field(first))
+                .is_some_and(|below| below.has_path(rest)),
+        }
+    }
+
     /// Takes one path of fields out; what is below it stays.
     pub(super) fn remove(&mut self, path: &[&str]) {
         let Some((first, rest)) = path.split_first() else {

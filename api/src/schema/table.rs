@@ -95,7 +95,9 @@ fn read_flag(flag: &'static str, field: &mut Field) {
         Some(("patch", "retainKeys")) => field.strategy.retain_keys = true,
         Some(("default", default)) => field.default = Some(default),
         None if flag == "required" => field.required = true,
-        None if flag == "atomic" && is_list => field.list = ListKind::Atomic,
+        None if flag == "atomic" && (is_list || field.shape == Shape::Bytes) => {
+            field.list = ListKind::Atomic
+        }
         None if flag == "atomic" => field.atomic = true,
         None if flag == "granular" => field.granular = true,
         None if flag == "set" => field.list = ListKind::Set,

@@ -63,6 +63,10 @@ pub(super) fn after_update(
         "" => Managers::given(given, old),
         _ => Managers::of(old),
     };
+    // Upstream tracks a Scale like an object of its own, and so not at all while it has no manager.
+    if target.subresource == "scale" && !super::scale::is_managed(target, &known) {
+        return known.to_json();
+    }
     let writer = writer_of(context, target, Operation::Update);
     let now = meta::format_time(context.now);
     managed::update(ty, old, new, known, &writer, &now).to_json()

@@ -150,6 +150,17 @@ fn replicas_of(target: &Target, scale: &Value) -> Result<i64, Status> {
     ))
 }
 
+/// Whether a manager owns the replicas, in a version that has the subresource.
+pub(super) fn is_managed(target: &Target, managers: &Managers) -> bool {
+    let Some(own) = target.descriptor.custom() else {
+        return managers.owns(&target.descriptor.api_version(), replicas_path(target));
+    };
+    own.definition().kinds().any(|kind| {
+        kind.scale()
+            .is_some_and(|paths| managers.owns(&kind.api_version(), &paths.spec_replicas_path))
+    })
+}
+
 fn custom_paths(target: &Target) -> Option<&ScalePaths> {
     target.descriptor.custom()?.scale()
 }

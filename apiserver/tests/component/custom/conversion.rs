@@ -240,3 +240,52 @@ async fn repeating_an_apply_writes_nothing_although_its_version_has_another_defa
         assert_eq!(apply(3, 200).await["metadata"]["generation"], 2);
     }
 }
+
+#[tokio::test]
+async fn a_scale_gets_a_manager_only_if_its_replicas_had_one() {
+    let api = with_widget().await;
+    let scale = async |manager: &str, replicas: i64| {
+        let path = format!("{V2}/a/scale?fieldManager={manager}");
+        call(
+            &api,
+            "merge",
+            &path,
+            json!({"spec": {"replicas": replicas}}),
+            200,
+        )
+        .await;
+        get(&api, WIDGET).await["metadata"]["managedFields"]
+            .to_string()
+            .contains(manager)
+    };
+    let mut versions = [version("v1", "color"), version("v2", "color")];
+    versions[0]["subresources"] = json!({});
+    redefine(&api, json!({"versions": versions})).await;
+    assert!(!scale("first", 2).await, "the owner's version has no Scale");
+    redefine(
+        &api,
+        json!({"versions": [version("v1", "color"), version("v2", "color")]}),
+    )
+    .await;
+    assert!(scale("second", 3).await);
+}
+
+#[tokio::test]
+async fn a_failed_conversion_ends_a_watch_with_an_error_event() {
+    let (api, _remote, fault) = with_webhook().await;
+    let since = get(&api, V2).await["metadata"]["resourceVersion"].take();
+    *fault.lock() = Some(("/result", json!({"message": "no way"})));
+    call(&api, "POST", WIDGETS, widget("b", json!({})), 201).await;
+    let event = get(
+        &api,
+        &format!(
+            "{V2}?watch=1&resourceVersion={}",
+            since.as_str().expect("text")
+        ),
+    )
+    .await;
+    assert_eq!(
+        json!([event["type"], event["object"]["code"]]),
+        json!(["ERROR", 500])
+    );
+}

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::custom::prune::{Pruner, Source};
 use crate::custom::schema::{
     EMBEDDED, INT_OR_STRING, JUNCTORS, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, VALIDATIONS,
+    visit_nodes,
 };
 use crate::custom::{self, Schema};
 use crate::kinds::value::Get;
@@ -478,5 +479,17 @@ fn validate_default(node: &Value, within: Within<'_>, path: &Path<'_>, errors: &
     if within == Within::Content && !pruned.unknown.is_empty() {
         errors.invalid(path, default, "must not have unknown fields");
     }
-    custom::validate::validate(&schema, default, None, path, errors);
+    // For a default, upstream takes `type` and `format` as they are written, also beside int-or-string.
+    let mut declared = node.clone();
+    visit_nodes(&mut declared, &mut |node| {
+        drop(node.shift_remove(INT_OR_STRING))
+    });
+    custom::validate::validate(&Schema::of(&declared), default, None, path, errors);
+    let format = node.text("format");
+    if node.is_empty_at("type")
+        && !format.is_empty()
+        && !(default.is_string() || default.is_array())
+    {
+        errors.invalid(path, default, format!("in body must be of type {format}"));
+    }
 }

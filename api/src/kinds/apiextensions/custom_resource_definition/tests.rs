@@ -35,6 +35,11 @@ fn schemas_must_be_structural() {
         {type: string, oneOf: [{type: string}]} | oneOf[0].type: Forbidden
         {type: string, pattern: '('} | must be a valid regular expression
         {type: string, default: 1} | default: Invalid value
+        {x-kubernetes-int-or-string: true, default: 1} | valid
+        {x-kubernetes-int-or-string: true, type: string, default: 1} | must be of type string
+        {x-kubernetes-int-or-string: true, format: other, default: 1} | must be of type other
+        {x-kubernetes-int-or-string: true, format: other, default: a} | valid
+        {x-kubernetes-int-or-string: true, type: integer, format: other, default: 1} | valid
         {type: object, default: {a: 1}} | must not have unknown fields
         {type: object, properties: {a: {type: string}}, additionalProperties: false} | mutual exclusive
         {type: array, x-kubernetes-list-type: set, items: {type: object}} | must be atomic
