@@ -22,7 +22,7 @@ mod unicode;
 mod walk;
 mod yaml;
 
-pub use patched::{check_patched, decode_applied, parse_with_duplicates};
+pub use patched::{check_patched, decode_applied, parse_patch, parse_with_duplicates};
 pub use unicode::repair_json;
 use walk::Fault;
 use yaml::from_yaml;
@@ -56,7 +56,8 @@ pub enum Encoding {
 impl Encoding {
     /// The encoding of a media type, parameters ignored. An empty one means JSON.
     pub fn of_media_type(media_type: &str) -> Option<Self> {
-        match media_type.split(';').next().unwrap_or("").trim() {
+        let essence = media_type.split(';').next().unwrap_or("").trim();
+        match essence.to_ascii_lowercase().as_str() {
             "" | "application/json" | "text/json" | "*/*" => Some(Encoding::Json),
             "application/yaml" | "application/x-yaml" | "text/yaml" => Some(Encoding::Yaml),
             _ => None,

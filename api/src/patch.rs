@@ -59,7 +59,7 @@ impl From<PatchError> for Status {
 
 /// Parses a patch, with one message per duplicate field. YAML is accepted because some clients send it.
 pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
-    decode::parse_with_duplicates(&decode::repair_json(bytes))
+    decode::parse_patch(bytes)
         .map_err(|status| Status::bad_request(format!("error decoding patch: {}", status.message)))
 }
 

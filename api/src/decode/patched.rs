@@ -25,6 +25,21 @@ pub fn parse_with_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), Statu
     Ok((value, faults.iter().map(Fault::to_string).collect()))
 }
 
+/// Like [`parse_with_duplicates`], but tries JSON first: YAML forbids some characters and long keys that JSON allows.
+pub fn parse_patch(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
+    // Upstream encodes a patched object again, which like YAML turns 2.0 into 2.
+    let (repaired, context) = (super::repair_json(bytes), walk::Context::of_yaml());
+    let mut json = serde_json::Deserializer::from_slice(&repaired);
+    let value = walk::AnyVisitor::reporting_duplicates(&context).deserialize(&mut json);
+    match value.and_then(|value| json.end().map(|()| value)) {
+        Ok(value) => Ok((
+            value,
+            context.finish().1.iter().map(Fault::to_string).collect(),
+        )),
+        Err(_) => parse_with_duplicates(bytes),
+    }
+}
+
 /// Checks a patched object against the schema. `faults` are the unknown and duplicate fields of the patch itself.
 /// Errors are 422, as upstream.
 pub fn check_patched(

@@ -82,6 +82,10 @@ fn time_error(text: &str, micro: bool) -> String {
     format!("parsing time {whole}: day out of range")
 }
 
+pub(super) fn encode_bytes(bytes: &[u8]) -> String {
+    BASE64.encode(bytes)
+}
+
 pub(super) fn bytes(text: &str) -> Result<String, String> {
     let cleaned;
     let mut encoded = text;

@@ -4,8 +4,7 @@
 
 use std::borrow::Cow;
 
-/// Replaces each byte that is not UTF-8, and each escape of a lone surrogate, by U+FFFD. A pair of surrogates becomes
-/// its character, so that a YAML parser can read the result too.
+/// Replaces each byte that is not UTF-8, and each escape of a lone surrogate, by U+FFFD.
 pub fn repair_json(bytes: &[u8]) -> Cow<'_, [u8]> {
     if str::from_utf8(bytes).is_ok_and(|text| !text.contains("\\ud") && !text.contains("\\uD")) {
         return Cow::Borrowed(bytes);

@@ -304,6 +304,17 @@ impl<'de> Visitor<'de> for Walk<'_> {
         if let Expected::Shape(Shape::SchemaOrArray) = self.goal {
             return AnyVisitor::SILENT.visit_seq(items);
         }
+        // Go takes a list of numbers for bytes, as the default encoders of several languages write them.
+        if let Expected::Shape(Shape::Bytes) = self.goal {
+            let mut bytes = Vec::new();
+            while let Some(byte) = items
+                .next_element::<u8>()
+                .map_err(|_| self.wrong("array"))?
+            {
+                bytes.push(byte);
+            }
+            return Ok(scalar::encode_bytes(&bytes).into());
+        }
         let Expected::Shape(Shape::List(item)) = self.goal else {
             return Err(self.wrong("array"));
         };

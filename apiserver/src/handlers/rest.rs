@@ -207,13 +207,14 @@ impl Call<'_> {
     }
 
     async fn read_options(&self, request: Request<Body>) -> Result<DeleteOptions, Status> {
-        let media_type = body::MediaType::of(request.headers())?;
+        // The media type of an empty body does not matter.
+        let media_type = body::MediaType::of(request.headers());
         let bytes = body::read(request.into_body()).await?;
         let mut options = if bytes.is_empty() {
             self.query.delete_options()?
         } else {
             DeleteOptions::from_json(
-                &body::delete_options(&bytes, media_type).inspect(audit::request_object)?,
+                &body::delete_options(&bytes, media_type?).inspect(audit::request_object)?,
             )?
         };
         options.dry_run |= self.context.dry_run;

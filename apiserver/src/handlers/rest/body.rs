@@ -74,8 +74,8 @@ pub(crate) fn delete_options(bytes: &[u8], media_type: MediaType) -> Result<Valu
         MediaType::Text(encoding) => decode::parse(bytes, encoding)?,
         MediaType::Protobuf => return protobuf::parse(bytes, &DELETE_OPTIONS),
     };
-    let kind = options["kind"].as_str().unwrap_or("DeleteOptions");
-    if kind != "DeleteOptions" {
+    let kind = options["kind"].as_str().unwrap_or_default();
+    if !matches!(kind, "" | "DeleteOptions") {
         return Err(Status::bad_request(format!(
             "the body of a delete must be DeleteOptions, not {kind}"
         )));

@@ -147,3 +147,56 @@ async fn apply_rejects_unknown_fields() {
         201
     );
 }
+
+#[tokio::test]
+async fn bodies_that_upstream_accepts_are_accepted() {
+    let api = TestApi::start().await;
+    let long_key = format!(r#"{{"unknown":{{"{}":1}}}}"#, "k".repeat(2000));
+    for (method, name, media_type, body, expected) in [
+        (
+            "POST",
+            "",
+            "Application/JSON",
+            r#"{"metadata":{"name":"a"},"binaryData":{"b":[1,2]}}"#,
+            "AQI=",
+        ),
+        (
+            "PATCH",
+            "/a",
+            "application/merge-patch+json",
+            "{\"data\":{\"a\":\"\u{7f}\u{9b}\"}}",
+            "\u{7f}\u{9b}",
+        ),
+        (
+            "PATCH",
+            "/a",
+            "application/strategic-merge-patch+json",
+            &long_key,
+            "ConfigMap",
+        ),
+        (
+            "DELETE",
+            "/a?dryRun=All",
+            "application/json",
+            r#"{"kind":"","apiVersion":""}"#,
+            "Success",
+        ),
+        ("DELETE", "/a", "text/plain", "", "Success"),
+    ] {
+        let (path, headers) = (format!("{MAPS}{name}"), &[("content-type", media_type)]);
+        let request = Call {
+            headers,
+            body: body.to_owned(),
+            ..call(method.parse().unwrap(), &path)
+        };
+        let response = send(&api, request).await;
+        let (is_success, body) = (
+            response.status().is_success(),
+            json_of(response).await.to_string(),
+        );
+        assert!(
+            is_success && body.contains(expected),
+            "{method} {media_type}: {body}"
+        );
+    }
+}
