@@ -1,6 +1,7 @@
-//! Pod garbage collector. Every 20 seconds it reads Nodes and pods, writes `pods/status` (DisruptionTarget) and
-//! force-deletes: pods of deleted nodes, terminating pods that were never bound, terminating pods of out-of-service
-//! nodes, and the oldest finished pods beyond a threshold.
+//! Pod garbage collector. Every 20 seconds it reads Nodes and pods, writes `pods/status` and force-deletes: pods of
+//! deleted nodes, terminating pods that were never bound, terminating pods of out-of-service nodes, and the oldest
+//! finished pods beyond a threshold. Invariant: a pod has a terminal phase before it is deleted, since no node agent
+//! will give it one, and its owner may hold a finalizer until then.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -153,19 +154,20 @@ impl Controller for PodCollector {
                     let message = "PodGC: node no longer exists";
                     remove(pod, Some(message), now, &mut plan);
                 }
-                Candidate::Unbound(pod) => {
+                Candidate::Unbound(pod) | Candidate::OutOfService(pod) => {
                     plan.begin_group();
                     remove(pod, None, now, &mut plan);
-                }
-                Candidate::OutOfService(pod) => {
-                    plan.begin_group();
-                    remove(pod, Some("PodGC: node is out of service"), now, &mut plan);
                 }
                 Candidate::Finished(pod) => finished.push(pod),
             }
         }
         let excess = finished.len().saturating_sub(self.terminated_max);
-        finished.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0));
+        // Evicted pods go first: their containers and logs are already removed.
+        finished.sort_by_key(|pod| {
+            let reason = pod.status.as_ref().and_then(|s| s.reason.as_deref());
+            let created = pod.metadata.creation_timestamp.as_ref();
+            (reason != Some("Evicted"), created.map(|time| time.0))
+        });
         for pod in &finished[..excess] {
             plan.begin_group();
             remove(pod, None, now, &mut plan);
@@ -174,12 +176,16 @@ impl Controller for PodCollector {
     }
 }
 
-/// Force-deletes a pod. With `cut_off`, marks it disrupted and failed first, so that its owner sees the reason.
-pub(super) fn remove(pod: &Pod, cut_off: Option<&str>, now: Timestamp, plan: &mut Plan) {
-    if let Some(message) = cut_off.filter(|_| !rules::pod::is_terminal(pod)) {
-        let mark = pods::disruption_target("DeletionByPodGC", message, now);
-        let mut failed = pods::with_condition(pod, mark).unwrap_or_else(|| pod.clone());
-        failed.status.get_or_insert_default().phase = Some("Failed".to_owned());
+/// Marks a pod as failed unless it has finished, and force-deletes it. `disruption` is the message of a
+/// DisruptionTarget condition, which tells the pod's owner the reason.
+pub(super) fn remove(pod: &Pod, disruption: Option<&str>, now: Timestamp, plan: &mut Plan) {
+    if !rules::pod::is_terminal(pod) {
+        let mark = disruption.map(|why| pods::disruption_target("DeletionByPodGC", why, now));
+        let marked = mark.and_then(|mark| pods::with_condition(pod, mark));
+        let mut failed = marked.unwrap_or_else(|| pod.clone());
+        let status = failed.status.get_or_insert_default();
+        status.phase = Some("Failed".to_owned());
+        status.observed_generation = pod.metadata.generation;
         plan.push(Action::update_status(&failed));
     }
     plan.push(Action::delete_with(pod, DeleteOptions::default().grace(0)));
@@ -244,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn terminating_pods_without_a_working_node_are_deleted() {
+    fn terminating_pods_without_a_working_node_are_failed_and_deleted() {
         let going = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
         let pods = vec![
             pod("bound", "n1", "Running", going.clone()),
@@ -252,18 +258,26 @@ mod tests {
             pod("unbound", "", "Pending", going),
             pod("waiting", "", "Pending", json!({})),
         ];
+        let controller = controller(pods);
         assert_eq!(
-            summarize(&controller(pods)),
+            summarize(&controller),
             [
                 "update pods d/out (status)",
                 "delete pods d/out",
+                "update pods d/unbound (status)",
                 "delete pods d/unbound"
             ]
         );
+        let plan = controller.plan(&controller.view(&()), Timestamp::UNIX_EPOCH);
+        for action in &plan.actions {
+            if let Action::Update { object, .. } = action {
+                assert_eq!(object["status"], json!({"phase": "Failed"}));
+            }
+        }
     }
 
     #[test]
-    fn the_oldest_finished_pods_above_the_threshold_are_deleted() {
+    fn evicted_and_then_the_oldest_finished_pods_above_the_threshold_are_deleted() {
         let finished = |name: &str, hour: u8| {
             pod(
                 name,
@@ -273,6 +287,9 @@ mod tests {
             )
         };
         let pods = vec![finished("a", 3), finished("b", 1), finished("c", 2)];
-        assert_eq!(summarize(&controller(pods)), ["delete pods d/b"]);
+        assert_eq!(summarize(&controller(pods.clone())), ["delete pods d/b"]);
+        let mut evicted = pods;
+        evicted[0].status.get_or_insert_default().reason = Some("Evicted".to_owned());
+        assert_eq!(summarize(&controller(evicted)), ["delete pods d/a"]);
     }
 }
