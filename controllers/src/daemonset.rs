@@ -278,6 +278,10 @@ impl Controller for DaemonSets {
         plan
     }
 
+    fn after_create(&self, view: &View, name: &str) -> Option<Action> {
+        Some(pods::created_event(view.set.as_deref()?, name))
+    }
+
     fn after_failure(&self, view: &View, failed: &[Failed], _now: Timestamp) -> Plan {
         let Some(set) = view.set.as_deref() else {
             return Plan::nothing();

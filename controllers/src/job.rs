@@ -214,6 +214,13 @@ impl Controller for Jobs {
         }
     }
 
+    fn after_create(&self, view: &View, name: &str) -> Option<Action> {
+        match &view.0 {
+            Inputs::Job(seen) => Some(pods::created_event(&*seen.job, name)),
+            _ => None,
+        }
+    }
+
     fn after_failure(&self, view: &View, failed: &[Failed], _now: Timestamp) -> Plan {
         let Inputs::Job(seen) = &view.0 else {
             return Plan::nothing();

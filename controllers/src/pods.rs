@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use corten_api::rules::pod::{condition, ready_since};
-use corten_client::object::controller_of;
+use corten_client::events::EventKind;
+use corten_client::object::{Object, controller_of};
+use corten_client::runner::Action;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
@@ -67,17 +69,12 @@ pub fn until_available<'a>(
         .min()
 }
 
-/// Builds a pod with an owner reference from a template.
-pub fn from_template(
-    template: &PodTemplateSpec,
-    namespace: &str,
-    name: String,
-    owner: OwnerReference,
-) -> Pod {
+/// Builds a pod with an owner reference from a template. The API server generates its name from the owner's.
+pub fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> Pod {
     let meta = template.metadata.clone().unwrap_or_default();
     Pod {
         metadata: ObjectMeta {
-            name: Some(name),
+            generate_name: Some(format!("{}-", owner.name)),
             namespace: Some(namespace.to_owned()),
             labels: meta.labels,
             annotations: meta.annotations,
@@ -88,6 +85,12 @@ pub fn from_template(
         spec: template.spec.clone(),
         status: None,
     }
+}
+
+/// The event on `owner` for a pod that it created.
+pub fn created_event<K: Object>(owner: &K, pod: &str) -> Action {
+    let message = format!("Created pod: {pod}");
+    Action::event(owner, EventKind::Normal, "SuccessfulCreate", message)
 }
 
 /// The merge patch that makes `owner` the manager of an object with this uid.

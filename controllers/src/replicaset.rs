@@ -57,6 +57,8 @@ pub struct View<K> {
     pub owned: Vec<Arc<Pod>>,
     /// Matching pods without a controller.
     pub orphans: Vec<Arc<Pod>>,
+    /// Pods of the other sets of its Deployment, if it has to choose among its own.
+    pub related: Vec<Arc<Pod>>,
 }
 
 impl<K: Replicated> ReplicaSets<K> {
@@ -83,6 +85,26 @@ impl<K: Replicated> ReplicaSets<K> {
         }
         keys.dedup();
         keys
+    }
+
+    fn related(&self, set: &K) -> Vec<Arc<Pod>> {
+        let meta = set.metadata();
+        let Some(owner) = controller_of(meta) else {
+            return Vec::new();
+        };
+        let all = self
+            .sets
+            .list_namespace(meta.namespace.as_deref().unwrap_or_default());
+        all.iter()
+            .map(|other| other.metadata())
+            .filter(|other| {
+                other.uid != meta.uid && controller_of(other).is_some_and(|it| it.uid == owner.uid)
+            })
+            .flat_map(|other| {
+                self.pods
+                    .by_index(BY_CONTROLLER, other.uid.as_deref().unwrap_or_default())
+            })
+            .collect()
     }
 }
 
@@ -112,6 +134,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
                 set: None,
                 owned: Vec::new(),
                 orphans: Vec::new(),
+                related: Vec::new(),
             };
         };
         let owned = self.pods.by_index(
@@ -129,7 +152,13 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
             .into_iter()
             .filter(free)
             .collect();
+        let shrinks = usize::try_from(set.replicas()).is_ok_and(|wanted| owned.len() > wanted);
         View {
+            related: if shrinks {
+                self.related(&set)
+            } else {
+                Vec::new()
+            },
             set: Some(set),
             owned,
             orphans,
@@ -145,9 +174,9 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
         let uid = set.metadata().uid.as_deref().unwrap_or_default();
         let deleting = set.metadata().deletion_timestamp.is_some();
         for pod in &view.owned {
-            if matches(&**set, pod) || !rules::pod::is_active(pod) {
+            if matches(&**set, pod) {
                 mine.push(pod);
-            } else {
+            } else if !deleting && rules::pod::is_active(pod) {
                 plan.push(Action::merge(
                     &**pod,
                     pods::release_patch(&pod.metadata, uid),
@@ -166,7 +195,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
                 ));
                 mine.push(pod);
             }
-            scale(&**set, &mine, now, &mut plan);
+            scale(&**set, &mine, &view.related, now, &mut plan);
         }
         // The status counts observed pods, not those planned above.
         if let Some(action) = status::update(&**set, &mine, &[], now, &mut plan) {
@@ -175,12 +204,19 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
         plan
     }
 
+    fn after_create(&self, view: &View<K>, name: &str) -> Option<Action> {
+        Some(pods::created_event(view.set.as_deref()?, name))
+    }
+
     fn after_failure(&self, view: &View<K>, failed: &[Failed], now: Timestamp) -> Plan {
         let Some(set) = &view.set else {
             return Plan::nothing();
         };
+        // Failures in a terminating namespace are expected, and need neither event nor condition.
+        let mut failed = failed.to_vec();
+        failed.retain(|failure| !failure.error.has_cause("NamespaceTerminating"));
         let mut plan = Plan::nothing();
-        for failure in failed {
+        for failure in &failed {
             if let Action::Create { .. } = failure.tried {
                 let message = format!("Error creating: {}", failure.error);
                 plan.push(Action::event(
@@ -191,8 +227,12 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
                 ));
             }
         }
-        let owned: Vec<&Arc<Pod>> = view.owned.iter().collect();
-        if let Some(action) = status::update(&**set, &owned, failed, now, &mut Plan::nothing()) {
+        let owned: Vec<&Arc<Pod>> = view
+            .owned
+            .iter()
+            .filter(|pod| matches(&**set, pod))
+            .collect();
+        if let Some(action) = status::update(&**set, &owned, &failed, now, &mut Plan::nothing()) {
             plan.push(action);
         }
         plan
@@ -200,7 +240,13 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
 }
 
 /// Creates missing pods or deletes excess ones.
-fn scale<K: Replicated>(set: &K, mine: &[&Arc<Pod>], now: Timestamp, plan: &mut Plan) {
+fn scale<K: Replicated>(
+    set: &K,
+    mine: &[&Arc<Pod>],
+    related: &[Arc<Pod>],
+    now: Timestamp,
+    plan: &mut Plan,
+) {
     let active: Vec<&Arc<Pod>> = mine
         .iter()
         .filter(|pod| rules::pod::is_active(pod))
@@ -208,10 +254,10 @@ fn scale<K: Replicated>(set: &K, mine: &[&Arc<Pod>], now: Timestamp, plan: &mut 
         .collect();
     let wanted = usize::try_from(set.replicas()).unwrap_or_default();
     if active.len() < wanted {
-        create(set, (wanted - active.len()).min(BURST), now, plan);
+        create(set, (wanted - active.len()).min(BURST), plan);
     } else if active.len() > wanted {
         let excess = (active.len() - wanted).min(BURST);
-        let victims = rank::victims(&active, excess, now);
+        let victims = rank::victims(&active, related, excess, now);
         plan.actions
             .extend(victims.iter().map(|pod| Action::delete(&***pod)));
         for pod in victims {
@@ -229,36 +275,14 @@ fn scale<K: Replicated>(set: &K, mine: &[&Arc<Pod>], now: Timestamp, plan: &mut 
     }
 }
 
-fn create<K: Replicated>(set: &K, count: usize, now: Timestamp, plan: &mut Plan) {
+fn create<K: Replicated>(set: &K, count: usize, plan: &mut Plan) {
     let Some(template) = set.template() else {
         return;
     };
     let namespace = set.metadata().namespace.as_deref().unwrap_or_default();
-    let (base, uid) = (
-        set.metadata().name.as_deref().unwrap_or_default(),
-        set.metadata().uid.as_deref().unwrap_or_default(),
-    );
-    let mut names = Vec::with_capacity(count);
-    for index in 0..count {
-        // Unique over time and owners; a collision fails the create, and the next run has another time.
-        let seed = format!("{uid}/{}/{index}", now.as_nanosecond());
-        let name = format!(
-            "{}-{}",
-            crate::truncated(base, 57),
-            pods::short_name(seed.as_bytes(), 5)
-        );
-        let pod = pods::from_template(template, namespace, name.clone(), controller_reference(set));
-        plan.push(Action::create(&pod));
-        names.push(name);
-    }
-    for name in names {
-        plan.push(Action::event(
-            set,
-            EventKind::Normal,
-            "SuccessfulCreate",
-            format!("Created pod: {name}"),
-        ));
-    }
+    let pod = pods::from_template(template, namespace, controller_reference(set));
+    plan.actions
+        .extend(std::iter::repeat_n(Action::create(&pod), count));
 }
 
 #[cfg(test)]

@@ -40,6 +40,8 @@ pub struct Failed {
 pub(super) struct Outcome {
     pub(super) written: Vec<Written>,
     pub(super) failed: Vec<Failed>,
+    /// The names that the server generated for created objects.
+    pub(super) generated: Vec<String>,
 }
 
 /// Carries out plans over a client.
@@ -101,6 +103,7 @@ impl Executor {
         while let Some(own) = runs.next().await {
             outcome.written.extend(own.written);
             outcome.failed.extend(own.failed);
+            outcome.generated.extend(own.generated);
         }
     }
 
@@ -125,11 +128,13 @@ impl Executor {
             let wave: Vec<Action> = rest.by_ref().take(width).collect();
             width = (width * 2).min(BATCH_LAST);
             let calls = wave.into_iter().map(|action| async move {
-                let result = self.act(&action).await;
-                (action, result)
+                let mut generated = None;
+                let result = self.act(&action, &mut generated).await;
+                (action, result, generated)
             });
             let mut results = futures::stream::iter(calls).buffered(BATCH_LAST);
-            while let Some((tried, result)) = results.next().await {
+            while let Some((tried, result, generated)) = results.next().await {
+                outcome.generated.extend(generated);
                 match result {
                     Ok(written) => outcome.written.extend(written),
                     Err(error) => {
@@ -144,10 +149,18 @@ impl Executor {
         }
     }
 
-    async fn act(&self, action: &Action) -> Result<Option<Written>> {
+    async fn act(
+        &self,
+        action: &Action,
+        generated: &mut Option<String>,
+    ) -> Result<Option<Written>> {
         match action {
             Action::Create { target, object } => {
                 let reply = self.client.create_raw(target, encode_value(object)).await?;
+                if target.name.is_empty() && object["metadata"]["name"].is_null() {
+                    let created: PartialObject = decode(&reply, || target.to_string())?;
+                    *generated = created.metadata.name;
+                }
                 stored(target, &reply)
             }
             Action::Update { target, object } => {

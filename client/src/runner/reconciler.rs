@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::own_writes::OwnWrites;
-use super::{Executor, Failed, Plan};
+use super::{Action, Executor, Failed, Plan};
 use crate::error::Result;
 use crate::leader::Leadership;
 use crate::queue::Key;
@@ -18,7 +18,7 @@ pub trait Controller: Send + Sync + 'static {
     /// The inputs of `plan`.
     type View: Send + Sync;
 
-    /// The name in logs, metrics and events. It is also the field manager of the controller's writes.
+    /// The name in logs, metrics and events.
     fn name(&self) -> &'static str;
 
     /// Reads the inputs for `key` from the caches.
@@ -30,6 +30,11 @@ pub trait Controller: Send + Sync + 'static {
     /// Returns the conditions and events to record when actions of the plan failed. The key is retried in any case.
     fn after_failure(&self, _view: &Self::View, _failed: &[Failed], _now: Timestamp) -> Plan {
         Plan::default()
+    }
+
+    /// Returns the event to record for an object that the plan created with `generateName`, once its name is known.
+    fn after_create(&self, _view: &Self::View, _name: &str) -> Option<Action> {
+        None
     }
 }
 
@@ -79,9 +84,14 @@ pub struct Run<'a, K> {
 impl<K: Key> Run<'_, K> {
     /// Executes the plan's actions for as long as this process leads, and returns those that failed.
     pub async fn execute(&self, plan: Plan) -> Vec<Failed> {
+        self.execute_with_names(plan).await.0
+    }
+
+    /// Like `execute`, and also returns the names that the server generated.
+    async fn execute_with_names(&self, plan: Plan) -> (Vec<Failed>, Vec<String>) {
         let outcome = self.executor.execute(plan, self.leadership).await;
         self.own_writes.add(self.key, outcome.written);
-        outcome.failed
+        (outcome.failed, outcome.generated)
     }
 }
 
@@ -96,7 +106,13 @@ impl<C: Controller> Reconciler for C {
         let view = self.view(&key);
         let plan = self.plan(&view, Timestamp::now());
         let requeue_after = plan.requeue_after;
-        let failed = run.execute(plan).await;
+        let (failed, names) = run.execute_with_names(plan).await;
+        if !names.is_empty() {
+            let events = names
+                .iter()
+                .filter_map(|name| self.after_create(&view, name));
+            run.execute(Plan::of(events)).await;
+        }
         if failed.is_empty() {
             return Ok(requeue_after.map_or(Step::Done, Step::RequeueAfter));
         }

@@ -10,7 +10,6 @@ use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Snapshot, Verdict, pod, rolling};
-use crate::pods;
 
 /// Maximum pod creates, and deletes, per reconcile. Same as upstream.
 const BURST: usize = 250;
@@ -165,31 +164,9 @@ fn surplus<'a>(snapshot: &Snapshot<'_>, running: &[&'a Arc<Pod>], work: &mut Pod
 /// Plans the creates as one group and the deletes as another: neither waits for the other.
 pub(super) fn push_actions(snapshot: &Snapshot<'_>, work: &PodChanges<'_>, plan: &mut Plan) {
     let set = snapshot.set;
-    let base = set.metadata.name.as_deref().unwrap_or_default();
-    let uid = set.metadata.uid.as_deref().unwrap_or_default();
-    let mut created = Vec::new();
     plan.begin_group();
     for node in work.create.iter().take(BURST) {
-        // Unique over time, owners and nodes; a collision fails the create, and the next run has another time.
-        let seed = format!("{uid}/{}/{node}", snapshot.now.as_nanosecond());
-        let name = format!(
-            "{}-{}",
-            crate::truncated(base, 57),
-            pods::short_name(seed.as_bytes(), 5)
-        );
-        plan.push(Action::create(&pod::new_pod(
-            set,
-            snapshot.hash,
-            node,
-            name.clone(),
-        )));
-        created.push(name);
-    }
-    let mut record_event = |reason, message| {
-        plan.push(Action::event(set, EventKind::Normal, reason, message));
-    };
-    for name in created {
-        record_event("SuccessfulCreate", format!("Created pod: {name}"));
+        plan.push(Action::create(&pod::new_pod(set, snapshot.hash, node)));
     }
     plan.begin_group();
     let doomed = || work.delete.iter().take(BURST);

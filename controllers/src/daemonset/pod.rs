@@ -63,14 +63,12 @@ fn generation(set: &DaemonSet) -> Option<i64> {
 }
 
 /// The pod for a node.
-pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str, name: String) -> Pod {
+pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
     let template = set.spec.as_ref().map(|spec| spec.template.clone());
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let owner = controller_reference(set);
     let template = template.unwrap_or_default();
-    let mut pod = pods::from_template(&template, namespace, name, owner);
-    let base = set.metadata.name.as_deref().unwrap_or_default();
-    pod.metadata.generate_name = Some(format!("{base}-"));
+    let mut pod = pods::from_template(&template, namespace, owner);
     let labels = pod.metadata.labels.get_or_insert_default();
     if let Some(generation) = generation(set) {
         labels.insert(GENERATION_LABEL.to_owned(), generation.to_string());

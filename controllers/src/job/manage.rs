@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -42,16 +41,6 @@ impl PodChanges {
         }
         plan.begin_group();
         plan.actions.extend(self.missing.iter().map(Action::create));
-        for pod in &self.missing {
-            let name = pod.metadata.name.as_deref().unwrap_or_default();
-            let message = format!("Created pod: {name}");
-            plan.push(Action::event(
-                job,
-                EventKind::Normal,
-                "SuccessfulCreate",
-                message,
-            ));
-        }
     }
 }
 
@@ -117,19 +106,13 @@ fn missing(run: &Run<'_>, lacking: usize, plan: &mut Plan) -> Vec<Pod> {
         let waiting = &run.indexes.as_ref()?.waiting;
         waiting.get(&index?).map(Arc::as_ref)
     };
-    let new = |(number, index): (usize, Option<i32>)| NewPod {
+    let new = |index: Option<i32>| NewPod {
         job: run.job,
         spec: run.spec,
-        number,
         index,
         replaces: replaced(index),
-        now: run.now,
     };
-    indexes
-        .into_iter()
-        .enumerate()
-        .map(|numbered| new(numbered).pod())
-        .collect()
+    indexes.into_iter().map(|index| new(index).pod()).collect()
 }
 
 /// Whether an index's back-off has expired. Requeues if not.

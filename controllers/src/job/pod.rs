@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use corten_client::client::Patch;
 use corten_client::object::controller_reference;
 use corten_client::runner::Action;
-use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
 use serde_json::json;
@@ -23,7 +22,7 @@ const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 /// The environment variable with the completion index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
-/// The longest name in front of the random letters.
+/// The API server cuts a longer `generateName`, which would lose the index.
 const PREFIX_MAX: usize = 58;
 
 fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
@@ -66,19 +65,16 @@ pub(super) fn untrack(pod: &Pod) -> Action {
 pub(super) struct NewPod<'a> {
     pub(super) job: &'a Job,
     pub(super) spec: &'a JobSpec,
-    /// Its position among the pods created in this reconcile.
-    pub(super) number: usize,
     pub(super) index: Option<i32>,
     /// The failed pod of the same index.
     pub(super) replaces: Option<&'a Pod>,
-    pub(super) now: Timestamp,
 }
 
 impl NewPod<'_> {
     pub(super) fn pod(&self) -> Pod {
         let namespace = self.job.metadata.namespace.as_deref().unwrap_or_default();
         let owner = controller_reference(self.job);
-        let mut pod = pods::from_template(&self.spec.template, namespace, self.name(), owner);
+        let mut pod = pods::from_template(&self.spec.template, namespace, owner);
         let finalizers = pod.metadata.finalizers.get_or_insert_default();
         if !finalizers.iter().any(|held| held == FINALIZER) {
             finalizers.push(FINALIZER.to_owned());
@@ -90,21 +86,6 @@ impl NewPod<'_> {
             self.mark(&mut pod, index);
         }
         pod
-    }
-
-    fn name(&self) -> String {
-        let meta = &self.job.metadata;
-        let (base, uid) = (
-            meta.name.as_deref().unwrap_or_default(),
-            meta.uid.as_deref().unwrap_or_default(),
-        );
-        let middle = self
-            .index
-            .map_or("-".to_owned(), |index| format!("-{index}-"));
-        let base = crate::truncated(base, PREFIX_MAX - middle.len());
-        // Unique over time and owners; a collision fails the create, and the next run has another time.
-        let seed = format!("{uid}/{}/{}", self.now.as_nanosecond(), self.number);
-        format!("{base}{middle}{}", pods::short_name(seed.as_bytes(), 5))
     }
 
     fn mark(&self, pod: &mut Pod, index: i32) {
@@ -119,6 +100,9 @@ impl NewPod<'_> {
         }
         let name = self.job.metadata.name.as_deref().unwrap_or_default();
         pod.spec.get_or_insert_default().hostname = Some(format!("{name}-{index}"));
+        let suffix = format!("-{index}-");
+        let base = crate::truncated(name, PREFIX_MAX - suffix.len());
+        pod.metadata.generate_name = Some(format!("{base}{suffix}"));
     }
 
     /// Carries an index's failure counts over to the replacement pod.

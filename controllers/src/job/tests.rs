@@ -94,11 +94,7 @@ fn summarize(plan: &Plan) -> Vec<String> {
             Some(format!("{word} {}", target.name))
         }
         Action::Delete { target, .. } => Some(format!("delete {}", target.name)),
-        Action::Event { reason, .. }
-            if matches!(reason.as_str(), "SuccessfulCreate" | "SuccessfulDelete") =>
-        {
-            None
-        }
+        Action::Event { reason, .. } if reason == "SuccessfulDelete" => None,
         other => Some(other.to_string()),
     };
     plan.actions.iter().filter_map(word).collect()
@@ -151,8 +147,8 @@ fn a_new_job_starts_and_makes_its_pods() {
     for pod in created(&plan) {
         assert_eq!(pod["metadata"]["finalizers"], json!([FINALIZER]));
         assert_eq!(pod["metadata"]["ownerReferences"][0]["uid"], "u");
-        let name = pod["metadata"]["name"].as_str().expect("name");
-        assert_eq!((name.len(), &name[..2]), (7, "j-"));
+        assert_eq!(pod["metadata"]["generateName"], "j-");
+        assert_eq!(pod["metadata"]["name"], Value::Null);
     }
 }
 

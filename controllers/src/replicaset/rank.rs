@@ -11,14 +11,16 @@ use k8s_openapi::api::core::v1::Pod;
 /// Pods with a lower value are deleted first.
 const COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// The `count` pods to delete.
+/// The `count` pods to delete. `related` are further pods of the workload, which make their nodes fuller.
 pub(super) fn victims<'a>(
     active: &[&'a Arc<Pod>],
+    related: &[Arc<Pod>],
     count: usize,
     now: Timestamp,
 ) -> Vec<&'a Arc<Pod>> {
     let mut on_node: HashMap<&str, i64> = HashMap::new();
-    for pod in active {
+    let related = related.iter().filter(|pod| rules::pod::is_active(pod));
+    for pod in active.iter().copied().chain(related) {
         *on_node.entry(node(pod)).or_default() += 1;
     }
     let mut ranked: Vec<&Arc<Pod>> = active.to_vec();

@@ -1,7 +1,6 @@
 //! Computes the status of a ReplicaSet or ReplicationController from its pods.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use corten_api::rules;
 use corten_client::runner::{Action, Failed, Plan};
@@ -21,9 +20,9 @@ pub(super) fn update<K: Replicated>(
     plan: &mut Plan,
 ) -> Option<Action> {
     let wanted = compute(set, mine, failed, now);
-    let min_ready = set.min_ready_seconds();
-    if wanted.available_replicas != wanted.ready_replicas && min_ready > 0 {
-        plan.requeue(Duration::from_secs(u64::try_from(min_ready).unwrap_or(1)));
+    let all = mine.iter().map(|pod| &***pod);
+    if let Some(wait) = crate::pods::until_available(all, set.min_ready_seconds(), now) {
+        plan.requeue(wait);
     }
     // Compare after conversion, because the kind's own status may lack some fields.
     let changed = set.with_status(wanted);

@@ -65,14 +65,10 @@ fn missing_pods_are_created_with_their_owner() {
     let expected = [
         "create pods \"rs1\"",
         "create pods \"rs1\"",
-        "event SuccessfulCreate",
-        "event SuccessfulCreate",
+        "update replicasets.apps d/web (status)",
     ];
-    assert_eq!(summarize(&plan)[..4], expected);
-    assert_eq!(
-        summarize(&plan)[4],
-        "update replicasets.apps d/web (status)"
-    );
+    assert_eq!(summarize(&plan), expected);
+    assert_eq!(plan.actions[0].to_string(), "create pods d/web-");
 }
 
 #[test]
@@ -109,11 +105,12 @@ fn a_matching_orphan_is_adopted_and_a_stray_released() {
 }
 
 #[test]
-fn a_set_that_is_being_deleted_neither_creates_nor_adopts() {
+fn a_set_that_is_being_deleted_neither_creates_adopts_nor_releases() {
     let mut gone = set(3);
     gone.metadata.deletion_timestamp =
         Some(serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("time"));
-    let plan = plan(gone, vec![pod("orphan", false, web(), true)]);
+    let stray = pod("stray", true, json!({"app": "x"}), true);
+    let plan = plan(gone, vec![pod("orphan", false, web(), true), stray]);
     assert!(
         summarize(&plan).iter().all(|w| w.contains("(status)")),
         "{plan:?}"
@@ -155,11 +152,40 @@ fn a_replication_controller_does_as_a_set_does() {
         "expect replicationcontrollers d/web",
         "patch pods d/free",
         "create pods \"rs1\"",
-        "event SuccessfulCreate",
         "update replicationcontrollers d/web (status)",
     ];
     assert_eq!(found, expected);
     let settled = json!({"replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 2, "availableReplicas": 2, "observedGeneration": 1});
     let pods = vec![pod("a", true, web(), true), pod("b", true, web(), true)];
     assert_eq!(plan(controller(settled), pods), Plan::nothing());
+}
+
+#[test]
+fn a_set_wakes_when_its_first_pod_becomes_available() {
+    let mut slow = set(1);
+    slow.spec.get_or_insert_default().min_ready_seconds = Some(3605);
+    let plan = plan(slow, vec![pod("a", true, web(), true)]);
+    assert_eq!(plan.requeue_after.map(|after| after.as_secs()), Some(5));
+}
+
+#[test]
+fn an_old_set_first_leaves_the_nodes_of_its_successor() {
+    let parent = json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "dep", "controller": true}]);
+    let mut old = set(1);
+    old.metadata.owner_references = serde_json::from_value(parent).expect("owners");
+    let mut new = old.clone();
+    (new.metadata.name, new.metadata.uid) = (Some("new".to_owned()), Some("rs2".to_owned()));
+    let mut pods = ["a", "b", "c"].map(|name| pod(name, true, web(), true));
+    pods[0].spec.get_or_insert_default().node_name = Some("n2".to_owned());
+    pods[2].metadata.owner_references = Some(vec![controller_reference(&new)]);
+    let controller = ReplicaSets {
+        sets: Cache::fixed([old, new], CacheOptions::all()),
+        pods: Cache::fixed(
+            pods,
+            CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid),
+        ),
+    };
+    let view = controller.view(&ObjectName::new("d", "web"));
+    let plan = controller.plan(&view, "2026-01-01T01:00:00Z".parse().expect("time"));
+    assert_eq!(summarize(&plan)[0], "delete pods d/b");
 }

@@ -66,8 +66,8 @@ pub(super) fn new_pod(set: &StatefulSet, release: &PodRevision, ordinal: i32) ->
     let name = pod_name(set, ordinal);
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let owner = controller_reference(set);
-    let mut pod = pods::from_template(&release.template, namespace, name.clone(), owner);
-    pod.metadata.generate_name = Some(format!("{}-", name_of(set)));
+    let mut pod = pods::from_template(&release.template, namespace, owner);
+    pod.metadata.name = Some(name.clone());
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(NAME_LABEL.to_owned(), name.clone());
     labels.insert(INDEX_LABEL.to_owned(), ordinal.to_string());

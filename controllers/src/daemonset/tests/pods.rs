@@ -49,8 +49,7 @@ fn a_pod_is_made_for_its_node() {
             "network-unavailable"
         ]
     );
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
-    assert_eq!(events(&plan), [format!("Created pod: {name}")]);
+    assert!(object["metadata"]["name"].is_null());
 }
 
 #[test]

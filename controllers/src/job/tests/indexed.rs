@@ -35,8 +35,8 @@ fn each_index_gets_a_pod_that_knows_it() {
     let plan = controller.plan(&controller.view(&key), now());
     assert_eq!(created_indexes(&plan), ["2", "3"]);
     let pod = created(&plan)[0];
-    let name = pod["metadata"]["name"].as_str().expect("name");
-    assert_eq!((name.len(), &name[53..58]), (63, "xx-2-"));
+    let prefix = pod["metadata"]["generateName"].as_str().expect("a prefix");
+    assert_eq!((prefix.len(), &prefix[53..]), (58, "xx-2-"));
     assert_eq!(
         pod["metadata"]["labels"]["batch.kubernetes.io/job-completion-index"],
         "2"

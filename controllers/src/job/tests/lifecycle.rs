@@ -59,7 +59,9 @@ impl World {
             }
             Action::Create { object, .. } => {
                 let mut pod: Pod = serde_json::from_value(object.clone()).expect("pod");
-                let name = pod.metadata.name.clone().expect("name");
+                self.below(1);
+                let name = format!("j-{}", self.random);
+                pod.metadata.name = Some(name.clone());
                 pod.metadata.uid = Some(name.clone());
                 pod.status.get_or_insert_default().phase = Some("Running".to_owned());
                 self.pods.insert(name, pod);
