@@ -211,14 +211,17 @@ impl Controller for StatefulSets {
         let history = History::keep(set, &view.revisions, &mut plan);
         let fits = |pod: &Pod| matches(set, pod);
         let pods = ownership::keep(set, &view.owned, &view.orphans, fits, &mut plan);
-        let deleting = set.metadata.deletion_timestamp.is_some();
-        let update = if deleting {
-            // A terminating set gets no new revision, and without a revision no status is written.
-            history.newest_equal(set).cloned()
-        } else {
-            history.current(set, &mut plan)
+        if set.metadata.deletion_timestamp.is_some() {
+            // The garbage collector may have taken the revisions already, so the status supplies their names.
+            let status = set.status.clone().unwrap_or_default();
+            let [current, update] =
+                [status.current_revision, status.update_revision].map(Option::unwrap_or_default);
+            status::update(set, &pods, (&current, &update), 0, now, &mut plan);
+            return plan;
+        }
+        let Some(update) = history.current(set, &mut plan) else {
+            return plan;
         };
-        let Some(update) = update else { return plan };
         let reported = set
             .status
             .as_ref()
@@ -227,20 +230,14 @@ impl Controller for StatefulSets {
             .and_then(|name| history.find(name))
             .unwrap_or(&update);
         let (current, update) = (PodRevision::of(current, set), PodRevision::of(&update, set));
-        let mut replaced = 0;
-        if !deleting {
-            let claims = &view.claims;
-            let rollout = Rollout::new(set, &current, &update, &pods, claims, now);
-            replaced = rollout.run(&mut plan);
-        }
+        let rollout = Rollout::new(set, &current, &update, &pods, &view.claims, now);
+        let replaced = rollout.run(&mut plan);
         // Separate groups, so that a failed pod create does not block the status update.
         plan.begin_group();
         let revisions = (current.name.as_str(), update.name.as_str());
         status::update(set, &pods, revisions, replaced, now, &mut plan);
-        if !deleting {
-            plan.begin_group();
-            prune(set, &history, &pods, revisions, &mut plan);
-        }
+        plan.begin_group();
+        prune(set, &history, &pods, revisions, &mut plan);
         plan
     }
 

@@ -239,6 +239,8 @@ impl<'a> Rollout<'a> {
         let name = pod_name(&pod);
         let going = self.make_claims(ordinal, name, plan);
         if going.is_empty() {
+            // The claims must go with the set even if their pod is never admitted.
+            retention::enforce(self.set, &pod, self.claims, plan);
             plan.push(Action::create(&pod));
             self.record_event("SuccessfulCreate", "Create", name, plan);
         } else {
@@ -320,26 +322,11 @@ impl<'a> Rollout<'a> {
         let allowed = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
         // A small percentage may round to zero, which would stall the rollout.
         let allowed = allowed.map_or(1, |allowed| scaled(allowed, total, false).max(1));
-        let missing = |pod: &Option<&Arc<Pod>>| pod.is_none_or(|pod| self.is_unavailable(pod));
-        let missing = self.replicas.values().filter(|pod| missing(pod)).count();
-        let allowed = usize::try_from(allowed).unwrap_or(0);
         let first = identity::start(self.set).saturating_add(partition);
-        let outdated = self
-            .replicas
-            .range(first..)
-            .rev()
-            .filter_map(|(_, pod)| *pod);
-        let mut outdated: Vec<&Arc<Pod>> = outdated
-            .filter(|pod| identity::revision(pod) != self.update.name)
-            // A finished one is replaced already.
-            .filter(|pod| !is_deleting(pod) && !rules::pod::is_terminal(pod))
-            .collect();
-        // Replacing an unavailable pod costs nothing. Otherwise the pod that a bad update broke would block the rollback.
-        let next_is_unavailable = outdated.first().is_some_and(|pod| self.is_unavailable(pod));
-        outdated.truncate(match allowed.checked_sub(missing) {
-            Some(0) if next_is_unavailable => 1,
-            left => left.unwrap_or(0),
-        });
+        let outdated = match usize::try_from(allowed) {
+            Ok(allowed @ 2..) => self.outdated_within(allowed, first),
+            _ => self.next_outdated(first).into_iter().collect(),
+        };
         for pod in &outdated {
             if !self.ordered {
                 plan.begin_group();
@@ -347,5 +334,36 @@ impl<'a> Rollout<'a> {
             self.delete(pod, plan);
         }
         i32::try_from(outdated.len()).unwrap_or(i32::MAX)
+    }
+
+    /// Whether the pod has an old revision, and its replacement has not begun.
+    fn is_outdated(&self, pod: &Pod) -> bool {
+        identity::revision(pod) != self.update.name
+            && !is_deleting(pod)
+            && !rules::pod::is_terminal(pod)
+    }
+
+    /// The pod to replace in a one-by-one update. It waits only for the pods above it, as upstream's does without the
+    /// feature `MaxUnavailableStatefulSet`: so a corrected template reaches a `Parallel` set whose pods are all broken.
+    fn next_outdated(&self, first: i32) -> Option<&'a Arc<Pod>> {
+        let is_done = |pod: &Arc<Pod>| !self.is_outdated(pod) && !self.is_unavailable(pod);
+        let mut highest_first = self.replicas.range(first..).rev().map(|(_, pod)| *pod);
+        let next = highest_first.find(|pod| !pod.is_some_and(is_done))??;
+        self.is_outdated(next).then_some(next)
+    }
+
+    /// The pods to replace if `allowed` may be unavailable at once. Those that are unavailable already go first:
+    /// replacing them costs nothing, and waiting for them may never end.
+    fn outdated_within(&self, allowed: usize, first: i32) -> Vec<&'a Arc<Pod>> {
+        let highest_first = self.replicas.range(first..).rev();
+        let (mut broken, mut available): (Vec<_>, Vec<_>) = highest_first
+            .filter_map(|(_, pod)| pod.filter(|pod| self.is_outdated(pod)))
+            .partition(|pod| self.is_unavailable(pod));
+        let is_down = |pod: &&Option<&Arc<Pod>>| pod.is_none_or(|pod| self.is_unavailable(pod));
+        let down = self.replicas.values().filter(is_down).count();
+        broken.truncate(allowed.saturating_sub(down - broken.len()));
+        available.truncate(allowed.saturating_sub(down));
+        broken.append(&mut available);
+        broken
     }
 }

@@ -230,3 +230,16 @@ fn a_claim_that_is_managed_elsewhere_is_reported() {
         "{plan:?}"
     );
 }
+
+#[test]
+fn a_claim_gets_its_owner_even_if_its_pod_cannot_be_created() {
+    let plan = plan(
+        stored(policy("Delete", "Retain")),
+        vec![],
+        vec![claim(0, json!([]))],
+    );
+    assert_eq!(
+        summarize(&plan),
+        ["patch claims d/data-web-0", "create pods d/web-0"]
+    );
+}

@@ -73,26 +73,59 @@ fn outdated_pods_are_replaced_highest_ordinal_first() {
 }
 
 #[test]
-fn a_parallel_set_counts_what_is_missing() {
+fn broken_pods_do_not_keep_the_update_from_a_parallel_set() {
     for (max, pods, expected) in [
-        (1, of(&["r1", "r1:starting", "r1"]), vec![]),
+        // One by one, only the pods above count. Source: kube-controller-manager 1.34.3.
+        (1, of(&["r1:starting"; 3]), vec!["delete pods d/web-2"]),
         (
-            2,
+            1,
+            of(&["r1:starting", "r1:starting", "r2"]),
+            vec!["delete pods d/web-1"],
+        ),
+        (
+            1,
             of(&["r1", "r1:starting", "r1"]),
             vec!["delete pods d/web-2"],
         ),
+        (
+            1,
+            of(&["r1:starting", "r1:starting", "r2:starting"]),
+            vec![],
+        ),
+        (1, of(&["r1", "r1", "r1:going"]), vec![]),
+        // With a higher limit, no available pod goes beyond it.
+        (
+            2,
+            of(&["r1", "r1:starting", "r1"]),
+            vec!["delete pods d/web-1", "delete pods d/web-2"],
+        ),
+        (
+            2,
+            of(&["r1:starting"; 3]),
+            vec!["delete pods d/web-2", "delete pods d/web-1"],
+        ),
+        (
+            2,
+            of(&["r1:starting", "r1", "r2:starting"]),
+            vec!["delete pods d/web-0"],
+        ),
+        (2, of(&["r1", "r2:starting", "r2:starting"]), vec![]),
         (
             3,
             of(&["r1", "r1", "r2:starting"]),
             vec!["delete pods d/web-1", "delete pods d/web-0"],
         ),
-        // The rollback of an update that broke the first pod, unless more are down than allowed.
+        // The rollback of an update that broke the first pod.
         (
             1,
             of(&["r2", "r2", "r1:starting"]),
             vec!["delete pods d/web-2"],
         ),
-        (1, of(&["r2:starting", "r2", "r1:starting"]), vec![]),
+        (
+            1,
+            of(&["r2:starting", "r2", "r1:starting"]),
+            vec!["delete pods d/web-2"],
+        ),
         // A failed one is replaced once, not twice.
         (
             3,
@@ -202,4 +235,13 @@ fn history_keeps_used_revisions_plus_the_limit() {
         let plan = plan_of(&controller(set, pods(), vec![], revisions()));
         assert_eq!(summarize(&plan), expected, "{limit}");
     }
+}
+
+#[test]
+fn a_terminating_set_counts_its_pods_after_its_revisions_are_gone() {
+    let going =
+        set(json!({"metadata": {"deletionTimestamp": NOW}, "status": {"updateRevision": "r2"}}));
+    let plan = plan_of(&controller(going, row(&["going"]), vec![], vec![]));
+    assert!(summarize(&plan).is_empty());
+    assert_eq!(status(&plan)["replicas"], 1);
 }
