@@ -25,6 +25,8 @@ use crate::watch::WatchStream;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest message we accept: a page of objects of the largest size that the server stores.
 const MESSAGE_LIMIT: usize = 256 << 20;
+/// Names the ServiceAccount that a call of the controller manager acts as.
+pub(crate) const CONTROLLER_HEADER: &str = "corten-controller";
 
 /// A cheap handle; clones share connections.
 #[derive(Clone, Debug)]
@@ -38,6 +40,8 @@ pub struct Client {
     watches: ResourcesClient<Channel>,
     timeout: Duration,
     field_manager: Arc<str>,
+    /// The value of [`CONTROLLER_HEADER`].
+    pub(crate) controller: Option<&'static str>,
     pub(crate) metrics: Arc<CallMetrics>,
 }
 
@@ -205,6 +209,7 @@ impl Client {
             watches: stub(watches),
             timeout: DEFAULT_TIMEOUT,
             field_manager: Arc::from("corten"),
+            controller: None,
             metrics: Arc::default(),
         }
     }
@@ -235,6 +240,14 @@ impl Client {
     #[must_use]
     pub fn with_field_manager(mut self, manager: &str) -> Self {
         self.field_manager = Arc::from(manager);
+        self
+    }
+
+    /// The same client acting as this ServiceAccount of `kube-system`, whose name must be a DNS label. API servers
+    /// honour it only for the controller manager's user.
+    #[must_use]
+    pub fn as_controller(mut self, account: &'static str) -> Self {
+        self.controller = Some(account);
         self
     }
 

@@ -9,7 +9,7 @@ use corten_proto::corten::api::v1 as wire;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::client::{Client, DeleteOptions, ListOptions, Patch};
+use crate::client::{CONTROLLER_HEADER, Client, DeleteOptions, ListOptions, Patch};
 use crate::error::{Error, Result};
 use crate::object::{PartialObject, Revision, Target};
 
@@ -193,6 +193,9 @@ impl Client {
         request.set_timeout(self.timeout());
         if let Some(Ok(parent)) = trace::traceparent().map(|parent| parent.parse()) {
             request.metadata_mut().insert(trace::HEADER, parent);
+        }
+        if let Some(Ok(account)) = self.controller.map(str::parse) {
+            request.metadata_mut().insert(CONTROLLER_HEADER, account);
         }
         request
     }

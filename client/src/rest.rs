@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use tonic::codegen::Body as _;
 use tower::ServiceExt;
 
-use crate::client::Client;
+use crate::client::{CONTROLLER_HEADER, Client};
 use crate::error::{Error, Result};
 
 /// An aggregated API server is not trusted to bound its responses.
@@ -55,7 +55,10 @@ impl Client {
         result
     }
 
-    async fn fetch(&self, request: Builder, path: &str) -> Result<Bytes> {
+    async fn fetch(&self, mut request: Builder, path: &str) -> Result<Bytes> {
+        if let Some(account) = self.controller {
+            request = request.header(CONTROLLER_HEADER, account);
+        }
         let request = request
             .body(tonic::body::Body::empty())
             .map_err(|error| Error::Encode {

@@ -82,7 +82,7 @@ impl<C: Reconciler> Runner<C> {
     /// A runner without watches, leader election or registered metrics.
     pub fn new(controller: C, client: &Client) -> Self {
         let name = controller.name();
-        let executor = Executor::new(client.clone().with_field_manager(name));
+        let executor = Executor::new(client.clone());
         Self {
             controller: Arc::new(controller),
             queue: WorkQueue::new(RetryPolicy::default()),

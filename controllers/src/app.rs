@@ -1,6 +1,7 @@
 //! The controller manager: the list of controllers, their configuration and leader election. Every replica keeps its
 //! caches and queues current; only the leader reconciles.
 
+mod accounts;
 mod node_metrics;
 mod starter;
 
@@ -69,6 +70,8 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
 
 /// The lease's name; upstream's, so that tools find the holder.
 const LEASE: &str = "kube-controller-manager";
+/// The field manager of all controllers; upstream's, which deployment tools are told to ignore.
+const FIELD_MANAGER: &str = "kube-controller-manager";
 
 /// Why the controllers could not start.
 #[derive(Debug, thiserror::Error)]
@@ -159,7 +162,7 @@ impl Controllers {
         Ok(Self {
             config,
             checked,
-            client,
+            client: client.with_field_manager(FIELD_MANAGER),
             credentials: Credentials {
                 root_ca,
                 signing_ca: signing_ca.map(Arc::new),

@@ -58,7 +58,7 @@ const WORKERS: usize = 16;
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let graph = Graph::new(caches);
     let controller = GarbageCollector::new(
-        starter.client.clone(),
+        starter.client_of(NAME),
         graph.clone(),
         starter.recorder(NAME),
     );

@@ -23,6 +23,8 @@ use serde_json::json;
 use crate::app::Starter;
 use crate::custom_kinds::CustomKinds;
 
+const NAME: &str = "namespace-controller";
+
 /// Stands for this controller in `spec.finalizers`.
 const FINALIZER: &str = "kubernetes";
 
@@ -49,7 +51,7 @@ const WORKERS: usize = 8;
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Namespaces {
-        client: starter.client.clone(),
+        client: starter.client_of(NAME),
         namespaces: caches.of(),
         custom: CustomKinds::of(caches),
         api_services: caches.of(),
@@ -107,7 +109,7 @@ impl Reconciler for Namespaces {
     type Key = ObjectName;
 
     fn name(&self) -> &'static str {
-        "namespace-controller"
+        NAME
     }
 
     async fn step(&self, key: ObjectName, _run: &Run<'_, ObjectName>) -> Result<Step> {

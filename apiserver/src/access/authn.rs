@@ -1,10 +1,12 @@
 //! Authentication: determines the user of a request.
 //!
 //! An identity comes only from a client certificate, a front proxy, a verified token or an authorized impersonation.
+//! The controller manager may also name one of its controllers.
 //! Invariant: invalid credentials are rejected and never fall back to the anonymous user.
 
 pub mod bearer;
 pub mod bootstrap;
+pub mod controller;
 pub mod front_proxy;
 pub mod impersonation;
 pub mod oidc;

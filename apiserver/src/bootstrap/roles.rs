@@ -55,12 +55,22 @@ pub(super) fn bindings() -> Vec<DefaultObject> {
         let subject = format!("ServiceAccount kube-system/{account}");
         binding(CLUSTER, "", &name, ("ClusterRole", &name), &[&subject])
     });
+    // These are bindings of their own, because a server is ready only when it knows every default binding by name.
+    let accounts = ["corten:controllers", "system:kube-controller-manager"].map(|role| {
+        let name = format!("corten:controller-accounts:{role}");
+        let subject = format!("Group {}", crate::access::authn::controller::GROUP);
+        binding(CLUSTER, "", &name, ("ClusterRole", role), &[&subject])
+    });
     let namespaced = namespaced::BINDINGS
         .iter()
         .map(|(namespace, name, role, subjects)| {
             binding("rolebindings", namespace, name, ("Role", role), subjects)
         });
-    cluster.chain(controllers).chain(namespaced).collect()
+    cluster
+        .chain(controllers)
+        .chain(accounts)
+        .chain(namespaced)
+        .collect()
 }
 
 const fn role(name: &'static str, rules: &'static str) -> Role {

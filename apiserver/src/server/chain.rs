@@ -27,7 +27,7 @@ use tracing::Instrument;
 
 use crate::access::audit;
 use crate::access::authn::front_proxy::{self, FrontProxies};
-use crate::access::authn::{Authenticator, Peer, bearer, impersonation};
+use crate::access::authn::{Authenticator, Peer, bearer, controller, impersonation};
 use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::{Caller, GROUP_MASTERS, User};
@@ -298,6 +298,7 @@ impl FilterChain {
             tracing::debug!(%error, uri = record.audit.request.uri, "not authenticated");
             Status::unauthorized()
         })?;
+        let user = controller::resolve(request.headers_mut(), user)?;
         record.audit.authenticated(&user);
         if !record.grpc {
             record.audit.received(&info);

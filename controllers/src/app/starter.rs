@@ -18,6 +18,7 @@ use crate::rootca::RootCertificates;
 
 /// Connects controllers to the process's leader election, metrics, events and shutdown.
 pub(crate) struct Starter {
+    /// Acts as the controller manager itself. A controller's own calls use [`Starter::client_of`].
     pub(crate) client: Client,
     pub(crate) config: ValidatedConfig,
     pub(crate) credentials: Credentials,
@@ -40,11 +41,21 @@ pub(crate) struct Credentials {
 }
 
 impl Starter {
+    /// The client of the controller with this name, which acts as its ServiceAccount.
+    pub(crate) fn client_of(&self, controller: &'static str) -> Client {
+        let client = self.client.clone();
+        match super::accounts::of(controller) {
+            Some(account) => client.as_controller(account),
+            None => client,
+        }
+    }
+
     /// A runner for `controller`. Add its watches, then pass it to [`Starter::spawn`].
     #[must_use]
     pub(crate) fn runner<C: Reconciler>(&self, controller: C) -> Runner<C> {
         let recorder = self.recorder(controller.name());
-        Runner::new(controller, &self.client)
+        let client = self.client_of(controller.name());
+        Runner::new(controller, &client)
             .leader(self.leadership.clone())
             .metrics(&self.metrics)
             .loops(&self.loops)
@@ -59,7 +70,7 @@ impl Starter {
     }
 
     /// A recorder whose events have `name` as their source. Plans do not need one: they use `Action::event`.
-    pub(crate) fn recorder(&self, name: &str) -> Recorder {
-        Recorder::start(&self.client, name, &self.host, &self.shutdown)
+    pub(crate) fn recorder(&self, name: &'static str) -> Recorder {
+        Recorder::start(&self.client_of(name), name, &self.host, &self.shutdown)
     }
 }

@@ -36,6 +36,8 @@ use super::message_of;
 use super::targets::{Reader, Workload, select};
 use crate::app::Starter;
 
+const NAME: &str = "horizontal-pod-autoscaler";
+
 /// Upstream's period, which users' scaling policies assume.
 const PERIOD: Duration = Duration::from_secs(15);
 /// After such a pause another process has led, so the history is incomplete and starts again from the current size.
@@ -59,7 +61,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Horizontal {
         autoscalers: caches.of(),
         pods: caches.of(),
-        reader: Reader::new(&starter.client.clone().with_timeout(PERIOD)),
+        reader: Reader::new(&starter.client_of(NAME).with_timeout(PERIOD)),
         histories: Mutex::default(),
         selectors: Mutex::default(),
     };
@@ -75,7 +77,7 @@ impl Reconciler for Horizontal {
     type Key = ObjectName;
 
     fn name(&self) -> &'static str {
-        "horizontal-pod-autoscaler"
+        NAME
     }
 
     async fn step(&self, key: ObjectName, run: &Run<'_, ObjectName>) -> Result<Step> {

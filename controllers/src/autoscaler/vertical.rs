@@ -39,6 +39,8 @@ use super::targets::{Reader, group_kind, select};
 use super::{message_of, set_condition};
 use crate::app::Starter;
 
+const NAME: &str = "vertical-pod-autoscaler";
+
 /// The model's confidence assumes one sample a minute.
 const PERIOD: Duration = Duration::from_secs(60);
 /// Until the target's pods have a first sample.
@@ -76,7 +78,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         horizontal: caches.of(),
         daemon_sets: caches.of(),
         pods: caches.of(),
-        reader: Reader::new(&starter.client),
+        reader: Reader::new(&starter.client_of(NAME)),
         states: Mutex::default(),
     };
     let all = |it: &Vertical, _: &_| {
@@ -103,7 +105,7 @@ impl Reconciler for Vertical {
     type Key = ObjectName;
 
     fn name(&self) -> &'static str {
-        "vertical-pod-autoscaler"
+        NAME
     }
 
     async fn step(&self, key: ObjectName, run: &Run<'_, ObjectName>) -> Result<Step> {

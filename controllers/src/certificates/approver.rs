@@ -26,6 +26,8 @@ use super::{certificate, conditions};
 use crate::app::Starter;
 use crate::signing;
 
+const NAME: &str = "certificatesigningrequest-approving-controller";
+
 /// Keeps retrying, because the permission may be granted later. Same values as upstream.
 pub const RETRY: RetryPolicy = RetryPolicy {
     min: Duration::from_millis(200),
@@ -47,7 +49,7 @@ const WORKERS: usize = 2;
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Approver {
-        client: starter.client.clone(),
+        client: starter.client_of(NAME),
         requests: caches.of(),
     };
     let runner = starter
@@ -103,7 +105,7 @@ impl Reconciler for Approver {
     type Key = ObjectName;
 
     fn name(&self) -> &'static str {
-        "certificatesigningrequest-approving-controller"
+        NAME
     }
 
     async fn step(&self, key: ObjectName, _run: &Run<'_, ObjectName>) -> Result<Step> {

@@ -30,6 +30,8 @@ use super::lifecycle::LEASE_NAMESPACE;
 use super::{BY_NODE, node_of, podgc, taints};
 use crate::app::Starter;
 
+const NAME: &str = "node-fencing-controller";
+
 /// After this silence the Lease is read live, which tells a lost node from a lagging watch or an API outage.
 const SUSPECT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_secs(1);
@@ -75,7 +77,7 @@ impl Silence {
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let leases = caches.selected::<Lease>(ListOptions::namespace(LEASE_NAMESPACE));
     let controller = Fencing {
-        client: starter.client.clone().with_timeout(GAP_MAX),
+        client: starter.client_of(NAME).with_timeout(GAP_MAX),
         nodes: caches.of(),
         leases: leases.clone(),
         pods: caches.of().with_index(BY_NODE, node_of),
@@ -97,7 +99,7 @@ impl Reconciler for Fencing {
     type Key = String;
 
     fn name(&self) -> &'static str {
-        "node-fencing-controller"
+        NAME
     }
 
     async fn step(&self, name: String, run: &Run<'_, String>) -> Result<Step> {

@@ -8,6 +8,7 @@ mod custom;
 mod election;
 mod garbage;
 mod harness;
+mod identities;
 mod namespaces;
 mod nodes;
 mod workloads;

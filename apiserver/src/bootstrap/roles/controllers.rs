@@ -1,7 +1,6 @@
 //! Upstream's per-controller roles, each bound to a ServiceAccount in `kube-system`.
 //!
-//! Corten's controllers share the role `corten:controllers`. These exist for external controllers and for bindings that
-//! reference them.
+//! Corten's controllers act as these accounts, but do not depend on these roles: their group has `corten:controllers`.
 
 /// One controller: the name of its ServiceAccount, then its rules, a line each as in the parent. Its role and its binding have
 /// the prefix [`PREFIX`].

@@ -15,13 +15,15 @@ use super::{Approver, RETRY, conditions};
 use crate::app::Starter;
 use crate::signing::{self, NODE_PREFIX};
 
+const NAME: &str = "kubelet-serving-approving-controller";
+
 const SIGNER: &str = "kubernetes.io/kubelet-serving";
 
 struct ServingApprover(Approver);
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let approver = Approver {
-        client: starter.client.clone(),
+        client: starter.client_of(NAME),
         requests: caches.of(),
     };
     let runner = starter
@@ -37,7 +39,7 @@ impl Reconciler for ServingApprover {
     type Key = ObjectName;
 
     fn name(&self) -> &'static str {
-        "kubelet-serving-approving-controller"
+        NAME
     }
 
     async fn step(&self, key: ObjectName, _run: &Run<'_, ObjectName>) -> Result<Step> {
