@@ -2,7 +2,7 @@
 
 pub(crate) mod horizontal;
 mod metrics;
-mod targets;
+pub(crate) mod targets;
 pub(crate) mod vertical;
 
 use corten_client::Error;

@@ -1,32 +1,43 @@
-//! Disruption controller: computes the status of PodDisruptionBudgets. Watches budgets, pods, ReplicaSets, Deployments
-//! and StatefulSets; writes `poddisruptionbudgets/status`. The API server's eviction handler decrements
-//! `disruptionsAllowed` and adds to `disruptedPods`; both writers use optimistic concurrency. `stale` resets outdated
-//! `DisruptionTarget` conditions.
+//! Disruption controller: computes the status of PodDisruptionBudgets. Watches budgets, pods and the built-in kinds
+//! with a scale, reads the scale subresource of other owners of pods; writes `poddisruptionbudgets/status`. The API
+//! server's eviction handler decrements `disruptionsAllowed` and adds to `disruptedPods`; both writers use optimistic
+//! concurrency. `stale` resets outdated `DisruptionTarget` conditions.
 
 mod expected;
 pub mod stale;
 mod status;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_api::rules;
-use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
-use corten_client::runner::{Action, Controller, Plan};
+use corten_client::runner::{Action, Plan, Reconciler, Run, Step};
+use corten_client::{Object, ObjectName, Result};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::app::Starter;
-use crate::pods::{self, BY_CONTROLLER};
+use crate::autoscaler::targets::Reader;
 pub use expected::Scale;
 
-/// The controller and the caches that it reads.
+const NAME: &str = "disruption-controller";
+/// How often a scale subresource is read again, since no watch reports its changes.
+const SCALE_PERIOD: Duration = Duration::from_secs(30);
+
+/// The controller.
+struct Budgets {
+    caches: Disruptions,
+    reader: Reader,
+}
+
+/// The caches that the controller reads.
 pub struct Disruptions {
     /// All budgets.
     pub budgets: Cache<PodDisruptionBudget>,
-    /// All pods, indexed by [`BY_CONTROLLER`].
+    /// All pods.
     pub pods: Cache<Pod>,
     /// All ReplicaSets.
     pub replica_sets: Cache<ReplicaSet>,
@@ -34,23 +45,32 @@ pub struct Disruptions {
     pub deployments: Cache<Deployment>,
     /// All StatefulSets.
     pub stateful_sets: Cache<StatefulSet>,
+    /// All ReplicationControllers.
+    pub replication_controllers: Cache<ReplicationController>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
-    let controller = Disruptions {
-        budgets: caches.of(),
-        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
-        replica_sets: caches.of(),
-        deployments: caches.of(),
-        stateful_sets: caches.of(),
+    let controller = Budgets {
+        caches: Disruptions {
+            budgets: caches.of(),
+            pods: caches.of(),
+            replica_sets: caches.of(),
+            deployments: caches.of(),
+            stateful_sets: caches.of(),
+            replication_controllers: caches.of(),
+        },
+        reader: Reader::new(&starter.client_of(NAME)),
     };
     let runner = starter
         .runner(controller)
-        .watch(&caches.of::<PodDisruptionBudget>(), Disruptions::of_budget)
-        .watch(&caches.of::<Pod>(), Disruptions::of_pod)
-        .watch(&caches.of::<ReplicaSet>(), Disruptions::of_set)
-        .watch(&caches.of::<StatefulSet>(), Disruptions::of_stateful_set)
-        .watch(&caches.of::<Deployment>(), Disruptions::of_deployment);
+        .watch(&caches.of::<PodDisruptionBudget>(), |_, change| {
+            vec![ObjectName::of(&**change.object())]
+        })
+        .watch(&caches.of::<Pod>(), |it, change| it.caches.of_pod(change))
+        .watch(&caches.of::<ReplicaSet>(), Budgets::of_workload)
+        .watch(&caches.of::<StatefulSet>(), Budgets::of_workload)
+        .watch(&caches.of::<Deployment>(), Budgets::of_workload)
+        .watch(&caches.of::<ReplicationController>(), Budgets::of_workload);
     starter.spawn(runner);
 }
 
@@ -70,11 +90,6 @@ fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 }
 
 impl Disruptions {
-    /// Keys to enqueue for a changed budget.
-    pub fn of_budget(&self, change: &Change<PodDisruptionBudget>) -> Vec<ObjectName> {
-        vec![ObjectName::of(&**change.object())]
-    }
-
     /// Keys to enqueue for a changed pod: the budgets that cover it, before or after.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let pod = change.object();
@@ -87,68 +102,6 @@ impl Disruptions {
         concerned.map(|budget| ObjectName::of(&**budget)).collect()
     }
 
-    /// Keys to enqueue for a resized ReplicaSet.
-    pub fn of_set(&self, change: &Change<ReplicaSet>) -> Vec<ObjectName> {
-        let set = change.object();
-        let size = |set: &ReplicaSet| set.spec.as_ref().and_then(|spec| spec.replicas);
-        if change.old().is_some_and(|old| size(old) == size(set)) {
-            return Vec::new();
-        }
-        self.covering_pods_of(set.metadata.uid.as_deref().unwrap_or_default())
-    }
-
-    /// Keys to enqueue for a resized StatefulSet.
-    pub fn of_stateful_set(&self, change: &Change<StatefulSet>) -> Vec<ObjectName> {
-        let set = change.object();
-        let size = |set: &StatefulSet| set.spec.as_ref().and_then(|spec| spec.replicas);
-        if change.old().is_some_and(|old| size(old) == size(set)) {
-            return Vec::new();
-        }
-        self.covering_pods_of(set.metadata.uid.as_deref().unwrap_or_default())
-    }
-
-    /// The budgets that cover pods which the object of this uid manages.
-    fn covering_pods_of(&self, uid: &str) -> Vec<ObjectName> {
-        let mut keys: Vec<ObjectName> = self
-            .pods
-            .by_index(BY_CONTROLLER, uid)
-            .into_iter()
-            .flat_map(|pod| self.of_pod(&Change::Added(pod)))
-            .collect();
-        keys.sort();
-        keys.dedup();
-        keys
-    }
-
-    /// Keys to enqueue for a resized Deployment: the budgets of its namespace, which are few.
-    pub fn of_deployment(&self, change: &Change<Deployment>) -> Vec<ObjectName> {
-        let deployment = change.object();
-        let size =
-            |deployment: &Deployment| deployment.spec.as_ref().and_then(|spec| spec.replicas);
-        if change
-            .old()
-            .is_some_and(|old| size(old) == size(deployment))
-        {
-            return Vec::new();
-        }
-        let budgets = self
-            .budgets
-            .list_namespace(deployment.metadata.namespace.as_deref().unwrap_or_default());
-        budgets
-            .iter()
-            .map(|budget| ObjectName::of(&**budget))
-            .collect()
-    }
-}
-
-impl Controller for Disruptions {
-    type Key = ObjectName;
-    type View = View;
-
-    fn name(&self) -> &'static str {
-        "disruption-controller"
-    }
-
     fn view(&self, key: &ObjectName) -> View {
         let Some(budget) = self.budgets.get_named(key) else {
             return View::default();
@@ -159,12 +112,7 @@ impl Controller for Disruptions {
             .into_iter()
             .filter(|pod| covers(&budget, pod));
         let scaled = covered.map(|pod| {
-            let scale = expected::scale_of(
-                &pod,
-                &self.replica_sets,
-                &self.deployments,
-                &self.stateful_sets,
-            );
+            let scale = expected::cached_scale(&pod, self);
             (pod, scale)
         });
         View {
@@ -174,11 +122,7 @@ impl Controller for Disruptions {
     }
 
     fn plan(&self, view: &View, now: Timestamp) -> Plan {
-        let Some(budget) = view
-            .budget
-            .as_ref()
-            .filter(|budget| budget.metadata.deletion_timestamp.is_none())
-        else {
+        let Some(budget) = &view.budget else {
             return Plan::nothing();
         };
         let mut plan = Plan::nothing();
@@ -191,6 +135,52 @@ impl Controller for Disruptions {
             plan.push(Action::update_status(&changed));
         }
         plan
+    }
+}
+
+impl Budgets {
+    /// Keys to enqueue for a workload whose scale or owner may have changed: the budgets of its namespace, which are few.
+    fn of_workload<K: Object>(&self, change: &Change<K>) -> Vec<ObjectName> {
+        let meta = change.object().metadata();
+        if let Change::Updated { old, .. } = change
+            && old.metadata().generation == meta.generation
+            && old.metadata().owner_references == meta.owner_references
+        {
+            return Vec::new();
+        }
+        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let budgets = self.caches.budgets.list_namespace(namespace);
+        budgets.iter().map(|it| ObjectName::of(&**it)).collect()
+    }
+}
+
+impl Reconciler for Budgets {
+    type Key = ObjectName;
+
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    async fn step(&self, key: ObjectName, run: &Run<'_, ObjectName>) -> Result<Step> {
+        let mut view = self.caches.view(&key);
+        let polls = view
+            .budget
+            .as_deref()
+            .is_some_and(expected::counts_managers)
+            && expected::read_scales(&self.reader, &mut view.pods).await;
+        let mut plan = self.caches.plan(&view, Timestamp::now());
+        if polls {
+            plan.requeue(SCALE_PERIOD);
+        }
+        let requeue_after = plan.requeue_after;
+        let actions = run.execute(plan).await;
+        Ok(match actions.is_empty() {
+            true => requeue_after.map_or(Step::Done, Step::RequeueAfter),
+            false => Step::Failed {
+                actions,
+                requeue_after,
+            },
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds the workload that an autoscaler refers to, of any kind, and its pods.
+//! Finds the workload of any kind that an autoscaler or a pod refers to, and its pods.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,23 +18,24 @@ use super::message_of;
 
 /// A workload as its scale subresource shows it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Workload {
+pub(crate) struct Workload {
+    pub(crate) uid: String,
     /// `spec.replicas`.
-    pub(super) replicas: i32,
+    pub(crate) replicas: i32,
     /// `status.replicas`.
     pub(super) observed: i32,
     pub(super) selector: String,
 }
 
 /// Reads from the API. Errors are messages for conditions and events.
-pub(super) struct Reader {
+pub(crate) struct Reader {
     pub(super) client: Client,
     /// Results of discovery, by group and kind.
     resources: Mutex<HashMap<(String, String), Target>>,
 }
 
 impl Reader {
-    pub(super) fn new(client: &Client) -> Self {
+    pub(crate) fn new(client: &Client) -> Self {
         Self {
             client: client.clone(),
             resources: Mutex::default(),
@@ -47,7 +48,7 @@ impl Reader {
     }
 
     /// The scale subresource and its content.
-    pub(super) async fn scale(
+    pub(crate) async fn scale(
         &self,
         namespace: &str,
         reference: &Reference,
@@ -65,6 +66,7 @@ impl Reader {
         let scale: Scale = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
         let status = scale.status.unwrap_or_default();
         let workload = Workload {
+            uid: scale.metadata.uid.unwrap_or_default(),
             replicas: scale.spec.and_then(|spec| spec.replicas).unwrap_or(0),
             observed: status.replicas,
             selector: status.selector.unwrap_or_default(),

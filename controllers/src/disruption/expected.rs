@@ -1,16 +1,21 @@
-//! Computes a budget's expected pod count from the scale of the pods' controllers, each counted once. Only reads
-//! caches.
+//! Computes a budget's expected pod count from the scale of the pods' controllers, each counted once. Built-in
+//! controllers come from the caches; all others are asked through their scale subresource.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_api::rules::int_or_percent::scaled;
 use corten_client::cache::Cache;
-use corten_client::object::controller_of;
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
+use corten_client::object::{Object, controller_of};
+use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::Disruptions;
+use crate::autoscaler::targets::Reader;
+use crate::replicaset::Replicated;
 
 /// The scale of a pod's controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,70 +29,80 @@ pub enum Scale {
         /// Its `spec.replicas`.
         replicas: i32,
     },
-    /// A controller whose scale is unknown.
-    Unknown {
-        /// The kind of the manager.
-        kind: String,
-        /// Its name.
-        name: String,
-    },
+    /// A controller whose scale is unknown, and why.
+    Unknown(String),
 }
 
-/// Follows a pod's controller references to the topmost owner that has a scale.
-pub(super) fn scale_of(
-    pod: &Pod,
-    sets: &Cache<ReplicaSet>,
-    deployments: &Cache<Deployment>,
-    stateful_sets: &Cache<StatefulSet>,
-) -> Scale {
+/// The scale of a pod's controller, or of the Deployment above it, as far as the caches know it.
+pub(super) fn cached_scale(pod: &Pod, caches: &Disruptions) -> Scale {
     let Some(owner) = controller_of(&pod.metadata) else {
         return Scale::Unmanaged;
     };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let unknown = || Scale::Unknown {
+    let of = |owner: &OwnerReference, replicas: Option<i32>| Scale::Of {
+        uid: owner.uid.clone(),
+        replicas: replicas.unwrap_or(1),
+    };
+    if let Some(set) = find(&caches.replica_sets, namespace, owner) {
+        let deployment = controller_of(&set.metadata).and_then(|above| {
+            let deployment = find(&caches.deployments, namespace, above)?;
+            Some(of(above, deployment.spec.as_ref()?.replicas))
+        });
+        deployment.unwrap_or_else(|| of(owner, Some(set.replicas())))
+    } else if let Some(set) = find(&caches.stateful_sets, namespace, owner) {
+        of(owner, set.spec.as_ref().and_then(|spec| spec.replicas))
+    } else if let Some(controller) = find(&caches.replication_controllers, namespace, owner) {
+        of(owner, Some(controller.replicas()))
+    } else {
+        unknown(owner, "it is not cached")
+    }
+}
+
+/// The uid decides, since a custom kind may have the name of a built-in one.
+fn find<K: Object>(cache: &Cache<K>, namespace: &str, owner: &OwnerReference) -> Option<Arc<K>> {
+    let found = cache.get(namespace, &owner.name);
+    found.filter(|found| found.metadata().uid.as_ref() == Some(&owner.uid))
+}
+
+fn unknown(owner: &OwnerReference, why: &str) -> Scale {
+    let OwnerReference { kind, name, .. } = owner;
+    Scale::Unknown(format!("cannot get the scale of {kind} {name:?}: {why}"))
+}
+
+/// Reads the scales that the caches do not know, one for each controller. Stops at the first that cannot be read, which
+/// alone makes the count unknown. Returns whether it read any.
+pub(super) async fn read_scales(reader: &Reader, pods: &mut [(Arc<Pod>, Scale)]) -> bool {
+    let mut read: BTreeMap<String, Scale> = BTreeMap::new();
+    for (pod, scale) in pods {
+        let (Scale::Unknown(_), Some(owner)) = (&*scale, controller_of(&pod.metadata)) else {
+            continue;
+        };
+        if !read.contains_key(&owner.uid) {
+            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            let found = read_scale(reader, namespace, owner).await;
+            read.insert(owner.uid.clone(), found);
+        }
+        scale.clone_from(&read[&owner.uid]);
+        if matches!(scale, Scale::Unknown(_)) {
+            break;
+        }
+    }
+    !read.is_empty()
+}
+
+async fn read_scale(reader: &Reader, namespace: &str, owner: &OwnerReference) -> Scale {
+    let reference = CrossVersionObjectReference {
+        api_version: Some(owner.api_version.clone()),
         kind: owner.kind.clone(),
         name: owner.name.clone(),
     };
-    if owner.kind == "StatefulSet" {
-        let set = stateful_sets.get(namespace, &owner.name);
-        let set = set.filter(|set| set.metadata.uid.as_ref() == Some(&owner.uid));
-        return set.map_or_else(unknown, |set| Scale::Of {
-            uid: owner.uid.clone(),
-            replicas: set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1),
-        });
-    }
-    if owner.kind != "ReplicaSet" {
-        return unknown();
-    }
-    let Some(set) = sets
-        .get(namespace, &owner.name)
-        .filter(|set| set.metadata.uid.as_ref() == Some(&owner.uid))
-    else {
-        return unknown();
-    };
-    let above = controller_of(&set.metadata).filter(|above| above.kind == "Deployment");
-    let deployment = above.and_then(|above| {
-        deployments
-            .get(namespace, &above.name)
-            .filter(|deployment| deployment.metadata.uid.as_ref() == Some(&above.uid))
-    });
-    match deployment {
-        Some(deployment) => Scale::Of {
-            uid: deployment.metadata.uid.clone().unwrap_or_default(),
-            replicas: deployment
-                .spec
-                .as_ref()
-                .and_then(|spec| spec.replicas)
-                .unwrap_or(1),
+    match reader.scale(namespace, &reference).await {
+        Ok((_, workload)) if workload.uid == owner.uid => Scale::Of {
+            uid: workload.uid,
+            replicas: workload.replicas,
         },
-        None => Scale::Of {
-            uid: owner.uid.clone(),
-            replicas: set
-                .spec
-                .as_ref()
-                .and_then(|spec| spec.replicas)
-                .unwrap_or(1),
-        },
+        Ok(_) => unknown(owner, "another object has its name now"),
+        Err(why) => unknown(owner, &why),
     }
 }
 
@@ -119,25 +134,20 @@ pub(super) fn of(
             let expected = by_scale(pods)?;
             Ok((expected, scaled(&percent, expected, true)))
         }
-        // Neither field is set: treat it as `minAvailable: 1`.
-        None => Ok((i32::try_from(pods.len()).unwrap_or(i32::MAX), 1)),
+        // With neither field no pod is expected, and so no disruption is allowed.
+        None => Ok((0, 0)),
     }
 }
 
 fn by_scale(pods: &[(Arc<Pod>, Scale)]) -> Result<i32, String> {
     let mut sizes: BTreeMap<&str, i32> = BTreeMap::new();
-    for (pod, scale) in pods {
+    for (_, scale) in pods {
         match scale {
             Scale::Unmanaged => {} // nobody replaces it, so nobody expects it
             Scale::Of { uid, replicas } => {
                 sizes.insert(uid, *replicas);
             }
-            Scale::Unknown { kind, name } => {
-                let pod = pod.metadata.name.as_deref().unwrap_or_default();
-                return Err(format!(
-                    "found no size of {kind} {name:?}, which manages pod {pod:?}"
-                ));
-            }
+            Scale::Unknown(why) => return Err(why.clone()),
         }
     }
     Ok(sizes.values().sum())

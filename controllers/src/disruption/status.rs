@@ -39,10 +39,11 @@ pub(super) fn of(
                 "CalculateExpectedPodCountFailed",
                 why.clone(),
             ));
-            let conditions = condition(&old, ("False", "SyncFailed", why), generation, now);
+            // The counts stay those of the generation that was observed last.
+            let verdict = ("False", "SyncFailed", why);
+            let conditions = condition(&old, verdict, old.observed_generation, now);
             return PodDisruptionBudgetStatus {
                 disruptions_allowed: 0,
-                observed_generation: generation,
                 conditions: Some(conditions),
                 ..old
             };

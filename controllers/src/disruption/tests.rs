@@ -26,14 +26,17 @@ fn plan(spec: Value, status: Value, pods: Vec<Pod>) -> Plan {
     let set = json!({"metadata": {"name": "rs", "namespace": "d", "uid": "rs", "ownerReferences": owner("Deployment", "web")}});
     let deployment = json!({"metadata": {"name": "web", "namespace": "d", "uid": "web"}, "spec": {"replicas": 4, "selector": {}, "template": {}}});
     let stateful = json!({"metadata": {"name": "db", "namespace": "d", "uid": "db"}, "spec": {"replicas": 3, "selector": {}, "template": {}}});
+    let legacy =
+        json!({"metadata": {"name": "rc", "namespace": "d", "uid": "rc"}, "spec": {"replicas": 3}});
     let controller = Disruptions {
         budgets: Cache::fixed(
             [serde_json::from_value(budget).expect("budget")],
             CacheOptions::all(),
         ),
-        pods: Cache::fixed(
-            pods,
-            CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid),
+        pods: Cache::fixed(pods, CacheOptions::all()),
+        replication_controllers: Cache::fixed(
+            [serde_json::from_value(legacy).expect("controller")],
+            CacheOptions::all(),
         ),
         replica_sets: Cache::fixed(
             [serde_json::from_value(set).expect("set")],
@@ -100,6 +103,7 @@ fn budgets_add_up() {
         ),
         (json!({"maxUnavailable": 5}), four(4), [4, 0, 4, 4]),
         (json!({"minAvailable": 1}), vec![], [0, 1, 0, 0]),
+        (json!({}), four(4), [0, 0, 4, 0]),
     ] {
         assert_eq!(
             numbers(status(&plan(spec.clone(), Value::Null, pods))),
@@ -110,10 +114,15 @@ fn budgets_add_up() {
 }
 
 #[test]
-fn stateful_sets_have_a_size() {
-    let pods = vec![pod("db-0", true, owner("StatefulSet", "db"))];
-    let plan = plan(json!({"maxUnavailable": 1}), Value::Null, pods);
-    assert_eq!(numbers(status(&plan)), [3, 2, 1, 0]);
+fn stateful_sets_and_replication_controllers_have_a_scale() {
+    for owner in [
+        owner("StatefulSet", "db"),
+        owner("ReplicationController", "rc"),
+    ] {
+        let pods = vec![pod("p", true, owner)];
+        let plan = plan(json!({"maxUnavailable": 1}), Value::Null, pods);
+        assert_eq!(numbers(status(&plan)), [3, 2, 1, 0]);
+    }
 }
 
 #[test]
@@ -157,6 +166,7 @@ fn unknown_managers_allow_nothing() {
         ),
         (&json!(0), &json!("SyncFailed"))
     );
+    assert_eq!(status["observedGeneration"], Value::Null);
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl Simulation {
             workload: Workload {
                 replicas: self.replicas,
                 observed,
-                selector: String::new(),
+                ..Workload::default()
             },
             pods: Ok(self.pods.clone()),
             readings: step["readings"]
