@@ -176,7 +176,7 @@ impl Controller for Deployments {
         let mut plan = Plan::nothing();
         if deployment.metadata.deletion_timestamp.is_some() {
             let sets = Sets::of(deployment, &view.owned);
-            status::update(deployment, &sets, now, &mut plan);
+            status::update(deployment, &sets, false, now, &mut plan);
             return plan;
         }
         adopt(deployment, view, &mut plan);
@@ -188,7 +188,8 @@ impl Controller for Deployments {
             .as_ref()
             .and_then(|spec| spec.paused)
             .unwrap_or(false);
-        if paused || scaling::is_scaling(deployment, &sets) {
+        let rolls = !paused && !scaling::is_scaling(deployment, &sets);
+        if !rolls {
             sets.renumber(deployment, &mut plan);
             scaling::scale(deployment, &mut sets, &mut plan);
             if paused {
@@ -205,7 +206,7 @@ impl Controller for Deployments {
                 sets.prune(deployment, &mut plan);
             }
         }
-        status::update(deployment, &sets, now, &mut plan);
+        status::update(deployment, &sets, rolls, now, &mut plan);
         plan
     }
 

@@ -218,7 +218,7 @@ impl Controller for EndpointSlices {
             .filter_map(|slice| slice.metadata.name.clone())
             .collect();
         for mut slice in placed.creates {
-            slice.metadata.name = Some(free_name(&service.metadata, &mut taken));
+            set_name(&mut slice.metadata, &service.metadata, &mut taken);
             set_metadata(service, &mut slice.metadata);
             plan.push(Action::create(&slice));
         }
@@ -247,9 +247,9 @@ fn assign_zones(
     events.collect()
 }
 
-/// An unused slice name, derived from the owner's. It is deterministic, so a repeated create fails instead of adding a
-/// second slice.
-fn free_name(meta: &ObjectMeta, taken: &mut Vec<String>) -> String {
+/// Gives a slice an unused name, derived from the owner's. It is deterministic, so a repeated create fails instead of
+/// adding a second slice.
+fn set_name(slice: &mut ObjectMeta, meta: &ObjectMeta, taken: &mut Vec<String>) {
     let (base, uid) = (
         meta.name.as_deref().unwrap_or_default(),
         meta.uid.as_deref().unwrap_or_default(),
@@ -263,7 +263,9 @@ fn free_name(meta: &ObjectMeta, taken: &mut Vec<String>) -> String {
         );
         if !taken.contains(&name) {
             taken.push(name.clone());
-            return name;
+            slice.generate_name = Some(format!("{base}-"));
+            slice.name = Some(name);
+            return;
         }
         index += 1;
     }

@@ -24,6 +24,7 @@ pub(super) fn roll(
         resize(deployment, set, 0, plan);
     }
     if old_pods {
+        sets.renumber(deployment, plan);
         return;
     }
     let wanted = replicas(deployment);

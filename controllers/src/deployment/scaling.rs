@@ -3,7 +3,9 @@
 use corten_client::runner::Plan;
 use k8s_openapi::api::apps::v1::Deployment;
 
-use super::sets::{DESIRED, MAX, Set, Sets, annotation, max_surge, replicas, resize, strategy};
+use super::sets::{
+    DESIRED, MAX, Set, Sets, annotation, max_surge, replicas, resize, resize_and_annotate, strategy,
+};
 
 /// Whether `replicas` was changed since the sets were sized last.
 pub(super) fn is_scaling(deployment: &Deployment, sets: &Sets) -> bool {
@@ -17,6 +19,7 @@ pub(super) fn scale(deployment: &Deployment, sets: &mut Sets, plan: &mut Plan) {
     let wanted = replicas(deployment);
     let active = sets.all().filter(|set| set.size > 0).count();
     if active <= 1 {
+        let scaling = is_scaling(deployment, sets);
         // The only active set, or the newest when there is none.
         let only = sets
             .old
@@ -24,6 +27,8 @@ pub(super) fn scale(deployment: &Deployment, sets: &mut Sets, plan: &mut Plan) {
             .chain(&mut sets.new)
             .rfind(|set| set.size > 0);
         match only {
+            // With its old annotation, a set that happens to have the new size would stop the rollout for good.
+            Some(set) if scaling => resize_and_annotate(deployment, set, wanted, plan),
             Some(set) => resize(deployment, set, wanted, plan),
             None => {
                 if let Some(set) = sets.new.as_mut().or(sets.old.last_mut()) {
@@ -60,6 +65,7 @@ fn in_proportion(deployment: &Deployment, sets: &mut Sets, plan: &mut Plan) {
         .filter(|set| set.size > 0)
         .collect();
     // The largest first; of equals, growing takes the newest and shrinking the oldest.
+    active.sort_by_key(|set| set.age());
     if to_add > 0 {
         active.reverse();
     }
@@ -79,7 +85,7 @@ fn in_proportion(deployment: &Deployment, sets: &mut Sets, plan: &mut Plan) {
         *first = (*first + left).max(0); // what rounding left over
     }
     for (set, size) in active.into_iter().zip(sizes) {
-        resize(deployment, set, size, plan);
+        resize_and_annotate(deployment, set, size, plan);
     }
 }
 
@@ -109,8 +115,8 @@ fn share(deployment: &Deployment, set: &Set, to_add: i32, left: i32) -> i32 {
     let new_size = (2 * size * after_total + before) / (2 * before);
     let share = i32::try_from(new_size - size).unwrap_or(0);
     if to_add > 0 {
-        share.clamp(0, left)
+        share.min(left)
     } else {
-        share.clamp(left, 0).max(-set.size)
+        share.max(left)
     }
 }

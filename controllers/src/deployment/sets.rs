@@ -6,16 +6,21 @@ use std::sync::Arc;
 use corten_api::rules::int_or_percent::scaled;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
+use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
 
 use super::{create, template};
+use crate::replicaset::Replicated;
 
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 pub(super) const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";
+
+/// The longest value of [`HISTORY`], in bytes. Same as upstream.
+const HISTORY_BYTES_MAX: usize = 2000;
 
 /// One set with the size that this plan gives it.
 #[derive(Clone, Debug)]
@@ -37,6 +42,44 @@ impl Set {
         annotation(&self.object, REVISION)
             .and_then(|text| text.parse().ok())
             .unwrap_or(0)
+    }
+
+    /// The revisions that it has had, up to its present one. The oldest are dropped beyond a limit.
+    fn history(&self) -> String {
+        let revision = self.revision();
+        let all = match annotation(&self.object, HISTORY) {
+            None | Some("") => revision.to_string(),
+            Some(earlier) => format!("{earlier},{revision}"),
+        };
+        let mut kept = all.as_str();
+        while let Some((_, rest)) = kept
+            .split_once(',')
+            .filter(|_| kept.len() > HISTORY_BYTES_MAX)
+        {
+            kept = rest;
+        }
+        kept.to_owned()
+    }
+
+    /// Whether its status counts available pods by the Deployment's present `minReadySeconds`.
+    pub(super) fn is_counted(&self, deployment: &Deployment) -> bool {
+        let wanted = deployment
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.min_ready_seconds);
+        let observed = self
+            .object
+            .status
+            .as_ref()
+            .and_then(|status| status.observed_generation);
+        self.object.min_ready_seconds() == wanted.unwrap_or(0)
+            && observed == self.object.metadata.generation
+    }
+
+    /// Sorts the oldest first.
+    pub(super) fn age(&self) -> (Option<Timestamp>, String) {
+        let created = self.object.metadata.creation_timestamp.as_ref();
+        (created.map(|time| time.0), self.name().to_owned())
     }
 
     pub(super) fn name(&self) -> &str {
@@ -69,13 +112,7 @@ impl Sets {
                 size: set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(0),
             })
             .collect();
-        let age = |set: &Set| {
-            (
-                set.object.metadata.creation_timestamp.as_ref().map(|t| t.0),
-                set.object.metadata.name.clone(),
-            )
-        };
-        sets.sort_by_key(age);
+        sets.sort_by_key(Set::age);
         // Of several that fit, the oldest: the choice must be the same each time.
         let new = sets
             .iter()
@@ -122,13 +159,7 @@ impl Sets {
         if revision != new.revision() {
             patch.insert(REVISION.to_owned(), json!(revision.to_string()));
             if new.revision() > 0 {
-                let before = annotation(&new.object, HISTORY)
-                    .map(|h| format!("{h},"))
-                    .unwrap_or_default();
-                patch.insert(
-                    HISTORY.to_owned(),
-                    json!(format!("{before}{}", new.revision())),
-                );
+                patch.insert(HISTORY.to_owned(), json!(new.history()));
             }
         }
         let annotations = deployment.metadata.annotations.clone().unwrap_or_default();
@@ -198,13 +229,13 @@ impl Sets {
         let limit = usize::try_from(limit).unwrap_or_default();
         let idle = |set: &&Set| {
             set.size == 0
-                && set.object.metadata.deletion_timestamp.is_none()
                 && set.object.status.as_ref().is_some_and(|s| {
                     s.replicas == 0 && s.observed_generation == set.object.metadata.generation
                 })
         };
-        let excess = self.old.len().saturating_sub(limit);
-        let mut by_revision: Vec<&Set> = self.old.iter().collect();
+        let stays = |set: &&Set| set.object.metadata.deletion_timestamp.is_none();
+        let mut by_revision: Vec<&Set> = self.old.iter().filter(stays).collect();
+        let excess = by_revision.len().saturating_sub(limit);
         by_revision.sort_by_key(|set| set.revision());
         plan.actions.extend(
             by_revision
@@ -216,8 +247,20 @@ impl Sets {
     }
 }
 
-/// Scales a ReplicaSet, updates the annotations for proportional scaling, and records an event.
+/// Scales a ReplicaSet, unless it has this size.
 pub(super) fn resize(deployment: &Deployment, set: &mut Set, size: i32, plan: &mut Plan) {
+    if set.size != size {
+        resize_and_annotate(deployment, set, size, plan);
+    }
+}
+
+/// Scales a ReplicaSet and records an event. Updates the annotations for proportional scaling even if the size stays.
+pub(super) fn resize_and_annotate(
+    deployment: &Deployment,
+    set: &mut Set,
+    size: i32,
+    plan: &mut Plan,
+) {
     let (desired, max) = (
         replicas(deployment).to_string(),
         (replicas(deployment) + max_surge(deployment)).to_string(),

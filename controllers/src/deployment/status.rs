@@ -13,10 +13,17 @@ use super::sets::{Set, Sets, max_unavailable, replicas};
 /// The condition types that this controller manages. Others are preserved.
 const OURS: [&str; 3] = ["Available", "Progressing", "ReplicaFailure"];
 
-/// Plans a status update if needed.
-pub(super) fn update(deployment: &Deployment, sets: &Sets, now: Timestamp, plan: &mut Plan) {
+/// Plans a status update if needed. `rolls` is false while the Deployment is paused, scaled or deleted: progress and
+/// failures are then not judged.
+pub(super) fn update(
+    deployment: &Deployment,
+    sets: &Sets,
+    rolls: bool,
+    now: Timestamp,
+    plan: &mut Plan,
+) {
     let counts = counts(deployment, sets);
-    let conditions = conditions(deployment, sets, &counts, now, plan);
+    let conditions = conditions(deployment, sets, &counts, rolls, now, plan);
     write(deployment, counts, conditions, plan);
 }
 
@@ -33,7 +40,7 @@ pub(super) fn not_created(
     plan.push(event);
     let counts = counts(deployment, sets);
     // Discard the progress timer: the key is retried with back-off anyway.
-    let mut conditions = conditions(deployment, sets, &counts, now, &mut Plan::nothing());
+    let mut conditions = conditions(deployment, sets, &counts, true, now, &mut Plan::nothing());
     let old = deployment
         .status
         .as_ref()
@@ -117,6 +124,7 @@ fn conditions(
     deployment: &Deployment,
     sets: &Sets,
     counts: &DeploymentStatus,
+    rolls: bool,
     now: Timestamp,
     plan: &mut Plan,
 ) -> Vec<DeploymentCondition> {
@@ -143,8 +151,16 @@ fn conditions(
         )
     };
     let mut conditions = vec![set_condition(&old, available, false, now)];
-    conditions.extend(progressing(deployment, sets, counts, &old, now, plan));
-    conditions.extend(failure(sets, &old, now));
+    let kept = |kind: &str| old.iter().find(|c| c.type_ == kind).cloned();
+    let paused = pause(deployment, &old, now);
+    if rolls {
+        conditions
+            .extend(paused.or_else(|| progressing(deployment, sets, counts, &old, now, plan)));
+        conditions.extend(failure(sets, &old, now));
+    } else {
+        conditions.extend(paused.or_else(|| kept("Progressing")));
+        conditions.extend(kept("ReplicaFailure"));
+    }
     let foreign = |c: &&DeploymentCondition| !OURS.contains(&c.type_.as_str());
     conditions.extend(old.iter().filter(foreign).cloned());
     // The order they were in stays; new ones follow.
@@ -185,6 +201,35 @@ fn failure(
     ))
 }
 
+/// `progressDeadlineSeconds`, unless its maximum turns the Progressing condition off.
+fn deadline(deployment: &Deployment) -> Option<i32> {
+    let seconds = deployment.spec.as_ref()?.progress_deadline_seconds;
+    seconds.filter(|seconds| *seconds < i32::MAX)
+}
+
+/// The Progressing condition of a Deployment that was just paused or resumed.
+fn pause(
+    deployment: &Deployment,
+    old: &[DeploymentCondition],
+    now: Timestamp,
+) -> Option<DeploymentCondition> {
+    deadline(deployment)?;
+    let paused = deployment.spec.as_ref()?.paused.unwrap_or(false);
+    let before = old.iter().find(|c| c.type_ == "Progressing");
+    let (reason, message) = match (paused, before.and_then(|c| c.reason.as_deref())) {
+        (true, Some("DeploymentPaused" | "ProgressDeadlineExceeded")) => return None,
+        (true, _) => ("DeploymentPaused", "Deployment is paused"),
+        (false, Some("DeploymentPaused")) => ("DeploymentResumed", "Deployment is resumed"),
+        (false, _) => return None,
+    };
+    Some(set_condition(
+        old,
+        ("Progressing", "Unknown", reason, message.to_owned()),
+        true,
+        now,
+    ))
+}
+
 fn progressing(
     deployment: &Deployment,
     sets: &Sets,
@@ -193,49 +238,51 @@ fn progressing(
     now: Timestamp,
     plan: &mut Plan,
 ) -> Option<DeploymentCondition> {
-    let spec = deployment.spec.as_ref()?;
-    let deadline = spec
-        .progress_deadline_seconds
-        .filter(|seconds| *seconds < i32::MAX)?;
+    let deadline = deadline(deployment)?;
     let before = old.iter().find(|c| c.type_ == "Progressing");
     let was = |reason: &str| before.is_some_and(|c| c.reason.as_deref() == Some(reason));
     let say = |status: &str, reason: &str, message: String, touch: bool| {
         let content = ("Progressing", status, reason, message);
         Some(set_condition(old, content, touch, now))
     };
-    if spec.paused.unwrap_or(false) {
-        if was("ProgressDeadlineExceeded") {
-            return before.cloned();
-        }
-        let message = "Deployment is paused".to_owned();
-        return say("Unknown", "DeploymentPaused", message, false);
-    }
-    if was("DeploymentPaused") {
-        let message = "Deployment is resumed".to_owned();
-        return say("Unknown", "DeploymentResumed", message, true);
-    }
-    let subject = subject(deployment, sets);
-    if sets.is_complete(deployment) && deployment.metadata.deletion_timestamp.is_none() {
-        let message = format!("{subject} has successfully progressed.");
-        return say("True", "NewReplicaSetAvailable", message, false);
-    }
     if let Some(new) = &sets.new
         && new.object.metadata.uid.is_none()
     {
         let message = format!("Created new replica set {:?}", new.name());
         return say("True", "NewReplicaSetCreated", message, true);
     }
+    let subject = subject(deployment, sets);
+    let pods = [
+        counts.replicas,
+        counts.updated_replicas,
+        counts.available_replicas,
+    ];
+    let is_counted = sets
+        .new
+        .as_ref()
+        .is_none_or(|new| new.is_counted(deployment));
+    if is_counted
+        && pods
+            .iter()
+            .all(|count| count.unwrap_or(0) == replicas(deployment))
+    {
+        let message = format!("{subject} has successfully progressed.");
+        return say("True", "NewReplicaSetAvailable", message, false);
+    }
     let done = was("NewReplicaSetAvailable");
-    if done && counts.replicas == counts.updated_replicas {
-        // A complete rollout stays complete when a pod is lost or the Deployment is scaled.
+    // A complete rollout stays complete when a pod is lost or the Deployment is scaled.
+    if done && (counts.replicas == counts.updated_replicas || !moved(deployment, counts)) {
         return before.cloned();
     }
-    if moved(deployment, counts) || before.is_none() || done {
+    if moved(deployment, counts) {
         plan.requeue(seconds(deadline));
         let message = format!("{subject} is progressing.");
         return say("True", "ReplicaSetUpdated", message, true);
     }
-    let before = before?;
+    let Some(before) = before else {
+        let message = format!("Found new replica set {:?}", sets.new.as_ref()?.name());
+        return say("True", "FoundNewReplicaSet", message, true);
+    };
     let last = before.last_update_time.as_ref().map_or(now, |time| time.0);
     let waited = now.as_second() - last.as_second();
     if was("ProgressDeadlineExceeded") || waited >= i64::from(deadline) {

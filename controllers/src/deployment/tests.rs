@@ -1,5 +1,7 @@
 //! Plans of a Deployment: each table row is a state of its sets and what is written for it.
 
+mod upstream;
+
 use corten_client::cache::CacheOptions;
 use corten_client::client::Patch;
 use serde_json::{Value, json};

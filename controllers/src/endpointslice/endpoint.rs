@@ -33,9 +33,7 @@ pub(super) fn groups(
             let Some(address) = services::addresses(pod).find(|ip| family_of(ip) == family) else {
                 continue;
             };
-            let Some(ports) = ports_of(service, pod) else {
-                continue;
-            };
+            let ports = ports_of(service, pod);
             let endpoint = endpoint(service, pod, address, zones);
             match of_family.iter_mut().find(|group| group.ports == ports) {
                 Some(group) => group.endpoints.push(endpoint),
@@ -80,10 +78,9 @@ pub(super) fn family_of(address: &str) -> &'static str {
     }
 }
 
-/// The ports of the Service on this pod; `None` if it has ports and the pod offers none of them.
-fn ports_of(service: &Service, pod: &Pod) -> Option<Vec<EndpointPort>> {
-    let wanted = services::ports(service).count();
-    let found: Vec<EndpointPort> = services::ports(service)
+/// The ports of the Service on this pod. A pod that offers none of them is still an endpoint, and so is found in DNS.
+fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
+    services::ports(service)
         .filter_map(|port| {
             Some(EndpointPort {
                 name: Some(port.name.clone().unwrap_or_default()),
@@ -92,9 +89,7 @@ fn ports_of(service: &Service, pod: &Pod) -> Option<Vec<EndpointPort>> {
                 app_protocol: port.app_protocol.clone(),
             })
         })
-        .collect();
-    let portless = wanted == 0 && services::is_headless(service);
-    (!found.is_empty() || portless).then_some(found)
+        .collect()
 }
 
 fn endpoint(

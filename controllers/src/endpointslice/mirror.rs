@@ -15,9 +15,8 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::endpoint::{Group, family_of};
-use super::{MANAGED_BY_LABEL, SERVICE_LABEL, free_name, managed_by, place};
+use super::{MANAGED_BY_LABEL, SERVICE_LABEL, managed_by, place, set_name};
 use crate::app::Starter;
-use crate::services;
 
 /// This controller's label value, same as upstream.
 pub const MANAGED_BY: &str = "endpointslicemirroring-controller.k8s.io";
@@ -157,7 +156,7 @@ impl Controller for Mirrors {
             .filter_map(|slice| slice.metadata.name.clone());
         let mut taken: Vec<String> = names.collect();
         for mut slice in placed.creates {
-            slice.metadata.name = Some(free_name(&endpoints.metadata, &mut taken));
+            set_name(&mut slice.metadata, &endpoints.metadata, &mut taken);
             set_metadata(endpoints, &mut slice.metadata);
             plan.push(Action::create(&slice));
         }
@@ -214,7 +213,6 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
 fn set_metadata(endpoints: &Endpoints, meta: &mut ObjectMeta) {
     let from = &endpoints.metadata;
     let mut labels = from.labels.clone().unwrap_or_default();
-    labels.remove(services::HEADLESS_LABEL);
     labels.insert(
         SERVICE_LABEL.to_owned(),
         from.name.clone().unwrap_or_default(),
@@ -316,6 +314,17 @@ mod tests {
             gone,
             Plan::of([Action::delete(&there)]),
             "the Service has a selector now"
+        );
+    }
+
+    #[test]
+    fn the_headless_label_is_mirrored_like_any_other() {
+        let mut endpoints = endpoints(&["10.9.0.1"]);
+        endpoints["metadata"]["labels"][crate::services::HEADLESS_LABEL] = json!("");
+        let slices = written(&plan(service(json!({})), Some(endpoints), vec![]));
+        assert_eq!(
+            slices[0]["metadata"]["labels"][crate::services::HEADLESS_LABEL],
+            ""
         );
     }
 

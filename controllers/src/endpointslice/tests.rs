@@ -63,6 +63,7 @@ fn an_endpoint_describes_its_pod() {
         vec![],
     ))
     .remove(0);
+    assert_eq!(slice.metadata.generate_name.as_deref(), Some("web-"));
     let labels = slice.metadata.labels.clone().unwrap_or_default();
     assert_eq!(
         (
@@ -210,4 +211,13 @@ fn services_without_selector_are_left_alone_and_external_names_cleaned() {
         matches!(external.actions[..], [Action::Delete { .. }]),
         "{external:?}"
     );
+}
+
+#[test]
+fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
+    let mut portless = pod("a", "10.0.0.1", 8080, true, false);
+    portless.spec.get_or_insert_default().containers[0].ports = None;
+    let slices = written(&plan(service(json!({})), vec![portless], vec![]));
+    assert_eq!((slices.len(), slices[0].endpoints.len()), (1, 1));
+    assert!(slices[0].ports.iter().all(Vec::is_empty));
 }
