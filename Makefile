@@ -76,14 +76,22 @@ e2e-runbooks: setup-test ## Cause the faults that the runbooks describe, and run
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_runbooks -- --ignored --test-threads 1
 
 # SEED= and COUNT= vary the random cases. The servers' logs stay in debug/upstream-logs/ of the target directory.
-e2e-upstream: setup-test ## Compare responses, validation and apply with upstream's; run its kube-apiserver on the store
+e2e-upstream: setup-test ## Compare responses, validation, apply and controllers with upstream's; run its kube-apiserver on the store
 	@xtask/setup/oracle.sh oracle
 	@xtask/setup/oracle.sh cel-oracle
 	@xtask/setup/kube-apiserver.sh
-	@$(ENV); cargo build --workspace --locked --bin corten-store --bin corten-apiserver --test upstream; \
+	@xtask/setup/kube-apiserver.sh kube-controller-manager
+	@$(ENV); cargo build --workspace --locked --bin corten-store --bin corten-apiserver --bin corten-controllers --test upstream; \
 	  CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --test upstream -- --ignored --nocapture --test-threads 1
 	@$(ENV); cargo test --workspace --locked --test cluster -- --ignored upstream
 	@$(ENV); CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --lib -- --ignored --nocapture autoscaler
+
+.PHONY: e2e-controllers
+e2e-controllers: setup-test ## Only the controllers' part of e2e-upstream: COUNT= histories, from the seed SEED=
+	@xtask/setup/kube-apiserver.sh
+	@xtask/setup/kube-apiserver.sh kube-controller-manager
+	@$(ENV); cargo build --workspace --locked --bin corten-store --bin corten-apiserver --bin corten-controllers --test upstream; \
+	  CORTEN_ORACLE_SEED="$(SEED)" CORTEN_ORACLE_COUNT="$(COUNT)" cargo test --workspace --locked --test upstream -- --ignored --nocapture controllers_match
 
 .PHONY: e2e-csi e2e-failover
 e2e-csi: setup-test ## csi-sanity on the local driver, and upstream's CSI sidecars against a lab

@@ -5,6 +5,7 @@
 mod admission;
 mod burst;
 pub mod client;
+pub mod controllers;
 mod loads;
 pub(crate) mod objects;
 mod requests;

@@ -58,6 +58,13 @@ impl Binaries {
             Side::Theirs => "kube-apiserver",
         })
     }
+
+    pub(crate) fn controllers(&self) -> PathBuf {
+        self.dir.join(match self.side {
+            Side::Ours | Side::Previous => "corten-controllers",
+            Side::Theirs => "kube-controller-manager",
+        })
+    }
 }
 
 /// Flags of every suite that starts servers.

@@ -66,7 +66,7 @@ fn check(
     assert!(report.is_good(), "new differences with SEED={seed}");
 }
 
-fn setting(name: &str, default: u64) -> u64 {
+pub(crate) fn setting(name: &str, default: u64) -> u64 {
     let value = env::var(name).ok().filter(|value| !value.is_empty());
     value.map_or(default, |value| value.parse().expect("a number"))
 }

@@ -5,7 +5,7 @@
 
 mod apply;
 mod custom;
-mod diff;
+pub(crate) mod diff;
 mod differences;
 mod objects;
 mod openapi;
@@ -41,7 +41,7 @@ async fn custom_resources_match_kube_apiserver() -> Result<()> {
 }
 
 /// Starts both servers. `logs` is relative to the build directory.
-async fn with_servers(
+pub(crate) async fn with_servers(
     logs: &str,
     compare: impl AsyncFn(&ControlPlane, &ControlPlane) -> Result<()>,
 ) -> Result<()> {

@@ -172,7 +172,7 @@ pub struct Connection {
 
 impl Connection {
     /// Returns the response with a streaming body. Fails unless the status is 2xx.
-    pub(crate) async fn open(&self, call: Call) -> Result<Response<Incoming>> {
+    pub async fn open(&self, call: Call) -> Result<Response<Incoming>> {
         let path = call.path.clone();
         let response = self.send(call).await?;
         if response.status().is_success() {

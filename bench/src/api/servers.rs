@@ -3,7 +3,7 @@
 //! Invariant: all sides have the same certificates, mutual TLS on every connection, RBAC, fsync, no audit log and high
 //! concurrency limits, and keep their own defaults otherwise.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -40,6 +40,14 @@ pub struct ControlPlane {
     /// Number of large ConfigMaps that exist for the list loads.
     pub(crate) big: usize,
     pub(crate) has_pods: bool,
+    /// What a controller manager is started with.
+    pub(super) launch: Launch,
+}
+
+pub(super) struct Launch {
+    pub(super) program: PathBuf,
+    pub(super) pki: Pki,
+    pub(super) log: PathBuf,
 }
 
 impl ControlPlane {
@@ -72,6 +80,11 @@ impl ControlPlane {
             wire,
             big: 0,
             has_pods: false,
+            launch: Launch {
+                program: binaries.controllers(),
+                pki: pki.clone(),
+                log: logs.join(format!("{}-controllers.log", side.name())),
+            },
         };
         let prepared = setup::prepare(&plane).await;
         prepared.with_context(|| format!("{}: {}", side.name(), plane.api.last_lines()))?;

@@ -11,6 +11,7 @@ use corten_base::tls::{self, TlsFiles};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 /// Keys and certificates that both sides use.
+#[derive(Clone)]
 pub struct Pki(PathBuf);
 
 impl Pki {

@@ -1,0 +1,221 @@
+//! An object in the form that is compared: without random names, uids, addresses, times, messages and list order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::rc::Rc;
+
+use serde_json::{Map, Value, json};
+use uuid::Uuid;
+
+/// The characters of generated names and of hashes, on both sides.
+const RANDOM: &str = "bcdfghjklmnpqrstvwxz2456789";
+/// The annotation that makes controllers try again at once.
+pub(super) const RETRY: &str = "example.com/retry";
+
+/// Where a DaemonSet names the node of a pod.
+const PINNED: &str = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution\
+                      /nodeSelectorTerms/0/matchFields/0/values/0";
+
+/// What tells objects of one kind and name prefix apart.
+const IDENTITY: [&str; 8] = [
+    "/metadata/name",
+    "/spec/containers/0/image",
+    "/spec/template/spec/containers/0/image",
+    "/data/spec/template/spec/containers/0/image",
+    "/spec/nodeName",
+    "/status/phase",
+    "/status/conditions/Ready/status",
+    "/metadata/deletionTimestamp",
+];
+
+#[derive(Clone)]
+pub(super) struct Object {
+    pub(super) kind: &'static str,
+    /// As the server sent it.
+    pub(super) raw: Value,
+    pub(super) normal: Value,
+    /// `normal` as JSON.
+    pub(super) text: String,
+    /// Pairs it with an object of the other side.
+    pub(super) identity: String,
+}
+
+impl Object {
+    pub(super) fn new(kind: &'static str, raw: Value, namespace: &str) -> Self {
+        let mut normal = raw.clone();
+        simplify(kind, &mut normal);
+        normalize(&mut normal, namespace);
+        let mut identity = kind.to_owned();
+        for pointer in IDENTITY {
+            if let Some(part) = normal.pointer(pointer).and_then(Value::as_str) {
+                identity.push(' ');
+                identity.push_str(if pointer.ends_with("Timestamp") {
+                    "terminating"
+                } else {
+                    part
+                });
+            }
+        }
+        Self {
+            kind,
+            raw,
+            text: normal.to_string(),
+            normal,
+            identity,
+        }
+    }
+
+    /// The string at a JSON pointer of the original, or "".
+    pub(super) fn at(&self, pointer: &str) -> &str {
+        self.raw
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.at("/metadata/name")
+    }
+
+    /// The name of a node, or of the node that a pod is bound or pinned to. Else "".
+    pub(super) fn node(&self) -> &str {
+        match (self.kind, self.at("/spec/nodeName")) {
+            ("Node", _) => self.name(),
+            (_, "") => self.at(PINNED),
+            (_, bound) => bound,
+        }
+    }
+
+    pub(super) fn is_terminating(&self) -> bool {
+        !self.at("/metadata/deletionTimestamp").is_empty()
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        matches!(self.at("/status/phase"), "Succeeded" | "Failed")
+    }
+}
+
+/// Sorts the objects of a run, so that equal sides have equal positions.
+///
+/// Upstream's DaemonSet controller visits nodes in random order. So the names of nodes are ignored like generated ones,
+/// and a node is known by its labels, its taints and its pods.
+pub(super) fn arrange(objects: &mut [Rc<Object>]) {
+    objects.sort_by(|a, b| a.identity.cmp(&b.identity));
+    let mut nodes = BTreeMap::new();
+    for node in objects.iter().filter(|object| object.kind == "Node") {
+        let pods = objects
+            .iter()
+            .filter(|it| it.kind == "Pod" && it.node() == node.name());
+        let pods: Vec<_> = pods.map(|pod| &pod.identity).collect();
+        let (pool, taints) = (
+            &node.normal["metadata"]["labels"]["pool"],
+            &node.normal["spec"]["taints"],
+        );
+        nodes.insert(
+            node.name().to_owned(),
+            format!("Node {pool} {taints} {pods:?}"),
+        );
+    }
+    for node in objects.iter_mut().filter(|object| object.kind == "Node") {
+        let identity = nodes[node.name()].clone();
+        Rc::make_mut(node).identity = identity;
+    }
+    objects.sort_by(|a, b| {
+        (&a.identity, nodes.get(a.node()), &a.text).cmp(&(
+            &b.identity,
+            nodes.get(b.node()),
+            &b.text,
+        ))
+    });
+}
+
+fn remove(object: &mut Value, parent: &str, field: &str) -> Option<Value> {
+    object.pointer_mut(parent)?.as_object_mut()?.remove(field)
+}
+
+/// Replaces what depends on the number of writes, or on a hash, by what it means.
+fn simplify(kind: &str, object: &mut Value) {
+    remove(object, "/metadata/annotations", RETRY);
+    // It has our own wording, as messages have.
+    remove(object, "/metadata/annotations", "kubernetes.io/description");
+    let entries = remove(object, "/metadata", "managedFields").unwrap_or_default();
+    let entries = entries.as_array().into_iter().flatten();
+    let mut managers: BTreeSet<_> = entries
+        .filter_map(|entry| entry["manager"].as_str())
+        .collect();
+    // The test and the API server are no controllers.
+    managers.retain(|manager| !matches!(*manager, "bench" | "kube-apiserver"));
+    object["metadata"]["managers"] = json!(managers);
+    match kind {
+        "ReplicaSet" | "EndpointSlice" => {
+            let generation = remove(object, "/metadata", "generation");
+            if let Some(observed) = object.pointer_mut("/status/observedGeneration") {
+                *observed = json!(Some(&*observed) == generation.as_ref());
+            }
+        }
+        "StatefulSet" => {
+            let status = &mut object["status"];
+            status["isUpdated"] = json!(status["currentRevision"] == status["updateRevision"]);
+        }
+        // Admission copies it from the node, since 1.35.
+        "Pod" => drop(remove(
+            object,
+            "/metadata/labels",
+            "topology.kubernetes.io/zone",
+        )),
+        "Node" => {
+            remove(object, "/spec", "podCIDR");
+            remove(object, "/spec", "podCIDRs");
+        }
+        _ => {}
+    }
+}
+
+fn normalize(value: &mut Value, namespace: &str) {
+    match value {
+        Value::Object(fields) => {
+            fields.remove("resourceVersion");
+            fields.remove("message");
+            if let Some(Value::Array(conditions)) = fields.get_mut("conditions") {
+                let typed = |one: Value| (one["type"].as_str().unwrap_or_default().to_owned(), one);
+                let by_type: Map<_, _> = conditions.drain(..).map(typed).collect();
+                fields.insert("conditions".to_owned(), by_type.into());
+            }
+            for (key, value) in fields.iter_mut() {
+                // A schedule gives the same times on both sides.
+                if key != "lastScheduleTime" {
+                    normalize(value, namespace);
+                }
+            }
+            fields.retain(|key, value| {
+                !value.is_null()
+                    && (!matches!(key.as_str(), "annotations" | "labels") || *value != json!({}))
+            });
+            fields.sort_keys();
+        }
+        Value::Array(items) => {
+            items.iter_mut().for_each(|item| normalize(item, namespace));
+            items.sort_by_cached_key(Value::to_string);
+        }
+        Value::String(text) => *text = normalize_string(text, namespace),
+        _ => {}
+    }
+}
+
+fn normalize_string(text: &str, namespace: &str) -> String {
+    if text.starts_with("20") && text.parse::<jiff::Timestamp>().is_ok() {
+        return "a time".to_owned();
+    }
+    if text.len() == 36 && Uuid::parse_str(text).is_ok() {
+        return "a uid".to_owned();
+    }
+    if text.starts_with("10.") && text.parse::<Ipv4Addr>().is_ok() {
+        return "an address".to_owned();
+    }
+    let words = text.split('-').map(|word| match word {
+        _ if word == namespace => super::history::NAMESPACE,
+        _ if word.len() >= 5 && word.chars().all(|letter| RANDOM.contains(letter)) => "*",
+        _ => word,
+    });
+    words.collect::<Vec<_>>().join("-")
+}

@@ -1,0 +1,358 @@
+//! Runs a history on both clusters in lockstep.
+//!
+//! Invariant: neither a request nor the stand-in writes before both sides have settled, so controllers do not race with
+//! them, and each state on the way is compared.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::Ipv4Addr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use corten_bench::api::client::Call;
+use futures::future::try_join;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use super::cluster::{Cluster, body, collection};
+use super::compare::{Difference, differences, known};
+use super::history::{History, NAMESPACE, Request, UID, Which};
+use super::object::{Object, RETRY};
+use super::stand_in;
+
+/// Runs at once. Most of a run is waiting.
+const CONCURRENT_RUNS: usize = 100;
+/// Runs that send requests at once. Many settle at the same probe, and their burst would make writes time out.
+const CONCURRENT_SENDERS: usize = 8;
+/// Sides that are the same have settled after this much silence. Upstream's Job controller collects changes for a
+/// second, and objects that are created in different rounds must differ in their timestamps.
+const SILENCE: Duration = Duration::from_millis(1200);
+/// Sides that differ get this long. Upstream binds claims every 15 s, and a Job's second back-off is 20 s.
+const SILENCE_MAX: Duration = Duration::from_secs(25);
+/// The pods of a deleted node go after up to 80 s. A pass over a deleted namespace takes a request for every kind.
+const SLOW_SILENCE_MAX: Duration = Duration::from_secs(100);
+/// Controllers that keep changing objects for this long are in a loop.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_PERIOD: Duration = Duration::from_millis(250);
+
+/// A difference, and the history up to the step after which it showed.
+pub(super) struct Finding {
+    pub(super) history: History,
+    pub(super) difference: Difference,
+}
+
+pub(super) struct Runner {
+    /// Upstream's, then Corten's.
+    pub(super) clusters: [Cluster; 2],
+    permits: Semaphore,
+    senders: Semaphore,
+    /// Numbers namespaces and pod addresses.
+    serial: Cell<u32>,
+    /// How many settled states were compared.
+    compared: Cell<usize>,
+    /// How many of them had a known difference, by reason.
+    known: RefCell<BTreeMap<&'static str, usize>>,
+}
+
+/// One execution of a history.
+struct Run<'a> {
+    runner: &'a Runner,
+    namespace: String,
+    subject: &'static str,
+    /// The first difference of each signature. Later ones are ignored, so that one does not hide the next.
+    found: Vec<Difference>,
+    /// Whether the sides have diverged.
+    ended: bool,
+}
+
+impl Runner {
+    pub(super) fn new(clusters: [Cluster; 2]) -> Self {
+        Self {
+            clusters,
+            permits: Semaphore::new(CONCURRENT_RUNS),
+            senders: Semaphore::new(CONCURRENT_SENDERS),
+            serial: Cell::new(0),
+            compared: Cell::new(0),
+            known: RefCell::default(),
+        }
+    }
+
+    /// Runs a history in a new namespace, and returns the differences that are not known.
+    pub(super) async fn run(&self, history: &History) -> Result<Vec<Finding>> {
+        let _permit = self.permits.acquire().await?;
+        let mut run = Run {
+            runner: self,
+            namespace: format!("history{}", self.next_serial()),
+            subject: history.subject,
+            found: Vec::new(),
+            ended: false,
+        };
+        run.create_namespace().await?;
+        let mut findings = Vec::new();
+        for (index, step) in history.steps.iter().enumerate() {
+            run.request(&step.request).await?;
+            for _ in 0..step.rounds {
+                if run.ended || !run.stand_in().await? {
+                    break;
+                }
+                run.settle().await?;
+            }
+            for difference in &run.found[findings.len()..] {
+                let steps = history.steps[..=index].to_vec();
+                findings.push(Finding {
+                    history: History { steps, ..*history },
+                    difference: difference.clone(),
+                });
+            }
+            if run.ended {
+                break;
+            }
+        }
+        Ok(findings)
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let mut text = format!("{} states were compared", self.compared.get());
+        for (reason, count) in self.known.borrow().iter() {
+            let _ = write!(text, "\n  {count} known: {reason}");
+        }
+        text
+    }
+
+    fn next_serial(&self) -> u32 {
+        self.serial.replace(self.serial.get() + 1)
+    }
+}
+
+impl Run<'_> {
+    fn objects(&self) -> [Vec<Rc<Object>>; 2] {
+        self.runner
+            .clusters
+            .each_ref()
+            .map(|cluster| cluster.objects(&self.namespace))
+    }
+
+    /// Sends each side the calls that follow from its objects. Returns their status codes.
+    async fn send(
+        &self,
+        calls: impl Fn(&[Rc<Object>]) -> Vec<Call>,
+    ) -> Result<(Vec<u16>, Vec<u16>)> {
+        let to = async |cluster: &Cluster| {
+            let mut codes = Vec::new();
+            for call in calls(&cluster.objects(&self.namespace)) {
+                codes.push(cluster.calls.fetch(call).await?.0);
+            }
+            anyhow::Ok(codes)
+        };
+        let _permit = self.runner.senders.acquire().await?;
+        let [theirs, ours] = &self.runner.clusters;
+        try_join(to(theirs), to(ours)).await
+    }
+
+    async fn create_namespace(&self) -> Result<()> {
+        let namespace = body(&json!({"metadata": {"name": self.namespace}}));
+        let create =
+            |_: &[Rc<Object>]| vec![Call::post(collection("Namespace", ""), namespace.clone())];
+        let began = Instant::now();
+        let has = |kind: &str| {
+            self.objects()
+                .iter()
+                .all(|side| side.iter().any(|it| it.kind == kind))
+        };
+        // Pods are admitted only once the account exists.
+        while !has("ServiceAccount") {
+            if !has("Namespace") {
+                self.send(create).await?;
+                sleep(SILENCE).await;
+            }
+            ensure!(
+                began.elapsed() < SETTLE_TIMEOUT,
+                "{} gets no account",
+                self.namespace
+            );
+            sleep(POLL_PERIOD).await;
+        }
+        Ok(())
+    }
+
+    async fn request(&mut self, request: &Request) -> Result<()> {
+        let (theirs, ours) = self
+            .send(|objects| Vec::from_iter(self.call(request, objects)))
+            .await?;
+        // A delete is answered with 200 or with 202, which the comparison of the API servers covers.
+        let class = |codes: &[u16]| codes.first().map(|code| *code.max(&299));
+        if class(&theirs) != class(&ours) {
+            self.record(vec![Difference {
+                signature: format!("{}: status code", self.subject),
+                text: format!("the status code is upstream {theirs:?} corten {ours:?}"),
+                is_final: true,
+            }]);
+        } else if !theirs.is_empty() {
+            self.settle().await?;
+        }
+        Ok(())
+    }
+
+    /// The call for a request; `None` if its object is missing.
+    fn call(&self, request: &Request, objects: &[Rc<Object>]) -> Option<Call> {
+        let find = |kind: &str, which: &Which| {
+            let mut of_kind = objects.iter().filter(|object| object.kind == kind);
+            match which {
+                Which::Named(name) => {
+                    of_kind.find(|it| it.name() == name.replace(NAMESPACE, &self.namespace))
+                }
+                Which::Nth(position) => of_kind.clone().nth(position.checked_rem(of_kind.count())?),
+            }
+            .cloned()
+        };
+        let path = |kind: &str, which: &Which| {
+            Some(format!(
+                "{}/{}",
+                collection(kind, &self.namespace),
+                find(kind, which)?.name()
+            ))
+        };
+        let filled = |value: &Value| {
+            let mut text = value.to_string().replace(NAMESPACE, &self.namespace);
+            while let Some((name, _)) = text
+                .split_once(UID)
+                .and_then(|(_, rest)| rest.split_once(')'))
+            {
+                let (kind, short) = name.split_once('/').unwrap_or_default();
+                let owner = find(kind, &Which::Named(short.to_owned()));
+                // Upstream does not notice a new reference to an owner that is already being deleted.
+                let owner = owner.filter(|owner| !owner.is_terminating());
+                let absent = format!("{}-{short}", self.namespace);
+                let uid = owner
+                    .as_ref()
+                    .map_or(&*absent, |owner| owner.at("/metadata/uid"));
+                text = text.replace(&format!("{UID}{name})"), uid);
+            }
+            text.into()
+        };
+        Some(match request {
+            Request::Create(kind, object) => {
+                Call::post(collection(kind, &self.namespace), filled(object))
+            }
+            Request::Patch(kind, which, patch) => {
+                let subresource = patch.get("status").map_or("", |_| "/status");
+                Call::merge_patch(path(kind, which)? + subresource, filled(patch))
+            }
+            Request::Delete(kind, which, policy) => {
+                Call::delete(format!("{}?propagationPolicy={policy}", path(kind, which)?))
+            }
+            Request::Evict(which) => {
+                let pod = find("Pod", which)?;
+                let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name()}});
+                Call::post(stand_in::path(&pod) + "/eviction", body(&eviction))
+            }
+            Request::Report(which, event) => stand_in::report(&*find("Pod", which)?, *event)?,
+        })
+    }
+
+    /// Lets the stand-in handle one pod on each side. Returns whether there was one.
+    async fn stand_in(&self) -> Result<bool> {
+        let address = Ipv4Addr::from_bits(0x0a80_0001 + self.runner.next_serial()).to_string();
+        let (theirs, ours) = self
+            .send(|objects| stand_in::round(objects, &address))
+            .await?;
+        Ok(!theirs.is_empty() || !ours.is_empty())
+    }
+
+    /// Waits until the sides are silent and the same, or silent for so long that their differences will stay.
+    async fn settle(&mut self) -> Result<()> {
+        let clusters = &self.runner.clusters;
+        let began = Instant::now();
+        let mut retried = None;
+        loop {
+            sleep(POLL_PERIOD).await;
+            let changes = clusters
+                .iter()
+                .filter_map(|cluster| cluster.changed(&self.namespace));
+            let changed = changes.fold(began, Instant::max);
+            let caught_up = clusters[0].caught_up.get().min(clusters[1].caught_up.get());
+            let silence = caught_up.saturating_duration_since(changed);
+            let loops = changed - began > SETTLE_TIMEOUT;
+            if silence < SILENCE && !loops {
+                continue;
+            }
+            let [theirs, ours] = self.objects();
+            let any = |holds: fn(&Object) -> bool| theirs.iter().chain(&ours).any(|it| holds(it));
+            // Upstream empties a namespace by polling, with conditions that depend on time. So only the end counts.
+            let empties = any(|it| it.kind == "Namespace" && it.is_terminating());
+            if empties && !loops && self.stand_in().await? {
+                continue;
+            }
+            let mut found = differences(self.subject, &theirs, &ours);
+            found.retain(|new| self.found.iter().all(|old| old.signature != new.signature));
+            let collects =
+                stand_in::awaits_collection(&theirs) || stand_in::awaits_collection(&ours);
+            // A known difference that would end the run may be one of those that pass.
+            let is_same = !collects && found.iter().all(|it| !it.is_final && known(it).is_some());
+            let limit = if collects || empties {
+                SLOW_SILENCE_MAX
+            } else {
+                SILENCE_MAX
+            };
+            if is_same || loops || silence > limit {
+                self.runner.compared.set(self.runner.compared.get() + 1);
+                self.record(found);
+                return Ok(());
+            }
+            if retried.replace(changed) != Some(changed) {
+                // Upstream's stale status is no difference: it misses some events, such as a node's new taint.
+                self.retry(&clusters[0]).await?;
+                // No event tells an owner of free quota, and its back-off grows to minutes.
+                if any(|it| it.kind == "ResourceQuota") {
+                    self.retry(&clusters[1]).await?;
+                }
+            }
+            sleep(SILENCE).await;
+        }
+    }
+
+    /// Makes the owners of pods reconcile.
+    async fn retry(&self, cluster: &Cluster) -> Result<()> {
+        let serial = self.runner.next_serial().to_string();
+        let patch = body(&json!({"metadata": {"annotations": {RETRY: serial}}}));
+        let kinds = [
+            "DaemonSet",
+            "Job",
+            "ReplicaSet",
+            "ReplicationController",
+            "StatefulSet",
+        ];
+        for owner in cluster.objects(&self.namespace) {
+            if kinds.contains(&owner.kind) {
+                let path = format!(
+                    "{}/{}",
+                    collection(owner.kind, &self.namespace),
+                    owner.name()
+                );
+                cluster
+                    .calls
+                    .fetch(Call::merge_patch(path, patch.clone()))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, differences: Vec<Difference>) {
+        for difference in differences {
+            self.ended |= difference.is_final;
+            if let Some(reason) = known(&difference) {
+                *self.runner.known.borrow_mut().entry(reason).or_default() += 1;
+            } else if self
+                .found
+                .iter()
+                .all(|old| old.signature != difference.signature)
+            {
+                self.found.push(difference);
+            }
+        }
+    }
+}
