@@ -56,6 +56,10 @@ impl Object {
                 });
             }
         }
+        // The slices of one Service differ in their ports.
+        if let Some(port) = normal.pointer("/ports/0/port") {
+            identity = format!("{identity} {port}");
+        }
         Self {
             kind,
             raw,
