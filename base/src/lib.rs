@@ -1,5 +1,5 @@
 //! Foundations of every Corten process: task supervision, shutdown, configuration, TLS and PKI, telemetry, the admin
-//! port, and the clock that tests replace. It knows no Kubernetes kind and no store key.
+//! port, and the clock and network that tests replace. It knows no Kubernetes kind and no store key.
 
 #![warn(missing_docs)]
 
@@ -10,6 +10,7 @@ pub mod command;
 pub mod config;
 pub mod jwt;
 pub mod linger;
+pub mod net;
 pub mod pki;
 pub mod process;
 pub mod shutdown;

@@ -4,7 +4,7 @@
 use std::future::Future;
 
 use futures::FutureExt;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 use tracing::Instrument;
 
 /// What a task is to its process, and so what its panic means.
@@ -45,6 +45,16 @@ where
         reason = "this is the one place that may spawn"
     )]
     tokio::spawn(guarded.instrument(span))
+}
+
+/// Runs `work` on the blocking pool. A simulation runs it in place, because a second thread would not be deterministic.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    match crate::net::is_simulated() {
+        true => Ok(work()),
+        false => tokio::task::spawn_blocking(work).await,
+    }
 }
 
 /// `EX_SOFTWARE` of sysexits.h: an internal fault.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 pub use reload::{ClientCa, check_pair};
-pub use server::{TlsListener, accept};
+pub use server::TlsListener;
 pub use unverified::unverified_client_config;
 
 /// The three files that mTLS needs, PEM each.

@@ -118,7 +118,7 @@ impl Evictor {
 
     async fn measure(&self, pod: &Arc<Pod>) -> PodDisk {
         let (context, pod) = (self.context.clone(), pod.clone());
-        let work = tokio::task::spawn_blocking(move || PodDisk::measure(&context, &pod));
+        let work = corten_base::tasks::blocking(move || PodDisk::measure(&context, &pod));
         work.await.unwrap_or_default()
     }
 

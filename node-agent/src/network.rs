@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use corten_api::rules::ip::{Family, nth};
+use corten_api::rules::network_policy;
 use corten_base::command::{CommandError, run};
 use ipnet::IpNet;
 use parking_lot::Mutex;
@@ -174,6 +175,24 @@ fn failed(error: impl std::fmt::Display) -> NetworkError {
 
 #[async_trait]
 impl PodNetwork for BridgeNetwork {
+    async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool {
+        for ip in ips {
+            let set = network_policy::known_set(Family::of(*ip));
+            let listing = run(
+                "nft",
+                &["list", "set", "inet", network_policy::TABLE, set],
+                "",
+            )
+            .await;
+            // The address alone may still be there for the pod that had it before.
+            if !listing.is_ok_and(|text| text.contains(&format!(" {ip} comment \"{sandbox_id}\"")))
+            {
+                return false;
+            }
+        }
+        true
+    }
+
     async fn configure(&self, pod_cidrs: &[IpNet]) -> Result<(), NetworkError> {
         let NetworkConfig {
             state_dir,

@@ -103,34 +103,12 @@ impl NodeReporter {
         }
     }
 
-    /// Registers a Node that was deleted, before its pods are collected. Their addresses stay valid only if it gets its pod
-    /// CIDRs back, so it asks for them unless another node has them by now.
+    /// Node IPAM gives the node the CIDRs back that its pods use.
     async fn register_again(&self) -> Result<Node, Error> {
         tracing::warn!(
             node = self.name,
             "the Node was deleted; registering it again"
         );
-        let had = self
-            .seen
-            .borrow()
-            .as_deref()
-            .map(pod_cidrs)
-            .unwrap_or_default();
-        let others = self.client.list::<Node>(&ListOptions::default()).await?;
-        let mut taken = others.items.iter().flat_map(pod_cidrs);
-        let is_taken = taken.any(|it| had.iter().any(|own| own.contains(&it) || it.contains(own)));
-        if !had.is_empty() && !is_taken {
-            let mut wanted = object::node(self);
-            let spec = wanted.spec.get_or_insert_default();
-            spec.pod_cidr = had.first().map(ToString::to_string);
-            spec.pod_cidrs = Some(had.iter().map(ToString::to_string).collect());
-            match self.client.create(&wanted).await {
-                Err(error) if !error.is_retryable() => {
-                    tracing::warn!(%error, "the node does not get its pod CIDRs back");
-                }
-                result => return result,
-            }
-        }
         self.register().await
     }
 

@@ -1,5 +1,5 @@
 //! Driving containers: start, watch, signal, exec, attach, remove. The command-line OCI driver below works through one
-//! supervisor per container; a CRI client is the second driver this trait is for. It knows nothing of pods.
+//! supervisor per container; a CRI client is the second driver this trait is for. Of pods it knows only the sandbox.
 
 pub mod binary;
 mod exec;
@@ -16,6 +16,9 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::cgroup::{Cgroups, ContainerStats};
+use crate::sandbox::Sandbox;
+use crate::sandbox::owned::Owner;
+use crate::spec::sysctls::Setting;
 use crate::supervisor::record::{
     ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, process_start_ticks,
 };
@@ -86,6 +89,18 @@ pub struct ExecOutput {
 /// One way to run containers.
 #[async_trait]
 pub trait ContainerRuntime: Send + Sync + 'static {
+    /// Makes the namespaces that a pod's containers share; see [`Sandbox::create`]. Idempotent.
+    async fn create_sandbox(
+        &self,
+        sandbox: Sandbox,
+        hostname: String,
+        sysctls: Vec<Setting>,
+        owner: Option<Owner>,
+    ) -> io::Result<()>;
+    /// Whether a sandbox of an earlier agent is intact.
+    fn has_sandbox(&self, sandbox: &Sandbox) -> bool;
+    /// Removes a sandbox; absent is not an error.
+    async fn remove_sandbox(&self, sandbox: Sandbox) -> io::Result<()>;
     /// Creates and starts; returns once the first process runs or it is known that it never will.
     async fn start(&self, request: StartRequest) -> Result<StartOutcome, RuntimeError>;
     /// Finds a container of an earlier agent again. None: nothing was ever started in this directory.
@@ -261,6 +276,25 @@ fn take_shared(config: &mut serde_json::Value, dir: &Path) -> Vec<PathBuf> {
 
 #[async_trait]
 impl ContainerRuntime for OciRuntime {
+    async fn create_sandbox(
+        &self,
+        sandbox: Sandbox,
+        hostname: String,
+        sysctls: Vec<Setting>,
+        owner: Option<Owner>,
+    ) -> io::Result<()> {
+        tokio::task::spawn_blocking(move || sandbox.create(&hostname, &sysctls, owner.as_ref()))
+            .await?
+    }
+
+    fn has_sandbox(&self, sandbox: &Sandbox) -> bool {
+        sandbox.is_intact()
+    }
+
+    async fn remove_sandbox(&self, sandbox: Sandbox) -> io::Result<()> {
+        tokio::task::spawn_blocking(move || sandbox.remove()).await?
+    }
+
     async fn start(&self, mut request: StartRequest) -> Result<StartOutcome, RuntimeError> {
         let spec = self.supervise_spec(&mut request)?;
         let dir = &request.container.dir;

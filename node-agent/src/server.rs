@@ -27,13 +27,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corten_base::admin::AdminServer;
+use corten_base::net::{Accept, Listener, Stream};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{TlsListener, peer_identity};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::server::TlsStream;
 
@@ -58,7 +58,7 @@ pub struct AgentServer {
     access: Arc<dyn PodAccess>,
     admin: AdminServer,
     scrapers: Option<Arc<Scrapers>>,
-    listener: TcpListener,
+    listener: Listener,
     tls: Arc<rustls::ServerConfig>,
 }
 
@@ -74,7 +74,7 @@ impl AgentServer {
             access,
             admin,
             scrapers: None,
-            listener: TcpListener::bind(addr).await?,
+            listener: Listener::bind(addr).await?,
             tls,
         })
     }
@@ -134,7 +134,7 @@ impl AgentServer {
     }
 }
 
-async fn serve(stream: TlsStream<TcpStream>, router: route::Router) {
+async fn serve(stream: TlsStream<Stream>, router: route::Router) {
     let service = service_fn(move |request| {
         let router = router.clone();
         async move { Ok::<_, Infallible>(router.answer(request).await) }
@@ -158,7 +158,7 @@ async fn serve(stream: TlsStream<TcpStream>, router: route::Router) {
 }
 
 /// User and groups of the client certificate.
-fn identity(stream: &TlsStream<TcpStream>) -> Option<(String, Vec<String>)> {
+fn identity(stream: &TlsStream<Stream>) -> Option<(String, Vec<String>)> {
     let leaf = stream.get_ref().1.peer_certificates()?.first()?;
     let identity = peer_identity(leaf).ok()?;
     Some((identity.common_name, identity.organizations))

@@ -111,6 +111,9 @@ pub struct LoopbackNetwork;
 
 #[async_trait]
 impl PodNetwork for LoopbackNetwork {
+    async fn has_policies(&self, _: &str, _: &[IpAddr]) -> bool {
+        false
+    }
     async fn configure(&self, _: &[IpNet]) -> Result<(), NetworkError> {
         Ok(())
     }

@@ -321,6 +321,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError>;
     /// The addresses of a sandbox that was set up by an earlier process; Err makes the agent rebuild it.
     async fn check(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError>;
+    /// Whether the proxy has put the NetworkPolicy rules for this sandbox and these addresses into the kernel.
+    async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool;
     /// Frees addresses, links and host ports; absent is not an error. `netns` may be gone already.
     async fn teardown(&self, sandbox_id: &str, netns: Option<&Path>) -> Result<(), NetworkError>;
 }

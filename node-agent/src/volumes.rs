@@ -38,7 +38,7 @@ use tokens::Tokens;
 /// In the pod's directory: the boot in which all volumes were set up. Their files are not synced to disk.
 const READY: &str = "volumes-ready";
 /// How long a restarted agent waits for the API before it goes on with the files that are there.
-const PATIENCE: Duration = Duration::from_secs(2);
+const API_WAIT: Duration = Duration::from_secs(2);
 
 /// The volume service of this host.
 pub struct Volumes {
@@ -147,7 +147,7 @@ impl VolumeService for Volumes {
         request: &VolumeRequest,
     ) -> Result<BTreeMap<String, PreparedVolume>, VolumeError> {
         let mut prepared = BTreeMap::new();
-        let deadline = was_ready(&request.pod_dir).then(|| Instant::now() + PATIENCE);
+        let deadline = was_ready(&request.pod_dir).then(|| Instant::now() + API_WAIT);
         for volume in volumes(&request.pod) {
             if volume.image.is_some() {
                 continue;

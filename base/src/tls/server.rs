@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::net::{Accept, Io};
 use crate::shutdown::Shutdown;
 use crate::tasks::{TaskKind, spawn};
 
@@ -21,15 +22,15 @@ const HANDSHAKES: usize = 256;
 const READY: usize = 64;
 
 /// Finished TLS connections, as a bounded queue.
-pub struct TlsListener {
-    ready: mpsc::Receiver<(TlsStream<TcpStream>, SocketAddr)>,
+pub struct TlsListener<S = TcpStream> {
+    ready: mpsc::Receiver<(TlsStream<S>, SocketAddr)>,
     local: SocketAddr,
 }
 
-impl TlsListener {
+impl<S: Io + 'static> TlsListener<S> {
     /// Starts accepting on `listener` until `shutdown`.
     pub fn start(
-        listener: TcpListener,
+        listener: impl Accept<Stream = S>,
         config: Arc<rustls::ServerConfig>,
         shutdown: Shutdown,
     ) -> io::Result<Self> {
@@ -44,7 +45,7 @@ impl TlsListener {
     }
 
     /// The next connection, or `None` when the listener has stopped. Cancel-safe.
-    pub async fn next(&mut self) -> Option<(TlsStream<TcpStream>, SocketAddr)> {
+    pub async fn next(&mut self) -> Option<(TlsStream<S>, SocketAddr)> {
         self.ready.recv().await
     }
 
@@ -54,10 +55,10 @@ impl TlsListener {
     }
 }
 
-async fn accept_loop(
-    listener: TcpListener,
+async fn accept_loop<L: Accept>(
+    mut listener: L,
     config: Arc<rustls::ServerConfig>,
-    sender: mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>,
+    sender: mpsc::Sender<(TlsStream<L::Stream>, SocketAddr)>,
     shutdown: Shutdown,
 ) {
     let slots = Arc::new(Semaphore::new(HANDSHAKES));
@@ -82,7 +83,7 @@ async fn accept_loop(
         };
         let (acceptor, sender) = (acceptor.clone(), sender.clone());
         spawn("tls-handshake", TaskKind::Connection, async move {
-            match accept(&acceptor, stream).await {
+            match handshake(&acceptor, stream).await {
                 // A closed queue means that the server has stopped.
                 Ok(stream) => drop(sender.send((stream, peer)).await),
                 Err(error) => tracing::debug!(%peer, %error, "TLS handshake failed"),
@@ -92,9 +93,8 @@ async fn accept_loop(
     }
 }
 
-/// One handshake with its deadline; Nagle is turned off, since every protocol here frames its own writes.
-pub async fn accept(acceptor: &TlsAcceptor, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-    stream.set_nodelay(true)?;
+/// One handshake with its deadline.
+async fn handshake<S: Io>(acceptor: &TlsAcceptor, stream: S) -> io::Result<TlsStream<S>> {
     tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream))
         .await
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "handshake took too long"))?

@@ -26,7 +26,7 @@ impl Access {
             let access = Arc::clone(&self);
             let sample = move || usage::sample(&access.context, &access.rates, &access.pods());
             // A missed sample only widens the next window.
-            let _ = tokio::task::spawn_blocking(sample).await;
+            let _ = corten_base::tasks::blocking(sample).await;
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,

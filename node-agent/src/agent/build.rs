@@ -34,7 +34,7 @@ use crate::metrics::certificates::Certificates;
 use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteReconciler};
 use crate::node::{NodeReporter, taints};
 use crate::pressure::{Limits, Pressures};
-use crate::runtime::{OciRuntime, OciSettings, binary};
+use crate::runtime::{ContainerRuntime, OciRuntime, OciSettings, binary};
 use crate::sandbox::{DnsSettings, share_mounts_of};
 use crate::server::{AgentServer, Scrapers};
 use crate::spec::sysctls::Allowed;
@@ -69,6 +69,10 @@ pub struct Services {
     /// `None` in tests that have no API server.
     pub devices: Option<Arc<Devices>>,
     pub network: Arc<dyn PodNetwork>,
+    pub runtime: Arc<dyn ContainerRuntime>,
+    pub cgroups: Cgroups,
+    /// The supervisors' binary.
+    pub supervisor: PathBuf,
 }
 
 fn setting(what: &'static str) -> impl FnOnce(&dyn std::fmt::Display) -> BuildError {
@@ -255,6 +259,10 @@ fn prepare_directories(config: &Config) -> Result<(), BuildError> {
     for path in [&config.pod_log_dir, &links] {
         std::fs::create_dir_all(path).map_err(fail(path))?;
     }
+    Ok(())
+}
+
+fn share_pod_mounts(config: &Config) -> Result<(), BuildError> {
     for path in [config.data_dir.join("pods"), config.run_dir.join("pods")] {
         share_mounts_of(&path).map_err(|source| BuildError::Path {
             what: "making a shared mount (the node agent must run as root) of",
@@ -291,6 +299,8 @@ fn real_services(
     client: &Client,
     stop: &Shutdown,
 ) -> Result<(Services, Option<Arc<Collector>>), BuildError> {
+    share_pod_mounts(config)?;
+    let runtime = oci_runtime(config)?;
     let root = config.data_dir.join("images");
     let images = Images::open(ImagesConfig {
         root: root.clone(),
@@ -343,6 +353,9 @@ fn real_services(
         volumes: Arc::new(Volumes::new(objects).with_storage(storage)),
         devices: Some(devices),
         network: Arc::new(network),
+        cgroups: runtime.cgroups.clone(),
+        supervisor: runtime.settings.supervisor.clone(),
+        runtime: Arc::new(runtime),
     };
     Ok((services, Some(collector)))
 }
@@ -381,6 +394,24 @@ fn supervisor_binary(config: &Config) -> PathBuf {
     })
 }
 
+fn oci_runtime(config: &Config) -> Result<OciRuntime, BuildError> {
+    let cgroups = Cgroups::detect().map_err(|error| setting("cgroups")(&error))?;
+    let runtimes = config.resolved_runtimes();
+    if !runtimes.contains_key("") {
+        let cause = "neither crun nor runc is installed, and `runtime` is not set";
+        return Err(setting("runtime")(&cause));
+    }
+    let settings = OciSettings {
+        runtimes,
+        root: config.run_dir.join("oci"),
+        supervisor: supervisor_binary(config),
+        supervisor_cgroup: format!("{}/supervisors", config.cgroup_prefix.trim_end_matches('/')),
+        log_max_bytes: config.log_max_bytes,
+        log_max_files: config.log_max_files,
+    };
+    Ok(OciRuntime::new(settings, cgroups))
+}
+
 type Built = (Arc<NodeContext>, host::Capacity);
 
 fn context(
@@ -390,22 +421,8 @@ fn context(
     services: &Services,
     api: Arc<ClusterApi>,
 ) -> Result<Built, BuildError> {
-    let cgroups = Cgroups::detect().map_err(|error| setting("cgroups")(&error))?;
-    let runtimes = config.resolved_runtimes();
-    if !runtimes.contains_key("") {
-        let cause = "neither crun nor runc is installed, and `runtime` is not set";
-        return Err(setting("runtime")(&cause));
-    }
-    let binary = supervisor_binary(config);
-    let settings = OciSettings {
-        runtimes,
-        root: config.run_dir.join("oci"),
-        supervisor: binary.clone(),
-        supervisor_cgroup: format!("{}/supervisors", config.cgroup_prefix.trim_end_matches('/')),
-        log_max_bytes: config.log_max_bytes,
-        log_max_files: config.log_max_files,
-    };
-    let capacity = host::capacity(&config.data_dir, i64::from(config.max_pods), &cgroups);
+    let cgroups = &services.cgroups;
+    let capacity = host::capacity(&config.data_dir, i64::from(config.max_pods), cgroups);
     let reserved = host::Reserved {
         cpu_milli: config.reserved_cpu_milli,
         memory_bytes: config
@@ -422,13 +439,13 @@ fn context(
         pod_log_dir: config.pod_log_dir.clone(),
         cgroup_prefix: config.cgroup_prefix.clone(),
         pod_pids_limit: (config.pod_pids_limit > 0).then(|| i64::from(config.pod_pids_limit)),
-        binary,
+        binary: services.supervisor.clone(),
         dns: DnsSettings {
             servers: config.cluster_dns.clone(),
             domain: config.cluster_domain.clone(),
         },
         allocatable,
-        host: host::facts(&cgroups, config.seccomp_default),
+        host: host::facts(cgroups, config.seccomp_default),
         sysctls: Allowed::new(&config.allowed_unsafe_sysctls)
             .map_err(|error| setting("allowed_unsafe_sysctls")(&error))?,
         cgroups: cgroups.clone(),
@@ -436,7 +453,7 @@ fn context(
         probes: ProbeCounts::default(),
         metrics: crate::metrics::Metrics::default(),
         fence: crate::fence::Fence::new(&config.run_dir),
-        runtime: Arc::new(OciRuntime::new(settings, cgroups)),
+        runtime: services.runtime.clone(),
         images: services.images.clone(),
         volumes: services.volumes.clone(),
         devices: services.devices.clone(),

@@ -17,7 +17,7 @@ use crate::traits::SourceError;
 /// without an answer, this holds for all last values.
 const FRESH: Duration = Duration::from_secs(5);
 /// How long a read waits for the API if there is a last value.
-const PATIENCE: Duration = Duration::from_secs(2);
+const API_WAIT: Duration = Duration::from_secs(2);
 /// Pods that share an object cause one background read in this time.
 const KEEP_INTERVAL: Duration = Duration::from_secs(20);
 /// Each pod asks for its objects every 30 s. This bounds the entries to those of the node's pods.
@@ -112,7 +112,7 @@ impl<K: Send + Sync + 'static> Objects<K> {
             Some((last, false)) => {
                 // The task outlives the wait, so that the answer of a slow API serves the next read.
                 let task = tasks::spawn("object-read", TaskKind::Background, work);
-                match tokio::time::timeout(PATIENCE, task).await {
+                match tokio::time::timeout(API_WAIT, task).await {
                     Ok(Ok(answer)) if !answer.as_ref().is_err_and(Error::is_retryable) => answer,
                     _ => {
                         self.state.lock().unanswered_at = Some(Instant::now());

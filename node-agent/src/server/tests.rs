@@ -13,6 +13,8 @@ use tokio_rustls::TlsConnector;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
+use tokio::net::{TcpListener, TcpStream};
+
 use super::*;
 use crate::traits::{
     AccessError, ContainerView, PodRef, PodView, StreamExit, StreamRequest, StreamSession,

@@ -63,7 +63,7 @@ async fn adopt_sandbox(shared: &Arc<Shared>, machine: &mut PodMachine) {
         return;
     };
     let sandbox = shared.sandbox(&machine.pod);
-    if record.boot_id != boot_id() || !sandbox.is_intact() {
+    if record.boot_id != boot_id() || !shared.context.runtime.has_sandbox(&sandbox) {
         return;
     }
     let ips = match sandbox.netns() {

@@ -178,10 +178,10 @@ async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodI
     // Check again: an adopted pod may have been admitted under a different configuration.
     let sysctls = sysctls::settings(pod, &context.sysctls)?;
     let owner = owner(context, &sandbox, &shared.pod_ref.uid)?;
-    let place = sandbox.clone();
-    tokio::task::spawn_blocking(move || place.create(&name, &sysctls, owner.as_ref()))
+    context
+        .runtime
+        .create_sandbox(sandbox.clone(), name, sysctls, owner)
         .await
-        .map_err(|error| error.to_string())?
         .map_err(|error| format!("making namespaces: {error}"))?;
     let ips = match sandbox.netns() {
         Some(netns) => {
@@ -274,12 +274,8 @@ async fn remove_sandbox(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
     }
     pause::end(&shared);
     shared.forget_sandbox();
-    let removed = tokio::task::spawn_blocking(move || sandbox.remove()).await;
-    let error = match removed {
-        Ok(Ok(())) => None,
-        Ok(Err(error)) => Some(error.to_string()),
-        Err(error) => Some(error.to_string()),
-    };
+    let removed = shared.context.runtime.remove_sandbox(sandbox).await;
+    let error = removed.err().map(|error| error.to_string());
     Event::SandboxGone { error }
 }
 

@@ -6,10 +6,6 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use corten_api::rules::ip::Family;
-use corten_api::rules::network_policy::{TABLE, known_set};
-use corten_base::command::run;
-
 use super::Shared;
 use crate::context::Policies;
 use crate::spec::SpecError;
@@ -29,9 +25,11 @@ pub(super) async fn wait(shared: &Shared, ips: &[IpAddr]) -> Result<(), SpecErro
         return Ok(());
     }
     let policies = || shared.context.api.policies(&shared.pod_ref.namespace);
+    let network = &shared.context.network;
     let applied = tokio::time::timeout(TIMEOUT, async {
         let mut pause = POLL.0;
-        while policies() != Policies::None && !is_known(ips, &shared.pod_ref.uid).await {
+        while policies() != Policies::None && !network.has_policies(&shared.pod_ref.uid, ips).await
+        {
             tokio::time::sleep(pause).await;
             pause = (pause + pause / 2).min(POLL.1);
         }
@@ -44,16 +42,4 @@ pub(super) async fn wait(shared: &Shared, ips: &[IpAddr]) -> Result<(), SpecErro
     // Without the record the next start checks again.
     let _ = std::fs::write(record, sandbox);
     Ok(())
-}
-
-async fn is_known(ips: &[IpAddr], uid: &str) -> bool {
-    for ip in ips {
-        let set = known_set(Family::of(*ip));
-        let listing = run("nft", &["list", "set", "inet", TABLE, set], "").await;
-        // The address alone may still be there for the pod that had it before.
-        if !listing.is_ok_and(|text| text.contains(&format!(" {ip} comment \"{uid}\""))) {
-            return false;
-        }
-    }
-    true
 }

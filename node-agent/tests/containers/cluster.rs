@@ -13,6 +13,8 @@ use corten_client::events::Recorder;
 use corten_client::{Client, Object};
 use corten_node_agent::api::ClusterApi;
 use corten_node_agent::cgroup::Cgroups;
+use corten_node_agent::runtime::{OciRuntime, OciSettings};
+use corten_node_agent::sandbox::share_mounts_of;
 use corten_node_agent::storage::Storage;
 use corten_node_agent::testing::{DirectoryImage, LoopbackNetwork};
 use corten_node_agent::volumes::Volumes;
@@ -128,7 +130,14 @@ impl Cluster {
             let recorder = Recorder::start(&client, "kubelet", NODE, &never);
             let objects = Arc::new(ClusterApi::new(client.clone(), recorder, &never));
             let storage = Storage::start(&config, &client, objects.clone(), &never);
+            for dir in [&config.data_dir, &config.run_dir] {
+                share_mounts_of(&dir.join("pods")).expect("a shared mount");
+            }
+            let cgroups = Cgroups::detect().expect("cgroups");
             let services = Services {
+                runtime: Arc::new(OciRuntime::new(settings(&config), cgroups.clone())),
+                cgroups,
+                supervisor: config.supervisor.clone(),
                 images: Arc::new(DirectoryImage(image)),
                 volumes: Arc::new(Volumes::new(objects).with_storage(storage.expect("storage"))),
                 devices: None,
@@ -215,4 +224,15 @@ pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T 
     };
     let answer = tokio::time::timeout(Duration::from_secs(60), asked).await;
     answer.unwrap_or_else(|_| panic!("never: {what}"))
+}
+
+fn settings(config: &Config) -> OciSettings {
+    OciSettings {
+        runtimes: config.resolved_runtimes(),
+        root: config.run_dir.join("oci"),
+        supervisor: config.supervisor.clone(),
+        supervisor_cgroup: format!("{}/supervisors", config.cgroup_prefix),
+        log_max_bytes: config.log_max_bytes,
+        log_max_files: config.log_max_files,
+    }
 }

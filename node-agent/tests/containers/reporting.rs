@@ -84,22 +84,11 @@ async fn a_pod_that_waits_for_a_secret_is_failed_when_its_node_lets_it_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_node_is_registered_again_with_its_pod_cidr_and_owns_its_lease() {
+async fn a_deleted_node_is_registered_again_and_owns_its_lease() {
     let cluster = Cluster::start("deleted").await;
-    let (client, cidr) = (&cluster.client, "10.244.7.0/24");
-    let patch = Patch::Merge(json!({"spec": {"podCIDR": cidr, "podCIDRs": [cidr]}}));
-    let old: Node = until("registered", async || {
-        client.patch("", NODE, &patch).await.ok()
-    })
-    .await;
-    // The agent has read the CIDR once it has restored what was overwritten after it.
-    let patch = Patch::Merge(json!({"status": {"addresses": null}}));
-    client
-        .patch_status::<Node>("", NODE, &patch)
-        .await
-        .expect("patched");
+    let client = &cluster.client;
     let get = async || client.get::<Node>("", NODE).await.ok();
-    until("read", async || get().await?.status?.addresses).await;
+    let old = until("registered", get).await;
     let options = corten_client::client::DeleteOptions::default();
     client
         .delete::<Node>("", NODE, &options)
@@ -107,7 +96,6 @@ async fn a_deleted_node_is_registered_again_with_its_pod_cidr_and_owns_its_lease
         .expect("deleted");
     let new = until("registered again", get).await;
     assert_ne!(new.metadata.uid, old.metadata.uid);
-    assert_eq!(new.spec.and_then(|it| it.pod_cidr).as_deref(), Some(cidr));
     until("the Lease has the new owner", async || {
         let lease: Lease = client.get("kube-node-lease", NODE).await.ok()?;
         let owner = lease.metadata.owner_references?.pop()?;

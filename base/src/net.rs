@@ -1,0 +1,189 @@
+//! TCP between Corten's own processes: the kernel's, or a simulated network that a thread has installed.
+//!
+//! Everything above the byte stream (TLS, HTTP/2, keep-alive, failover) is the same on both. Invariant: a thread that has
+//! not called [`simulate`] uses only the kernel.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+
+thread_local! {
+    static SIMULATED: RefCell<Option<Arc<dyn Network>>> = const { RefCell::new(None) };
+}
+
+/// A byte stream in both directions.
+pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Io for T {}
+
+/// The connections to a simulated port, each with its peer's address.
+pub type Incoming = mpsc::Receiver<(Stream, SocketAddr)>;
+
+/// A simulated network, as one host sees it.
+pub trait Network {
+    /// Opens a connection.
+    fn connect(&self, host: &str, port: u16) -> BoxFuture<'static, io::Result<Stream>>;
+    /// Listens on a port until the receiver is dropped.
+    fn listen(&self, port: u16) -> Incoming;
+}
+
+/// Makes this thread use `network` until the next call.
+pub fn simulate(network: Arc<dyn Network>) {
+    SIMULATED.set(Some(network));
+}
+
+/// Whether this thread runs a simulation.
+pub(crate) fn is_simulated() -> bool {
+    SIMULATED.with_borrow(Option::is_some)
+}
+
+/// Connects to a host by name or address. Nagle is turned off, since every protocol here frames its own writes.
+pub async fn connect(host: &str, port: u16) -> io::Result<Stream> {
+    let simulated = SIMULATED.with_borrow(|network| Some(network.as_ref()?.connect(host, port)));
+    if let Some(connecting) = simulated {
+        return connecting.await;
+    }
+    let stream = TcpStream::connect((host, port)).await?;
+    stream.set_nodelay(true)?;
+    Ok(Stream::Tcp(stream))
+}
+
+/// A source of connections.
+pub trait Accept: Send + 'static {
+    /// One connection.
+    type Stream: Io + 'static;
+
+    /// The next connection, with Nagle turned off, and its peer. Cancel-safe.
+    fn accept(&mut self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
+
+    /// The bound address.
+    fn local_addr(&self) -> io::Result<SocketAddr>;
+}
+
+impl Accept for TcpListener {
+    type Stream = TcpStream;
+
+    async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
+        let (stream, peer) = Self::accept(self).await?;
+        // This fails only if the peer has reset the connection, which the first read reports.
+        let _ = stream.set_nodelay(true);
+        Ok((stream, peer))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Self::local_addr(self)
+    }
+}
+
+/// A bound port.
+pub enum Listener {
+    /// The kernel's.
+    Tcp(TcpListener),
+    /// A simulated one, with the address that was asked for.
+    Simulated(Incoming, SocketAddr),
+}
+
+impl Listener {
+    /// Binds `address`.
+    pub async fn bind(address: SocketAddr) -> io::Result<Self> {
+        match SIMULATED.with_borrow(|network| Some(network.as_ref()?.listen(address.port()))) {
+            Some(incoming) => Ok(Self::Simulated(incoming, address)),
+            None => TcpListener::bind(address).await.map(Self::Tcp),
+        }
+    }
+}
+
+impl Accept for Listener {
+    type Stream = Stream;
+
+    async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, peer) = Accept::accept(listener).await?;
+                Ok((Stream::Tcp(stream), peer))
+            }
+            Self::Simulated(incoming, _) => {
+                let closed = || io::ErrorKind::NotConnected.into();
+                incoming.recv().await.ok_or_else(closed)
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::Tcp(listener) => listener.local_addr(),
+            Self::Simulated(_, address) => Ok(*address),
+        }
+    }
+}
+
+/// One end of a connection.
+pub enum Stream {
+    /// The kernel's.
+    Tcp(TcpStream),
+    /// A simulated one.
+    Simulated(Box<dyn Io>),
+}
+
+impl Stream {
+    fn io(self: Pin<&mut Self>) -> Pin<&mut dyn Io> {
+        match self.get_mut() {
+            Self::Tcp(stream) => Pin::new(stream),
+            Self::Simulated(stream) => Pin::new(&mut **stream),
+        }
+    }
+}
+
+impl tonic::transport::server::Connected for Stream {
+    type ConnectInfo = ();
+
+    fn connect_info(&self) {}
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.io().poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.io().poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.io().poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        matches!(self, Self::Tcp(_))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io().poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io().poll_shutdown(context)
+    }
+}
