@@ -17,9 +17,9 @@ use corten_base::admin::AdminServer;
 use corten_base::clock::SystemClock;
 use corten_base::config::ConfigError;
 use corten_base::jwt::{KeyError, Keys};
+use corten_base::net::{Accept, Listener};
 use corten_base::shutdown::Shutdown;
 use corten_base::tls::TlsError;
-use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
 use crate::access::authn::Authenticator;
@@ -73,7 +73,7 @@ pub struct Server {
     authorizer: Arc<ClusterAuthorizer>,
     chain: Arc<FilterChain>,
     admin: AdminServer,
-    listener: TcpListener,
+    listener: Listener,
     tls: Arc<rustls::ServerConfig>,
     advertised: Advertised,
     node_name: Option<String>,
@@ -192,14 +192,16 @@ impl Server {
 
     /// Serves until shutdown, then drains.
     pub async fn run(self, shutdown: Shutdown) -> std::io::Result<()> {
-        let advertising = tasks::start(&self, &shutdown);
+        let (store_lost, lost) = tokio::sync::watch::channel(false);
+        let advertising = tasks::start(&self, &shutdown, store_lost);
         let (wait, delay) = (self.startup_wait, self.shutdown_delay);
-        let served = match startup::listen_when_ready(self.listener, &self.admin, wait, &shutdown)
-            .await
-        {
-            Ok(listener) => server::serve(self.chain, listener, self.tls, shutdown, delay).await,
-            Err(error) => Err(error),
-        };
+        let served =
+            match startup::listen_when_ready(self.listener, &self.admin, wait, &shutdown).await {
+                Ok(listener) => {
+                    server::serve(self.chain, listener, self.tls, shutdown, delay, lost).await
+                }
+                Err(error) => Err(error),
+            };
         // If the store is unreachable, the address expires with its lease instead.
         drop(tokio::time::timeout(Duration::from_secs(1), advertising).await);
         // Only now: requests that were draining needed the caches.
@@ -235,12 +237,12 @@ fn load(checked: &Checked, caches: &Arc<Caches>) -> FlowControl {
 }
 
 /// Binds the port and returns the addresses to advertise.
-async fn listen(checked: &Checked) -> Result<(TcpListener, Advertised), BuildError> {
+async fn listen(checked: &Checked) -> Result<(Listener, Advertised), BuildError> {
     let fault = |source| BuildError::Listen {
         address: checked.listen,
         source,
     };
-    let listener = TcpListener::bind(checked.listen).await.map_err(fault)?;
+    let listener = Listener::bind(checked.listen).await.map_err(fault)?;
     let port = listener.local_addr().map_err(fault)?.port();
     // Stable across restarts, so that a server takes over the lease of its killed predecessor.
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use corten_base::net::{Listener, Stream};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{TlsListener, peer_identity};
@@ -25,8 +26,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use jiff::Timestamp;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_rustls::server::TlsStream;
 use tokio_util::task::TaskTracker;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -58,15 +58,17 @@ const DRAIN: Duration = Duration::from_secs(5);
 /// Buffer size of an in-process connection.
 const DUPLEX_BYTES: usize = 256 * 1024;
 
-/// Serves requests on a socket until `delay` after shutdown, then drains.
+/// Serves requests on a socket until `delay` after shutdown, then drains. While `store_lost` is true, each connection
+/// soon gets GOAWAY and its watches end.
 pub async fn serve(
     chain: Arc<FilterChain>,
-    listener: TcpListener,
+    listener: Listener,
     tls: Arc<rustls::ServerConfig>,
     shutdown: Shutdown,
     delay: Duration,
+    store_lost: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
-    let drain = Drain::new(shutdown, delay);
+    let drain = Drain::new(shutdown, delay, store_lost);
     let mut connections = TlsListener::start(listener, tls, drain.closed.clone())?;
     spawn(
         "shutdown-delay",
@@ -154,7 +156,7 @@ fn builder() -> Builder<TokioExecutor> {
     builder
 }
 
-fn peer_of(stream: &TlsStream<TcpStream>, address: SocketAddr, chain: &FilterChain) -> Peer {
+fn peer_of(stream: &TlsStream<Stream>, address: SocketAddr, chain: &FilterChain) -> Peer {
     let nobody = Peer {
         address: Some(address),
         ..Peer::default()

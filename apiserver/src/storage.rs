@@ -1,8 +1,7 @@
 //! The client of the store: ranges, watches and conditional transactions over etcd's v3 API. `cache` builds on it.
 //!
 //! [`Store`] handles only keys and bytes, and encrypts at rest transparently. Invariant: object writes are conditional
-//! on a revision, so they can be retried after a lost response; [`Store::commit`] distinguishes its own earlier attempt
-//! from another writer.
+//! on a revision, and [`Store::commit`] says so if it cannot know their outcome.
 
 pub mod cache;
 mod compact;
@@ -46,6 +45,8 @@ fn number_of(revision: Revision) -> i64 {
 pub enum Error {
     #[error("the store did not answer in time or has no quorum")]
     Unavailable { source: tonic::Status },
+    #[error("the store did not say whether it has applied the write")]
+    UnknownOutcome { source: tonic::Status },
     #[error("revision {revision} has been compacted")]
     Compacted { revision: Revision },
     #[error("revision {revision} is in the future")]
@@ -292,7 +293,7 @@ impl Store {
         answers.into_iter().map(health_error).collect()
     }
 
-    /// Applies a transaction, repeating it over lost connections until its outcome is known.
+    /// Applies a transaction at most once. After [`Error::UnknownOutcome`] it may have been applied, or may still be.
     pub async fn commit(&self, txn: &Txn) -> Result<Committed, Error> {
         txn::commit(self, txn).await
     }

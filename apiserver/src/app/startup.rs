@@ -6,19 +6,19 @@
 use std::time::Duration;
 
 use corten_base::admin::AdminServer;
+use corten_base::net::{Accept, Listener};
 use corten_base::shutdown::Shutdown;
-use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Closes `listener` until the server is ready, for at most `limit`. It was bound early to report a taken port at once.
 pub(super) async fn listen_when_ready(
-    listener: TcpListener,
+    listener: Listener,
     admin: &AdminServer,
     limit: Duration,
     shutdown: &Shutdown,
-) -> std::io::Result<TcpListener> {
+) -> std::io::Result<Listener> {
     if limit.is_zero() {
         return Ok(listener);
     }
@@ -32,5 +32,5 @@ pub(super) async fn listen_when_ready(
     while !is_ready() && !shutdown.is_triggered() && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    TcpListener::bind(address).await
+    Listener::bind(address).await
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use tokio::sync::watch;
 
 use super::Server;
 use crate::access::authz::live::ClusterAuthorizer;
@@ -35,7 +36,11 @@ const STORE: &str = "etcd";
 /// Starts all background tasks; they stop with the server.
 ///
 /// At `stopping` the server turns unready and leaves the kubernetes Service; the returned task finishes when it has left.
-pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHandle<()> {
+pub(super) fn start(
+    server: &Server,
+    stopping: &Shutdown,
+    store_lost: watch::Sender<bool>,
+) -> tokio::task::JoinHandle<()> {
     unready_when(stopping.clone(), &server.admin);
     super::security::start(server);
     let stopping = stopping.clone();
@@ -51,6 +56,7 @@ pub(super) fn start(server: &Server, stopping: &Shutdown) -> tokio::task::JoinHa
         check_store(
             server.registry.store.clone(),
             server.admin.clone(),
+            store_lost,
             shutdown.clone(),
         ),
     );
@@ -160,8 +166,15 @@ pub(super) fn readiness(
     }
 }
 
-/// Fails readiness while the store is unreachable, so that clients are routed to another server.
-async fn check_store(store: storage::Store, admin: AdminServer, shutdown: Shutdown) {
+/// Fails readiness while the store is unreachable, so that clients are routed to another server. It counts as `lost` from the
+/// second failure in a row: one can be a burst of load, which reconnecting clients would make worse.
+async fn check_store(
+    store: storage::Store,
+    admin: AdminServer,
+    lost: watch::Sender<bool>,
+    shutdown: Shutdown,
+) {
+    let mut failed_before = false;
     loop {
         let answered = tokio::select! {
             biased;
@@ -173,6 +186,8 @@ async fn check_store(store: storage::Store, admin: AdminServer, shutdown: Shutdo
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("the store has not answered for {STORE_TIMEOUT:?}")),
         };
+        let is_lost = std::mem::replace(&mut failed_before, outcome.is_err()) && outcome.is_err();
+        lost.send_if_modified(|lost| std::mem::replace(lost, is_lost) != is_lost);
         admin.readiness().set(STORE, outcome);
         tokio::select! {
             biased;

@@ -23,6 +23,17 @@ impl From<storage::Error> for Status {
                 )
                 .retry_after(RETRY_AFTER)
             }
+            E::UnknownOutcome { .. } => {
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "the outcome of a write is unknown"
+                );
+                // With a Retry-After, clients would send the request again by themselves.
+                Self::timeout(
+                    "the store did not answer: the request may or may not have taken effect",
+                    0,
+                )
+            }
             E::Compacted { revision } => Self::expired(format!(
                 "The resourceVersion for the provided list is too old: {revision} has been compacted"
             )),

@@ -214,7 +214,7 @@ impl Registry {
     }
 
     /// Waits until the cache has this resourceVersion: empty means the latest, "0" means any.
-    pub(crate) async fn wait_for_version(&self, resource_version: &str) -> Result<(), Status> {
+    async fn wait_for_version(&self, resource_version: &str) -> Result<(), Status> {
         match resource_version {
             "" => {
                 self.caches.wait_fresh().await?;

@@ -142,6 +142,8 @@ impl Registry {
                 }
                 // Rereading from an unavailable store would make the client wait for a second timeout.
                 Err(status) if status.is(&Reason::ServiceUnavailable) => return Err(status),
+                // The write may have been applied, and must not be applied again.
+                Err(status) if status.is(&Reason::Timeout) => return Err(status),
                 Err(status) => Err(status),
             };
             if fresh {

@@ -1,4 +1,4 @@
-//! Moving clients away from a server that is stopping, without failing a request.
+//! Moving clients away from a server that is stopping or has lost the store, without failing a request.
 //!
 //! ```text
 //! SIGTERM ──── delay / 2 ──────────────────── delay ───────────────── timeout
@@ -21,12 +21,16 @@ use http::header::CONNECTION;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Version};
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::http::request::{Body, BoxError};
 
 /// Time for a connection that was accepted just before the port closed to send its request.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(500);
+/// How long a connection lasts on a server without the store, in seconds. It suffices for a request such as `/readyz`, and
+/// keeps clients from reconnecting in a tight loop when no server has the store.
+const STORE_LOST_GRACE: std::ops::Range<f64> = 1.0..3.0;
 /// As long as a request may take.
 const GRACEFUL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -43,14 +47,21 @@ pub(super) struct Drain {
     stopping: Shutdown,
     /// Fires when the port is to close.
     pub(super) closed: Shutdown,
+    /// Whether the store is unreachable; `None` for connections within the process, which have no other server.
+    store_lost: Option<watch::Receiver<bool>>,
 }
 
 impl Drain {
-    pub(super) fn new(stopping: Shutdown, delay: Duration) -> Self {
+    pub(super) fn new(
+        stopping: Shutdown,
+        delay: Duration,
+        store_lost: watch::Receiver<bool>,
+    ) -> Self {
         Self {
             delay,
             stopping,
             closed: Shutdown::new(),
+            store_lost: Some(store_lost),
         }
     }
 
@@ -79,6 +90,30 @@ impl Drain {
 
     /// Returns when the calling connection is to send GOAWAY.
     pub(super) async fn goaway_due(&self) {
+        tokio::select! {
+            biased;
+            () = self.stopped() => {}
+            () = self.lost_store() => {}
+        }
+    }
+
+    /// Watches here have stalled, and another server may have a quorum.
+    async fn lost_store(&self) {
+        if let Some(mut lost) = self.store_lost.clone() {
+            while lost.wait_for(|lost| *lost).await.is_ok() {
+                sleep(Duration::from_secs_f64(rand::random_range(
+                    STORE_LOST_GRACE,
+                )))
+                .await;
+                if *lost.borrow() {
+                    return;
+                }
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn stopped(&self) {
         self.stopping.wait().await;
         let spread = self.delay.mul_f64(rand::random_range(0.5..1.0));
         tokio::select! {

@@ -14,6 +14,8 @@ use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt;
 use tokio_rustls::TlsConnector;
 
+use tokio::net::{TcpListener, TcpStream};
+
 use super::*;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::Caller;
@@ -75,7 +77,14 @@ async fn client_certificates_work_over_both_protocols_until_shutdown() {
     let served = spawn(
         "test-server",
         TaskKind::Background,
-        serve(chain(), listener, tls, shutdown.clone(), Duration::ZERO),
+        serve(
+            chain(),
+            Listener::Tcp(listener),
+            tls,
+            shutdown.clone(),
+            Duration::ZERO,
+            watch::channel(false).1,
+        ),
     );
 
     let config = client_config(&admin_files).expect("client TLS");

@@ -1,7 +1,6 @@
 //! Connections to the store's members: round-robin over lazy channels, with retries during leader elections.
 //!
-//! Callers must ensure that a retry is safe. Invariant: only transient errors are retried, for at most
-//! [`RETRY_TIMEOUT`].
+//! Invariant: only transient errors are retried, for at most [`RETRY_TIMEOUT`]; for writes, the caller decides which.
 
 mod discovery;
 
@@ -9,20 +8,19 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use corten_base::backoff::Backoff;
+use corten_base::net::{self, Io};
 use corten_base::tls::TlsFiles;
 use corten_base::trace;
 use corten_proto::etcd::etcdserverpb::{
     kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient,
 };
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
@@ -82,6 +80,8 @@ pub(super) struct Member {
     /// Empty for a store in this process.
     url: Arc<str>,
     channel: Channel,
+    /// Whether its latest request failed for a transient reason.
+    failing: Arc<AtomicBool>,
 }
 
 /// A channel that adds `traceparent` to its requests.
@@ -115,8 +115,11 @@ impl Member {
 impl Endpoints {
     /// A store in this process.
     pub fn in_process(channel: Channel) -> Self {
-        let url = Arc::default();
-        Self::of(vec![Member { url, channel }])
+        Self::of(vec![Member {
+            url: Arc::default(),
+            channel,
+            failing: Arc::default(),
+        }])
     }
 
     /// Members by URL, `http://host:port` or `https://host:port`; connections are made when first used.
@@ -165,7 +168,36 @@ impl Endpoints {
         F: FnMut(Member) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        self.round_robin(&self.requests, request).await
+        let members = self.members.load_full();
+        round_robin(
+            self.requests.order(members.len()),
+            &members,
+            request,
+            is_transient,
+        )
+        .await
+    }
+
+    /// Runs a write, and repeats it on one member after another while `may_repeat` agrees; that sees every failure. The
+    /// first attempt avoids failing members, since one that hangs leaves the outcome unknown. Reads find out when they are
+    /// back.
+    pub(super) async fn writing<T, F, Fut>(
+        &self,
+        request: F,
+        may_repeat: impl FnMut(&Status) -> bool,
+    ) -> Result<T, Status>
+    where
+        F: FnMut(Member) -> Fut,
+        Fut: Future<Output = Result<T, Status>>,
+    {
+        let members = self.members.load_full();
+        let mut order: Vec<usize> = self
+            .requests
+            .order(members.len())
+            .take(members.len())
+            .collect();
+        order.sort_by_cached_key(|index| members[*index].failing.load(Ordering::Relaxed));
+        round_robin(order.into_iter().cycle(), &members, request, may_repeat).await
     }
 
     /// Opens a watch with retries. Each watch starts at the next member, because a member can accept watches while it
@@ -175,34 +207,64 @@ impl Endpoints {
         F: FnMut(Member) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        self.round_robin(&self.watches, request).await
-    }
-
-    async fn round_robin<T, F, Fut>(&self, rotation: &Rotation, mut request: F) -> Result<T, Status>
-    where
-        F: FnMut(Member) -> Fut,
-        Fut: Future<Output = Result<T, Status>>,
-    {
         let members = self.members.load_full();
-        let mut order = rotation.order(members.len());
-        let deadline = tokio::time::Instant::now() + RETRY_TIMEOUT;
-        let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-        loop {
-            let member = members[order.next().unwrap_or(0)].clone();
-            let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, request(member)).await;
-            let status = match attempt {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded("the store member did not answer"),
-            };
-            let wait = backoff.next_delay();
-            if !is_transient(&status) || tokio::time::Instant::now() + wait >= deadline {
-                return Err(status);
-            }
-            tracing::debug!(code = ?status.code(), message = status.message(), "retrying on the next store member");
-            tokio::time::sleep(wait).await;
-        }
+        round_robin(
+            self.watches.order(members.len()),
+            &members,
+            request,
+            is_transient,
+        )
+        .await
     }
+}
+
+async fn round_robin<T, F, Fut>(
+    mut order: impl Iterator<Item = usize>,
+    members: &[Member],
+    mut request: F,
+    mut may_repeat: impl FnMut(&Status) -> bool,
+) -> Result<T, Status>
+where
+    F: FnMut(Member) -> Fut,
+    Fut: Future<Output = Result<T, Status>>,
+{
+    let deadline = tokio::time::Instant::now() + RETRY_TIMEOUT;
+    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+    loop {
+        let member = &members[order.next().unwrap_or(0)];
+        let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, request(member.clone())).await;
+        let late = |_| Err(Status::deadline_exceeded("the store member did not answer"));
+        let attempt = attempt.unwrap_or_else(late);
+        let failing = attempt.as_ref().is_err_and(is_transient);
+        member.failing.store(failing, Ordering::Relaxed);
+        let status = match attempt {
+            Ok(answer) => return Ok(answer),
+            Err(status) => status,
+        };
+        let wait = backoff.next_delay();
+        if !may_repeat(&status) || tokio::time::Instant::now() + wait >= deadline {
+            return Err(status);
+        }
+        tracing::debug!(code = ?status.code(), message = status.message(), "retrying on the next store member");
+        tokio::time::sleep(wait).await;
+    }
+}
+
+/// Whether a write failed for a transient reason, and certainly before it reached the Raft log.
+pub(super) fn is_not_proposed(status: &Status) -> bool {
+    use std::error::Error;
+    let unsent = |cause: &(dyn Error + 'static)| {
+        cause.is::<tonic::ConnectError>()
+            // hyper cancels only requests that it has not begun to send.
+            || cause.downcast_ref().is_some_and(hyper::Error::is_canceled)
+            // A graceful GOAWAY fails only the streams that the server has not processed (RFC 9113, 8.7).
+            || cause.downcast_ref().is_some_and(|error: &h2::Error| {
+                let graceful = error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR);
+                error.is_remote() && (graceful || error.reason() == Some(h2::Reason::REFUSED_STREAM))
+            })
+    };
+    status.message() == "etcdserver: no leader"
+        || std::iter::successors(status.source(), |cause| (*cause).source()).any(unsent)
 }
 
 /// Whether a retry may succeed.
@@ -233,36 +295,33 @@ fn member(endpoint: &str, tls: Option<&TlsFiles>) -> Result<Member, ConnectError
             source,
         })?
         .connect_timeout(Duration::from_secs(2))
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(3))
         .keep_alive_while_idle(true)
         .initial_connection_window_size(8 << 20)
         .initial_stream_window_size(4 << 20);
-    if !secure {
-        return Ok(Member {
-            url: url.into(),
-            channel: builder.connect_lazy(),
+    let files = tls.filter(|_| secure);
+    if secure && files.is_none() {
+        return Err(ConnectError::NoTls {
+            endpoint: endpoint.to_owned(),
         });
     }
-    let files = tls.ok_or_else(|| ConnectError::NoTls {
-        endpoint: endpoint.to_owned(),
-    })?;
-    let connector = TlsConnector::new(files)?;
+    let tls = files.map(Connector::tls).transpose()?;
     Ok(Member {
         url: url.into(),
-        channel: builder.connect_with_connector_lazy(connector),
+        channel: builder.connect_with_connector_lazy(Connector { tls }),
+        failing: Arc::default(),
     })
 }
 
-/// Dials a member with mutual TLS.
+/// Dials a member, with mutual TLS if it is configured.
 #[derive(Clone)]
-struct TlsConnector {
-    config: Arc<rustls::ClientConfig>,
+struct Connector {
+    tls: Option<Arc<rustls::ClientConfig>>,
 }
 
-impl TlsConnector {
-    fn new(files: &TlsFiles) -> Result<Self, ConnectError> {
+impl Connector {
+    fn tls(files: &TlsFiles) -> Result<Arc<rustls::ClientConfig>, ConnectError> {
         let config =
             corten_base::tls::client_config(files).map_err(|source| ConnectError::Tls {
                 ca: files.ca.clone(),
@@ -270,14 +329,12 @@ impl TlsConnector {
             })?;
         let mut config = (*config).clone();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self {
-            config: Arc::new(config),
-        })
+        Ok(Arc::new(config))
     }
 }
 
-impl tower::Service<Uri> for TlsConnector {
-    type Response = TokioIo<TlsStream<TcpStream>>;
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Io>>;
     type Error = std::io::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -286,7 +343,7 @@ impl tower::Service<Uri> for TlsConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.config));
+        let tls = self.tls.clone().map(tokio_rustls::TlsConnector::from);
         Box::pin(async move {
             let host = uri
                 .host()
@@ -294,11 +351,15 @@ impl tower::Service<Uri> for TlsConnector {
                 .trim_matches(['[', ']'])
                 .to_owned();
             let port = uri.port_u16().unwrap_or(2379);
-            let name = rustls::pki_types::ServerName::try_from(host.clone())
+            let stream = net::connect(&host, port).await?;
+            let Some(tls) = tls else {
+                return Ok(TokioIo::new(Box::new(stream) as Box<dyn Io>));
+            };
+            let name = rustls::pki_types::ServerName::try_from(host)
                 .map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidInput, error))?;
-            let stream = TcpStream::connect((host.as_str(), port)).await?;
-            stream.set_nodelay(true)?;
-            Ok(TokioIo::new(connector.connect(name, stream).await?))
+            Ok(TokioIo::new(
+                Box::new(tls.connect(name, stream).await?) as Box<dyn Io>
+            ))
         })
     }
 }
@@ -313,6 +374,19 @@ mod tests {
         assert!(!is_transient(&status));
         status.set_source(Arc::new(std::io::Error::other("GOAWAY")));
         assert!(is_transient(&status));
+    }
+
+    #[tokio::test]
+    async fn a_write_to_a_closed_port_was_not_proposed() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        drop(listener);
+        let request = corten_proto::etcd::etcdserverpb::TxnRequest::default();
+        let refused = member(&url, None).unwrap().kv().txn(request).await;
+        assert!(is_not_proposed(&refused.unwrap_err()));
+        assert!(!is_not_proposed(&Status::unavailable(
+            "etcdserver: leader changed"
+        )));
     }
 
     #[test]

@@ -1,14 +1,22 @@
 //! Conditional transactions: either all guards hold and all operations apply, or the guarded keys' values are returned.
 //!
-//! Invariant: `Applied` means that this transaction changed the store. A retry after a lost response fails its guard,
-//! and is recognized as applied by the bytes it wrote.
+//! Invariants: a transaction takes effect at most once. `Applied` means that it did. `Refused`, and every error but
+//! [`Error::UnknownOutcome`], mean that it never will.
+//!
+//! An attempt without a response is in doubt: a paused member can still propose it much later. An update or delete may be
+//! sent again, because its guard lets only one attempt through; but if that is refused, the winner may be the first attempt
+//! or another writer of the same bytes. A create may not: its key can become absent again.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use corten_proto::etcd::etcdserverpb::{self as pb, compare, request_op, response_op};
 
+use super::endpoints::{is_not_proposed, is_transient};
 use super::{Error, Revision, Store, Stored, number_of, revision_of};
+
+/// For reading a create that is in doubt: long enough to get past one member that hangs.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A precondition of a transaction.
 #[derive(Debug, Clone)]
@@ -90,6 +98,11 @@ impl Txn {
         }
     }
 
+    /// Whether the primary key must be absent.
+    fn is_create(&self) -> bool {
+        matches!(self.guards.first(), Some(Guard::Absent(_)))
+    }
+
     /// Appends another transaction's guards and operations.
     pub fn and(mut self, other: Self) -> Self {
         self.guards.extend(other.guards);
@@ -109,21 +122,27 @@ pub enum Committed {
 
 pub(super) async fn commit(store: &Store, txn: &Txn) -> Result<Committed, Error> {
     let mut request = encode(store, txn).await?;
-    let mut attempts = 0_u32;
-    let outcome = send(store, &request, &mut attempts).await;
-    let response = match outcome {
-        Err(status) if status.message().contains("requested lease not found") => {
-            forget_leases(store, &request);
-            request = encode(store, txn).await?;
-            send(store, &request, &mut attempts).await
+    // The failure of the latest attempt that is in doubt.
+    let mut doubt = None;
+    let mut outcome = send(store, txn, &request, &mut doubt).await;
+    let expired = |status: &tonic::Status| status.message().contains("requested lease not found");
+    if doubt.is_none() && outcome.as_ref().is_err_and(expired) {
+        forget_leases(store, &request);
+        request = encode(store, txn).await?;
+        outcome = send(store, txn, &request, &mut doubt).await;
+    }
+    let response = match (outcome, doubt) {
+        (Ok(response), _) if response.succeeded => {
+            let header = response.header.ok_or(Error::Malformed { what: "header" })?;
+            return Ok(Committed::Applied(revision_of(header.revision)));
         }
-        other => other,
-    }
-    .map_err(|status| Error::from_status(status, Revision::default()))?;
-    let header = response.header.ok_or(Error::Malformed { what: "header" })?;
-    if response.succeeded {
-        return Ok(Committed::Applied(revision_of(header.revision)));
-    }
+        (_, Some(source)) => {
+            let created = created_at(store, txn).await.map(Committed::Applied);
+            return created.ok_or(Error::UnknownOutcome { source });
+        }
+        (Ok(response), None) => response,
+        (Err(status), None) => return Err(Error::from_status(status, Revision::default())),
+    };
     let raw = response
         .responses
         .into_iter()
@@ -132,13 +151,6 @@ pub(super) async fn commit(store: &Store, txn: &Txn) -> Result<Committed, Error>
             _ => None,
         });
     let raw: Vec<_> = raw.collect();
-    if attempts > 1 && was_mine(&request, raw.first().and_then(Option::as_ref)) {
-        let revision = raw
-            .first()
-            .and_then(Option::as_ref)
-            .map_or(header.revision, |kv| kv.mod_revision);
-        return Ok(Committed::Applied(revision_of(revision)));
-    }
     for kv in raw.iter().flatten() {
         store.prepare(kv).await?;
     }
@@ -150,32 +162,35 @@ pub(super) async fn commit(store: &Store, txn: &Txn) -> Result<Committed, Error>
 
 async fn send(
     store: &Store,
+    txn: &Txn,
     request: &pb::TxnRequest,
-    attempts: &mut u32,
+    doubt: &mut Option<tonic::Status>,
 ) -> Result<pb::TxnResponse, tonic::Status> {
-    store
-        .inner
-        .endpoints
-        .retrying(|member| {
-            *attempts += 1;
-            let request = request.clone();
-            async move { Ok(member.kv().txn(request).await?.into_inner()) }
-        })
-        .await
+    let attempt = |member: super::endpoints::Member| {
+        let request = request.clone();
+        async move { Ok(member.kv().txn(request).await?.into_inner()) }
+    };
+    let may_repeat = |status: &tonic::Status| {
+        if is_not_proposed(status) {
+            return true;
+        }
+        if is_transient(status) {
+            *doubt = Some(status.clone());
+        }
+        is_transient(status) && !txn.is_create()
+    };
+    store.inner.endpoints.writing(attempt, may_repeat).await
 }
 
-/// Whether the guard failed because an earlier attempt of this transaction succeeded. Values have a fresh UID, a
-/// revision-guarded change or a random nonce, so equal bytes identify the write.
-fn was_mine(
-    request: &pb::TxnRequest,
-    current: Option<&corten_proto::etcd::mvccpb::KeyValue>,
-) -> bool {
-    let first = request.success.first().and_then(|op| op.request.as_ref());
-    match (first, current) {
-        (Some(request_op::Request::RequestPut(put)), Some(kv)) => kv.value == put.value,
-        (Some(request_op::Request::RequestDeleteRange(_)), None) => true,
-        _ => false,
-    }
+/// The revision at which a create in doubt took effect, if the key shows it. A new object has a fresh UID, so equal bytes
+/// identify the write.
+async fn created_at(store: &Store, txn: &Txn) -> Option<Revision> {
+    let Op::Put { key, value, .. } = txn.ops.first().filter(|_| txn.is_create())? else {
+        return None;
+    };
+    let read = tokio::time::timeout(LOOKUP_TIMEOUT, store.get(key)).await;
+    let stored = read.ok()?.ok()??;
+    (stored.value == value).then_some(stored.create_revision)
 }
 
 async fn encode(store: &Store, txn: &Txn) -> Result<pb::TxnRequest, Error> {
@@ -244,3 +259,6 @@ fn forget_leases(store: &Store, request: &pb::TxnRequest) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

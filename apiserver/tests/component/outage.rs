@@ -1,4 +1,4 @@
-//! Tests of a store outage: requests fail with 503 in limited time, and the server recovers afterwards.
+//! Tests of a store outage: requests fail in limited time, watches end, and the server recovers afterwards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_proto::corten::api::v1::{WatchRequest, watch_reply};
 use futures::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::harness::{Api, config_map, until};
+use crate::harness::{Api, config_map, target, until};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The store's retry timeout plus a margin for a loaded machine.
@@ -145,11 +146,15 @@ async fn requests_fail_in_time_during_a_store_outage() {
     };
     let ((answers, took), waited) = futures::future::join(answered, late).await;
     assert!(took < DEADLINE && waited < DEADLINE, "{took:?} {waited:?}");
-    for answer in answers {
-        let status = answer.json();
-        assert_eq!(answer.code, 503, "{status}");
-        assert_eq!(status["reason"], "ServiceUnavailable", "{status}");
-        assert_eq!(answer.headers["retry-after"], "1");
+    for (n, answer) in answers.iter().enumerate() {
+        let retry_after = answer.headers.get("retry-after").map(|it| it.as_bytes());
+        // A write that was sent may still take effect, so nobody may repeat it unasked.
+        let expected = if n % 4 < 2 {
+            (503, Some(&b"1"[..]))
+        } else {
+            (504, None)
+        };
+        assert_eq!((answer.code, retry_after), expected, "{}", answer.json());
     }
     // Reads that allow stale data are still served from the cache.
     let cached = format!("{MAPS}?resourceVersion=0");
@@ -179,4 +184,71 @@ async fn requests_fail_in_time_during_a_store_outage() {
         (health("/readyz").await == 200).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_without_the_store_ends_its_watches() {
+    let line = Link::start().await;
+    let url = format!("http://{}", line.address);
+    let api = Api::build(|config| config.store_endpoints = vec![url], None).await;
+    api.ready().await;
+    let path = format!("{MAPS}?watch=true");
+    let watch = crate::harness::request(
+        "GET",
+        &path,
+        "application/json",
+        corten_apiserver::http::request::empty(),
+    );
+    let mut connection = api.h2_of(api.tls("jane", true).await).await;
+    let events = connection.send_request(watch).await.expect("a response");
+    assert_eq!(events.status(), 200);
+    line.cut(true);
+    let ended = tokio::time::timeout(4 * DEADLINE, http_body_util::BodyExt::collect(events)).await;
+    ended.expect("it ends").expect("between two events");
+    until("the connection is closed", async || {
+        connection.is_closed().then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_resumed_watch_says_when_it_has_caught_up_and_expires_if_it_is_ahead() {
+    let api = Api::start(|_| {}).await;
+    let mut revisions = Vec::new();
+    for name in ["a", "b"] {
+        let made = api
+            .rest("jane", "POST", MAPS, Some(&config_map(name, 1)))
+            .await;
+        let version = made.json()["metadata"]["resourceVersion"].clone();
+        revisions.push(version.as_str().unwrap().parse::<u64>().unwrap());
+    }
+    let from = |revision: u64| WatchRequest {
+        target: target("", "configmaps", "default", ""),
+        field_selector: "metadata.name=a".to_owned(),
+        resource_version: revision.to_string(),
+        ..WatchRequest::default()
+    };
+    let mut client = api.grpc("jane");
+    let mut replies = client
+        .watch(from(revisions[0] - 1))
+        .await
+        .unwrap()
+        .into_inner();
+    let mut next = async || {
+        // Periodic bookmarks are 20 s apart.
+        let reply = tokio::time::timeout(Duration::from_secs(10), replies.message()).await;
+        let reply = reply.expect("without delay").unwrap().unwrap();
+        (
+            reply.r#type(),
+            reply.resource_version.parse::<u64>().unwrap(),
+        )
+    };
+    assert_eq!(next().await, (watch_reply::Type::Added, revisions[0]));
+    let (kind, revision) = next().await;
+    assert!(kind == watch_reply::Type::Bookmark && revision >= revisions[1]);
+    let ahead = client
+        .watch(from(revisions[1] + 1_000_000))
+        .await
+        .unwrap_err();
+    assert!(ahead.message().contains("is ahead of the store"), "{ahead}");
 }

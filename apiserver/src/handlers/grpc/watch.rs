@@ -1,6 +1,7 @@
 //! Watches as gRPC streams: always a streaming list, then changes.
 //!
-//! Invariant: a stream that cannot go on ends with an ERROR whose Status says why, and never silently skips an event.
+//! Invariants: a stream that cannot go on ends with an ERROR whose Status says why, and never silently skips an event. Its
+//! first bookmark comes without delay, and follows every write that was acknowledged before the watch was opened.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use corten_proto::corten::api::v1::{self as pb, watch_reply::Type};
 use futures::Stream;
 
 use crate::registry::{Registry, RevisionMatch, Target, WatchOptions};
+use crate::storage::Revision;
 use crate::storage::cache::{Delivery, EventType, Watch};
 
 pub(super) type Replies = Pin<Box<dyn Stream<Item = Result<pb::WatchReply, tonic::Status>> + Send>>;
@@ -30,11 +32,14 @@ pub(super) async fn open(
         send_initial_events: initial_events.then_some(true),
         allow_bookmarks: true,
     };
-    if !initial_events {
-        // A component that is ahead of the store, as after a restore, must be told: its cache would never change again.
-        registry.wait_for_version(&message.resource_version).await?;
-    }
+    let current = match initial_events {
+        true => None,
+        false => Some(current_revision(registry, &message.resource_version).await?),
+    };
     let watch = registry.watch(&target, &options).await?;
+    if let Some(current) = current {
+        watch.bookmark(current);
+    }
     let state = Some((watch, Arc::clone(registry), target));
     let replies = futures::stream::unfold(state, |state| async move {
         let (mut watch, registry, target) = state?;
@@ -47,6 +52,18 @@ pub(super) async fn open(
         }
     });
     Ok(Box::pin(replies))
+}
+
+/// The store's revision, once the caches have reached it. A client that is ahead of it has seen the store before a restore,
+/// and must list again.
+async fn current_revision(registry: &Registry, resumed: &str) -> Result<Revision, Status> {
+    let current = registry.caches().wait_fresh().await?;
+    if resumed.parse().is_ok_and(|seen: u64| seen > current.get()) {
+        let why =
+            format!("resource version {resumed} is ahead of the store, which is at {current}");
+        return Err(Status::expired(why));
+    }
+    Ok(current)
 }
 
 /// The object in the version that the target asks for.

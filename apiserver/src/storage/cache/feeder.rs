@@ -116,6 +116,10 @@ async fn stalled(caches: &Caches) -> Error {
         let Ok(current) = caches.store.current_revision().await else {
             continue;
         };
+        // The read is linearizable, so only a restore can have set the store back. Its history is lost like a compacted one.
+        if current < before {
+            return Error::Compacted { revision: before };
+        }
         for _ in 0..STALL_WAITS {
             if caches.wait_for(current).await.is_ok() {
                 break;

@@ -100,6 +100,11 @@ impl Watch {
         Ok(watch)
     }
 
+    /// Queues a bookmark behind the events that are already queued. The caches must have reached `revision`.
+    pub fn bookmark(&self, revision: Revision) {
+        self.mailbox.progress(revision);
+    }
+
     /// Passes every delivery through `convert`.
     #[must_use]
     pub fn converted(mut self, convert: Convert) -> Self {

@@ -1,0 +1,164 @@
+//! Transactions over a real store, behind a relay that loses responses.
+
+use std::sync::Arc;
+
+use corten_api::status::Status;
+use corten_proto::etcd::etcdserverpb::kv_client::KvClient;
+use corten_proto::etcd::etcdserverpb::kv_server::{Kv, KvServer};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tonic::transport::{Channel, Endpoint, Server};
+use tonic::{Request, Response};
+
+use super::*;
+use crate::storage::Endpoints;
+
+/// What becomes of the next transaction.
+enum Fault {
+    /// It is applied, these are applied after it, and the response is lost.
+    ResponseLost(Vec<Txn>),
+    /// It is lost before it is applied, and these are applied instead.
+    RequestLost(Vec<Txn>),
+    NoLeader,
+}
+
+struct Relay {
+    store: Channel,
+    fault: Arc<Mutex<Option<Fault>>>,
+}
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+#[tonic::async_trait]
+impl Kv for Relay {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Answer<pb::RangeResponse> {
+        self.kv().range(request.into_inner()).await
+    }
+
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
+        let fault = self.fault.lock().take();
+        let others = match fault {
+            None => return self.kv().txn(request.into_inner()).await,
+            Some(Fault::NoLeader) => {
+                return Err(tonic::Status::unavailable("etcdserver: no leader"));
+            }
+            Some(Fault::RequestLost(others)) => others,
+            Some(Fault::ResponseLost(others)) => {
+                self.kv().txn(request.into_inner()).await?;
+                others
+            }
+        };
+        for other in others {
+            let committed = direct(&self.store).commit(&other).await;
+            assert!(matches!(committed, Ok(Committed::Applied(_))));
+        }
+        Err(tonic::Status::unavailable("etcdserver: request timed out"))
+    }
+
+    async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
+        self.kv().put(request.into_inner()).await
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+    ) -> Answer<pb::DeleteRangeResponse> {
+        self.kv().delete_range(request.into_inner()).await
+    }
+
+    async fn compact(
+        &self,
+        request: Request<pb::CompactionRequest>,
+    ) -> Answer<pb::CompactionResponse> {
+        self.kv().compact(request.into_inner()).await
+    }
+}
+
+impl Relay {
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.store.clone())
+    }
+}
+
+fn direct(channel: &Channel) -> Store {
+    Store::new(Endpoints::in_process(channel.clone()), None)
+}
+
+/// The revision of the key `old`, which every case starts with.
+const FIRST: Revision = Revision::new(2);
+
+fn bytes(text: &'static str) -> Bytes {
+    Bytes::from_static(text.as_bytes())
+}
+
+/// Commits `txn` under `fault`. Returns the outcome, and the value of the transaction's key afterwards.
+async fn commit_under(fault: Fault, txn: Txn) -> (Result<Committed, Error>, Option<Bytes>) {
+    let store = corten_store::memory::channel();
+    let first = direct(&store)
+        .commit(&Txn::create("old", bytes("0"), None))
+        .await;
+    assert!(matches!(first, Ok(Committed::Applied(FIRST))));
+    let relay = KvServer::new(Relay {
+        store: store.clone(),
+        fault: Arc::new(Mutex::new(Some(fault))),
+    });
+    let connector = tower::service_fn(move |_: http::Uri| {
+        let (ours, theirs) = tokio::io::duplex(1 << 16);
+        let incoming = futures::StreamExt::chain(
+            tokio_stream::once(Ok::<_, std::io::Error>(theirs)),
+            futures::stream::pending(),
+        );
+        let serving = Server::builder().serve_with_incoming(relay.clone(), incoming);
+        corten_base::tasks::spawn("relay", corten_base::tasks::TaskKind::Connection, serving);
+        async { Ok::<_, std::io::Error>(TokioIo::new(ours)) }
+    });
+    let relayed = Endpoint::from_static("http://relay").connect_with_connector_lazy(connector);
+    let outcome = direct(&relayed).commit(&txn).await;
+    let stored = direct(&store).get(txn.guards[0].key()).await.unwrap();
+    (outcome, stored.map(|stored| stored.value))
+}
+
+#[tokio::test]
+async fn a_write_in_doubt_is_neither_confirmed_nor_refused() {
+    let update = || Txn::update("old", bytes("1"), FIRST, None);
+    let delete = || Txn::delete("old", FIRST);
+    let later = Txn::update("old", bytes("2"), Revision::new(3), None);
+    for (fault, txn) in [
+        // Another client wrote the same, and only one of the two may be told that it succeeded.
+        (Fault::RequestLost(vec![update()]), update()),
+        (Fault::RequestLost(vec![delete()]), delete()),
+        // A refusal would make the registry apply a patch again.
+        (Fault::ResponseLost(vec![later]), update()),
+    ] {
+        let (outcome, _) = commit_under(fault, txn).await;
+        let status = Status::from(outcome.unwrap_err());
+        // client-go repeats every request whose response has a Retry-After.
+        assert_eq!((status.code(), status.retry_after_seconds()), (504, None));
+    }
+}
+
+#[tokio::test]
+async fn a_create_in_doubt_is_looked_up_but_not_repeated() {
+    let create = || Txn::create("new", bytes("uid"), None);
+    let (outcome, _) = commit_under(Fault::ResponseLost(Vec::new()), create()).await;
+    assert!(matches!(outcome, Ok(Committed::Applied(at)) if at == Revision::new(3)));
+    let deleted = Fault::ResponseLost(vec![Txn::delete("new", Revision::new(3))]);
+    let (outcome, value) = commit_under(deleted, create()).await;
+    assert!(matches!(outcome, Err(Error::UnknownOutcome { .. })));
+    assert_eq!(value, None);
+}
+
+#[tokio::test]
+async fn a_write_that_cannot_apply_twice_is_repeated() {
+    for (fault, txn) in [
+        (Fault::NoLeader, Txn::create("new", bytes("1"), None)),
+        (
+            Fault::RequestLost(Vec::new()),
+            Txn::update("old", bytes("1"), FIRST, None),
+        ),
+    ] {
+        let (outcome, value) = commit_under(fault, txn).await;
+        assert!(matches!(outcome, Ok(Committed::Applied(_))), "{outcome:?}");
+        assert_eq!(value, Some(bytes("1")));
+    }
+}
