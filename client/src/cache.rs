@@ -10,6 +10,7 @@
 
 mod caches;
 mod changes;
+mod progress;
 mod reflector;
 mod store;
 
@@ -18,10 +19,11 @@ use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use tokio::sync::watch;
 
 pub use caches::Caches;
 pub use changes::{Change, Changes};
+use progress::Progress;
+pub(crate) use progress::{Started, Tracker};
 use store::Store;
 
 use crate::client::{Client, ListOptions};
@@ -90,17 +92,8 @@ impl CacheOptions<PartialObject> {
 }
 
 struct Shared<T> {
-    target: Target,
     store: parking_lot::RwLock<Store<T>>,
-    /// (synced, revision): the latest value, for waiters.
-    progress: watch::Sender<Progress>,
-}
-
-/// Whether a cache is synced, and its latest revision.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Progress {
-    synced: bool,
-    revision: Revision,
+    tracker: Arc<Tracker>,
 }
 
 /// A cheap handle; clones share the copy.
@@ -121,7 +114,7 @@ impl<T: Cached> Clone for Cache<T> {
 
 impl<T: Cached> std::fmt::Debug for Cache<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Cache({}, {} objects)", self.shared.target, self.len())
+        write!(f, "Cache({}, {} objects)", self.target(), self.len())
     }
 }
 
@@ -168,6 +161,7 @@ impl<T: Cached> Cache<T> {
     ) -> Self {
         let select = options.select.clone();
         let cache = Self::detached(target, options);
+        client.caches.add(cache.tracker());
         let reflector =
             reflector::Reflector::new(client.clone(), select, cache.clone(), shutdown.clone());
         spawn("cache", TaskKind::Critical, reflector.run());
@@ -185,16 +179,17 @@ impl<T: Cached> Cache<T> {
             drop(cache.shared.store.write().put(object));
         }
         cache.advance(true);
+        // There is no server that it could lag behind.
+        let progress = &cache.shared.tracker.progress;
+        progress.send_modify(|progress| progress.refreshed = u64::MAX);
         cache
     }
 
     fn detached(target: Target, options: CacheOptions<T>) -> Self {
         let store = Store::new(options.indexes, options.strip);
-        let (progress, _) = watch::channel(Progress::default());
         let shared = Shared {
-            target,
             store: parking_lot::RwLock::new(store),
-            progress,
+            tracker: Tracker::new(target),
         };
         Self {
             shared: Arc::new(shared),
@@ -211,7 +206,7 @@ impl<T: Cached> Cache<T> {
 
     /// The collection that this is a copy of.
     pub fn target(&self) -> &Target {
-        &self.shared.target
+        &self.shared.tracker.target
     }
 
     /// One object; the namespace is "" for cluster scope.
@@ -261,33 +256,44 @@ impl<T: Cached> Cache<T> {
 
     /// Whether the initial state has arrived.
     pub fn is_synced(&self) -> bool {
-        self.shared.progress.borrow().synced
+        self.shared.tracker.progress.borrow().synced
     }
 
     /// The newest revision seen, by event or bookmark.
     pub fn revision(&self) -> Revision {
-        self.shared.progress.borrow().revision
+        self.shared.tracker.progress.borrow().revision
     }
 
     /// Returns when the initial state has arrived. Cancel-safe.
     pub async fn wait_synced(&self) {
-        let mut progress = self.shared.progress.subscribe();
+        let mut progress = self.shared.tracker.progress.subscribe();
         // The sender lives in `self.shared`, so the channel cannot close.
         let _ = progress.wait_for(|progress| progress.synced).await;
     }
 
     /// Waits until the cache reaches `revision`. Returns false if `limit` elapses first.
     pub async fn wait_revision(&self, revision: Revision, limit: Duration) -> bool {
-        let mut progress = self.shared.progress.subscribe();
+        let mut progress = self.shared.tracker.progress.subscribe();
         let reached = progress.wait_for(|progress| progress.revision >= revision);
         tokio::time::timeout(limit, reached).await.is_ok()
     }
 
     /// Waits until `holds` is true, checking after every change. Returns false if `limit` elapses first.
     pub async fn wait_until(&self, limit: Duration, holds: impl Fn(&Self) -> bool) -> bool {
-        let mut progress = self.shared.progress.subscribe();
+        let mut progress = self.shared.tracker.progress.subscribe();
         let reached = progress.wait_for(|_| holds(self));
         tokio::time::timeout(limit, reached).await.is_ok()
+    }
+
+    /// Waits until the cache holds every write that was acknowledged before the call, as a live LIST would. Returns false
+    /// if `limit` elapses or the cache stops first.
+    pub async fn refresh(&self, limit: Duration) -> bool {
+        let served = tokio::time::timeout(limit, self.tracker().refresh());
+        served.await.unwrap_or(false)
+    }
+
+    pub(crate) fn tracker(&self) -> &Arc<Tracker> {
+        &self.shared.tracker
     }
 
     /// The current objects as `Added`, then every change.
@@ -312,7 +318,7 @@ impl<T: Cached> Cache<T> {
     /// Publishes the store's revision to waiters, and that the initial state is complete.
     fn advance(&self, synced: bool) {
         let revision = self.shared.store.read().revision();
-        self.shared.progress.send_modify(|progress| {
+        self.shared.tracker.progress.send_modify(|progress| {
             progress.synced |= synced;
             progress.revision = revision;
         });

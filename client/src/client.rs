@@ -13,8 +13,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
+use crate::cache::Started;
 use crate::config::ClientConfig;
-use crate::connect;
+use crate::connect::{Connected, Link};
 use crate::error::{Error, Result};
 use crate::metrics::CallMetrics;
 use crate::object::{Object, Revision, Target};
@@ -31,13 +32,11 @@ pub(crate) const CONTROLLER_HEADER: &str = "corten-controller";
 /// A cheap handle; clones share connections.
 #[derive(Clone, Debug)]
 pub struct Client {
-    calls: ResourcesClient<Channel>,
-    /// The channel of `calls`, for REST requests.
-    pub(crate) channel: Channel,
-    /// `None` if the caller supplied the channel.
-    connector: Option<Arc<connect::Connector>>,
-    /// A separate channel, so that a slow watch reader cannot exhaust the HTTP/2 flow-control window of unary calls.
-    watches: ResourcesClient<Channel>,
+    pub(crate) calls: Arc<Link>,
+    /// A separate connection, so that a slow watch reader cannot exhaust the HTTP/2 flow-control window of unary calls.
+    pub(crate) watches: Arc<Link>,
+    /// The caches that were started with this client or a clone.
+    pub(crate) caches: Arc<Started>,
     timeout: Duration,
     field_manager: Arc<str>,
     /// The value of [`CONTROLLER_HEADER`].
@@ -177,36 +176,28 @@ impl DeleteOptions {
 }
 
 impl Client {
-    /// A client over mTLS. It connects on the first call, and fails over to the next server when a connection breaks.
+    /// A client over mTLS. It connects on the first call, and fails over to the next server when a connection breaks or
+    /// its server cannot serve.
     pub fn connect(config: &ClientConfig) -> Result<Self> {
-        let calls = connect::connector(config)?;
-        let watches = connect::channel(connect::connector(config)?);
-        Ok(Self {
-            connector: Some(Arc::clone(&calls)),
-            ..Self::over(connect::channel(calls), watches)
-        })
+        Ok(Self::over(Link::connect(config)?, Link::connect(config)?))
     }
 
     /// Moves this handle's unary calls to a new connection, to the next server. For callers that cannot wait until
     /// keep-alive pings detect a lost server. Clones keep their connection.
     pub fn reconnect(&mut self) {
-        if let Some(connector) = &self.connector {
-            self.channel = connect::channel(Arc::clone(connector));
-            self.calls = stub(self.channel.clone());
-        }
+        self.calls = self.calls.another();
     }
 
     /// A client over the caller's channel, such as an in-process one.
     pub fn from_channel(channel: Channel) -> Self {
-        Self::over(channel.clone(), channel)
+        Self::over(Link::fixed(channel.clone()), Link::fixed(channel))
     }
 
-    fn over(calls: Channel, watches: Channel) -> Self {
+    fn over(calls: Arc<Link>, watches: Arc<Link>) -> Self {
         Self {
-            calls: stub(calls.clone()),
-            channel: calls,
-            connector: None,
-            watches: stub(watches),
+            calls,
+            watches,
+            caches: Arc::default(),
             timeout: DEFAULT_TIMEOUT,
             field_manager: Arc::from("corten"),
             controller: None,
@@ -217,11 +208,10 @@ impl Client {
     /// The same client with a connection of its own for watches, because a connection carries a limited number of them.
     #[must_use]
     pub fn with_new_watch_connection(&self) -> Self {
-        let mut client = self.clone();
-        if let Some(connector) = &self.connector {
-            client.watches = stub(connect::channel(Arc::clone(connector)));
+        Self {
+            watches: self.watches.another(),
+            ..self.clone()
         }
-        client
     }
 
     /// Exports the calls of this client and its clones as `rest_client_*`.
@@ -249,14 +239,6 @@ impl Client {
     pub fn as_controller(mut self, account: &'static str) -> Self {
         self.controller = Some(account);
         self
-    }
-
-    pub(crate) fn calls(&self) -> ResourcesClient<Channel> {
-        self.calls.clone()
-    }
-
-    pub(crate) fn watches(&self) -> ResourcesClient<Channel> {
-        self.watches.clone()
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -390,8 +372,8 @@ impl Client {
     }
 }
 
-fn stub(channel: Channel) -> ResourcesClient<Channel> {
-    ResourcesClient::new(channel).max_decoding_message_size(MESSAGE_LIMIT)
+pub(crate) fn stub(connected: &Connected) -> ResourcesClient<Channel> {
+    ResourcesClient::new(connected.channel.clone()).max_decoding_message_size(MESSAGE_LIMIT)
 }
 
 fn one<K: Object>(namespace: &str, name: &str) -> Result<Target> {

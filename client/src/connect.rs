@@ -2,6 +2,7 @@
 //! the current certificates, so rotation needs no restart. Invariant: a dead server costs at most `CONNECT_TIMEOUT`
 //! before the next one is tried.
 
+mod link;
 mod live;
 
 use std::io;
@@ -10,13 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use corten_base::net::{self, Stream};
 use corten_base::tls::TlsFiles;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
+
+pub(crate) use link::{Connected, Link};
 
 use crate::config::ClientConfig;
 use crate::error::{Error, Result};
@@ -57,22 +61,30 @@ impl Server {
 }
 
 #[derive(Debug)]
-pub(crate) struct Connector {
+struct Connector {
     servers: Vec<Server>,
     servers_file: Option<PathBuf>,
     next: AtomicUsize,
+    /// The server of the latest connection.
+    last: Mutex<Option<Server>>,
     tls: Arc<rustls::ClientConfig>,
 }
 
 impl Connector {
-    /// Tries each server once, round-robin, so the server whose connection broke is tried last.
-    async fn connect(&self) -> io::Result<live::Connection<TlsStream<TcpStream>>> {
+    /// Tries each server once, round-robin. The one whose connection broke or was given up is tried last.
+    async fn connect(&self) -> io::Result<live::Connection<TlsStream<Stream>>> {
         let start = self.next.fetch_add(1, Ordering::Relaxed);
         let mut failures = Vec::new();
         let file = self.servers_file.as_deref();
-        for server in &live::candidates(file, &self.servers, start).await {
+        let mut candidates = live::candidates(file, &self.servers, start).await;
+        let last = self.last.lock().clone();
+        candidates.sort_by_key(|server| Some(server) == last.as_ref());
+        for server in &candidates {
             match tokio::time::timeout(CONNECT_TIMEOUT, self.connect_one(server)).await {
-                Ok(Ok(stream)) => return Ok(live::Connection::new(stream, file, server)),
+                Ok(Ok(stream)) => {
+                    *self.last.lock() = Some(server.clone());
+                    return Ok(live::Connection::new(stream, file, server));
+                }
                 Ok(Err(error)) => {
                     failures.push(format!("{}:{}: {error}", server.host, server.port))
                 }
@@ -82,10 +94,9 @@ impl Connector {
         Err(io::Error::other(failures.join("; ")))
     }
 
-    async fn connect_one(&self, server: &Server) -> io::Result<TlsStream<TcpStream>> {
+    async fn connect_one(&self, server: &Server) -> io::Result<TlsStream<Stream>> {
         let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
-        let stream = TcpStream::connect((server.host.as_str(), server.port)).await?;
-        stream.set_nodelay(true)?;
+        let stream = net::connect(&server.host, server.port).await?;
         TlsConnector::from(Arc::clone(&self.tls))
             .connect(name, stream)
             .await
@@ -93,7 +104,7 @@ impl Connector {
 }
 
 /// Checks the configuration and loads its certificates.
-pub(crate) fn connector(config: &ClientConfig) -> Result<Arc<Connector>> {
+fn connector(config: &ClientConfig) -> Result<Arc<Connector>> {
     let servers = config
         .servers
         .iter()
@@ -116,6 +127,7 @@ pub(crate) fn connector(config: &ClientConfig) -> Result<Arc<Connector>> {
     tls.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(Connector {
         next: AtomicUsize::new(rand::random::<u16>().into()),
+        last: Mutex::default(),
         servers,
         servers_file: config.servers_file.clone(),
         tls: Arc::new(tls),
@@ -123,7 +135,7 @@ pub(crate) fn connector(config: &ClientConfig) -> Result<Arc<Connector>> {
 }
 
 /// A channel that connects at the first call and again whenever the connection broke.
-pub(crate) fn channel(connector: Arc<Connector>) -> Channel {
+fn channel(connector: Arc<Connector>) -> Channel {
     // The URI only names the authority of requests: the connector picks the server and speaks TLS itself.
     let endpoint = Endpoint::from_static("http://corten-apiserver")
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)

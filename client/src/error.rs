@@ -114,6 +114,11 @@ impl Error {
         )
     }
 
+    /// Whether the server did not answer or could not serve. A write may have taken effect all the same.
+    pub fn is_outage(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::Timeout(_))
+    }
+
     /// Whether the object does not exist.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::NotFound(_))

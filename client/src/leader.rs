@@ -1,6 +1,9 @@
 //! Leader election over a coordination.k8s.io Lease. Other hosts' clocks are never trusted: a lease expires when it has
-//! not changed for its duration on the local monotonic clock. Invariant: a leader that cannot renew steps down
-//! (`renew_deadline`) well before another replica may acquire the lease (`lease_duration`).
+//! not changed for its duration on the local monotonic clock. Invariants: a leader that cannot renew steps down
+//! (`renew_deadline`) well before another replica may acquire the lease (`lease_duration`). A term begins only when the
+//! client's caches hold everything that was written before the lease was acquired.
+
+mod leadership;
 
 use std::time::Duration;
 
@@ -10,6 +13,9 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+pub use leadership::Leadership;
+use leadership::Term;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -55,49 +61,12 @@ impl LeaderConfig {
     }
 }
 
-/// Whether this process leads; cheap to clone.
-#[derive(Clone, Debug)]
-pub struct Leadership(watch::Receiver<bool>);
-
-impl Leadership {
-    /// Always leading, for a process without leader election.
-    pub fn always() -> Self {
-        Self(watch::channel(true).1)
-    }
-
-    /// Leadership that the caller controls, for tests.
-    pub fn manual(leading: bool) -> (watch::Sender<bool>, Self) {
-        let (sender, receiver) = watch::channel(leading);
-        (sender, Self(receiver))
-    }
-
-    /// Whether it leads now.
-    pub fn is_leading(&self) -> bool {
-        *self.0.borrow()
-    }
-
-    /// Returns as soon as it leads. Cancel-safe.
-    pub async fn wait_leading(&self) {
-        if self.0.clone().wait_for(|leading| *leading).await.is_err() {
-            // The elector is gone and did not lead: it never will.
-            std::future::pending::<()>().await;
-        }
-    }
-
-    /// Returns as soon as it does not lead. Cancel-safe.
-    pub async fn wait_lost(&self) {
-        if self.0.clone().wait_for(|leading| !*leading).await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
 /// Takes part in the election.
 #[derive(Debug)]
 pub struct LeaderElector {
     client: Client,
     config: LeaderConfig,
-    leading: watch::Sender<bool>,
+    term: watch::Sender<Option<Term>>,
     observed: Option<Observed>,
 }
 
@@ -111,13 +80,13 @@ struct Observed {
 impl LeaderElector {
     /// An elector and a handle on its result. Nothing happens before [`LeaderElector::run`].
     pub fn new(client: Client, config: LeaderConfig) -> (Self, Leadership) {
-        let (leading, receiver) = watch::channel(false);
+        let (term, receiver) = watch::channel(None);
         let client = client.with_timeout(config.renew_deadline);
         (
             Self {
                 client,
                 config,
-                leading,
+                term,
                 observed: None,
             },
             Leadership(receiver),
@@ -126,11 +95,11 @@ impl LeaderElector {
 
     /// Campaigns and renews until shutdown, then releases the lease.
     pub async fn run(mut self, shutdown: Shutdown) {
+        let mut number = 0;
         while let Some(renewed) = self.campaign(&shutdown).await {
-            tracing::info!(lease = %self.config.name, identity = %self.config.identity, "leading");
-            self.leading.send_replace(true);
-            let lost = self.hold(renewed, &shutdown).await;
-            self.leading.send_replace(false);
+            number += 1;
+            let lost = self.lead(number, renewed, &shutdown).await;
+            self.term.send_replace(None);
             if !lost {
                 break;
             }
@@ -179,18 +148,45 @@ impl LeaderElector {
         tokio::time::timeout(RELEASE_TIMEOUT, attempt).await.ok()
     }
 
-    /// Renews until that fails for too long (true) or shutdown (false).
-    async fn hold(&mut self, mut renewed: Instant, shutdown: &Shutdown) -> bool {
+    /// Holds the lease, and publishes the term once the caches are fresh. Returns like [`Self::hold`].
+    async fn lead(&mut self, number: u64, renewed: Instant, shutdown: &Shutdown) -> bool {
+        let (deadlines, mut deadline) = watch::channel(renewed + self.config.renew_deadline);
+        let (client, term) = (self.client.clone(), self.term.clone());
+        let LeaderConfig { name, identity, .. } = self.config.clone();
+        let publish = async move {
+            client.caches.refresh().await;
+            tracing::info!(lease = %name, %identity, "leading");
+            loop {
+                let until = Some(*deadline.borrow_and_update());
+                term.send_replace(Some(Term {
+                    number,
+                    deadline: until,
+                }));
+                if deadline.changed().await.is_err() {
+                    return true;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            lost = self.hold(&deadlines, shutdown) => lost,
+            lost = publish => lost,
+        }
+    }
+
+    /// Renews, and moves the deadline, until that fails for too long (true) or shutdown (false).
+    async fn hold(&mut self, deadlines: &watch::Sender<Instant>, shutdown: &Shutdown) -> bool {
         loop {
+            let deadline = *deadlines.borrow();
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return false,
+                () = tokio::time::sleep_until(deadline) => return true,
                 () = tokio::time::sleep(self.config.retry_period) => {}
             }
-            let deadline = renewed + self.config.renew_deadline;
             let begin = Instant::now();
             match tokio::time::timeout_at(deadline, self.attempt()).await {
-                Ok(Ok(true)) => renewed = begin,
+                Ok(Ok(true)) => drop(deadlines.send_replace(begin + self.config.renew_deadline)),
                 Ok(Ok(false)) => return true,
                 Ok(Err(error)) if Instant::now() < deadline => {
                     tracing::warn!(lease = %self.config.name, %error, "cannot renew the leader lease, will retry");

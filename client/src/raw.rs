@@ -9,12 +9,14 @@ use corten_proto::corten::api::v1 as wire;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::client::{CONTROLLER_HEADER, Client, DeleteOptions, ListOptions, Patch};
+use crate::client::{CONTROLLER_HEADER, Client, DeleteOptions, ListOptions, Patch, stub};
 use crate::error::{Error, Result};
 use crate::object::{PartialObject, Revision, Target};
 
 /// Items of one page; large enough to need few round trips, small enough not to hold the server's snapshot long.
 const PAGE_LIMIT: i64 = 2_000;
+
+type Stub = wire::resources_client::ResourcesClient<tonic::transport::Channel>;
 
 /// A list as JSON bytes.
 #[derive(Clone, Debug, Default)]
@@ -41,10 +43,8 @@ impl Client {
             target: Some(target.wire()),
             resource_version: String::new(),
         };
-        let mut calls = self.calls();
-        let reply = self
-            .bounded("get", target, calls.get(self.request(request)))
-            .await?;
+        let call = |mut stub: Stub| async move { stub.get(self.request(request)).await };
+        let reply = self.bounded("get", target, call).await?;
         Ok(reply.object)
     }
 
@@ -62,10 +62,8 @@ impl Client {
                 resource_version: String::new(),
                 resource_version_match: String::new(),
             };
-            let mut calls = self.calls();
-            let reply = self
-                .bounded("list", target, calls.list(self.request(request)))
-                .await?;
+            let call = |mut stub: Stub| async move { stub.list(self.request(request)).await };
+            let reply = self.bounded("list", target, call).await?;
             list.revision = Revision::parse(&reply.resource_version);
             list.items.extend(reply.items);
             if reply.continue_token.is_empty() {
@@ -83,10 +81,8 @@ impl Client {
             field_manager: self.field_manager().to_owned(),
             dry_run: false,
         };
-        let mut calls = self.calls();
-        let reply = self
-            .bounded("create", target, calls.create(self.request(request)))
-            .await?;
+        let call = |mut stub: Stub| async move { stub.create(self.request(request)).await };
+        let reply = self.bounded("create", target, call).await?;
         Ok(reply.object)
     }
 
@@ -98,10 +94,8 @@ impl Client {
             field_manager: self.field_manager().to_owned(),
             dry_run: false,
         };
-        let mut calls = self.calls();
-        let reply = self
-            .bounded("update", target, calls.update(self.request(request)))
-            .await?;
+        let call = |mut stub: Stub| async move { stub.update(self.request(request)).await };
+        let reply = self.bounded("update", target, call).await?;
         Ok(reply.object)
     }
 
@@ -121,10 +115,8 @@ impl Client {
             force,
             dry_run: false,
         };
-        let mut calls = self.calls();
-        let reply = self
-            .bounded("patch", target, calls.patch(self.request(request)))
-            .await?;
+        let call = |mut stub: Stub| async move { stub.patch(self.request(request)).await };
+        let reply = self.bounded("patch", target, call).await?;
         Ok(reply.object)
     }
 
@@ -134,10 +126,8 @@ impl Client {
             target: Some(target.wire()),
             options: options.to_json(),
         };
-        let mut calls = self.calls();
-        let reply = self
-            .bounded("delete", target, calls.delete(self.request(request)))
-            .await?;
+        let call = |mut stub: Stub| async move { stub.delete(self.request(request)).await };
+        let reply = self.bounded("delete", target, call).await?;
         let object = reply.object;
         if object.is_empty() {
             return Ok(Deleted::Gone);
@@ -162,26 +152,32 @@ impl Client {
             field_selector: selectors.field_selector.clone(),
             options: options.to_json(),
         };
-        let mut calls = self.calls();
-        let call = calls.delete_collection(self.request(request));
+        let call =
+            |mut stub: Stub| async move { stub.delete_collection(self.request(request)).await };
         self.bounded("delete collection", target, call)
             .await
             .map(drop)
     }
 
     /// Runs a call under the client's timeout.
-    async fn bounded<R>(
+    async fn bounded<R, F>(
         &self,
         verb: &str,
         target: &Target,
-        call: impl Future<Output = std::result::Result<tonic::Response<R>, tonic::Status>>,
-    ) -> Result<R> {
+        call: impl FnOnce(Stub) -> F,
+    ) -> Result<R>
+    where
+        F: Future<Output = std::result::Result<tonic::Response<R>, tonic::Status>>,
+    {
+        let connected = self.calls.current();
+        let call = call(stub(&connected));
         let started = tokio::time::Instant::now();
         let result = match tokio::time::timeout(self.timeout(), call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) => Err(Error::from(status)),
             Err(_) => Err(Error::timeout(format_args!("{verb} {target}"))),
         };
+        self.calls.observe(&connected, result.as_ref().err());
         self.metrics
             .observe(verb, result.as_ref().err(), started.elapsed());
         result

@@ -65,7 +65,7 @@ impl Client {
                 what: path.to_owned(),
                 reason: error.to_string(),
             })?;
-        let response = self.channel.clone().oneshot(request).await;
+        let response = self.calls.current().channel.oneshot(request).await;
         let response = response.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         let (head, mut body) = response.into_parts();
         let mut bytes = Vec::new();

@@ -33,7 +33,7 @@ pub use metrics::Metrics;
 use own_writes::{OwnWrites, Watched};
 pub use reconciler::{Controller, Reconciler, Run, Step};
 
-use crate::cache::{Cache, Change};
+use crate::cache::{Cache, Change, Tracker};
 use crate::client::Client;
 use crate::error::Error;
 use crate::events::Recorder;
@@ -41,9 +41,10 @@ use crate::leader::Leadership;
 use crate::object::{Cached, Revision};
 use crate::queue::{ActiveKey, RetryPolicy, WorkQueue};
 
-/// How long a key waits for its own writes to show up before it is planned regardless. Reached only when a write is
-/// outside of what the cache selects, or the watch hangs.
-const OWN_WRITES_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a worker waits for a cache to catch up. The key is then retried with back-off.
+const CACHE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest back-off while the API is unavailable, so that work goes on soon after it is back.
+const RETRY_IN_OUTAGE: Duration = Duration::from_secs(10);
 /// The resync period. It is a safety net for missed changes; no controller should depend on it.
 const RESYNC: Duration = Duration::from_secs(30 * 60);
 /// Workers of one controller unless it asks for another number.
@@ -68,9 +69,12 @@ pub struct Runner<C: Reconciler> {
     controller: Arc<C>,
     queue: WorkQueue<C::Key>,
     sources: Vec<Source<C>>,
+    caches: Vec<Arc<Tracker>>,
     own_writes: Arc<OwnWrites<C::Key>>,
     executor: Executor,
     leadership: Leadership,
+    /// The term of the latest reconcile.
+    term: parking_lot::Mutex<Option<u64>>,
     workers: usize,
     resync: Duration,
     metrics: ControllerMetrics,
@@ -87,9 +91,11 @@ impl<C: Reconciler> Runner<C> {
             controller: Arc::new(controller),
             queue: WorkQueue::new(RetryPolicy::default()),
             sources: Vec::new(),
+            caches: Vec::new(),
             own_writes: Arc::new(OwnWrites::default()),
             executor,
             leadership: Leadership::always(),
+            term: parking_lot::Mutex::default(),
             workers: WORKERS,
             resync: RESYNC,
             metrics: Metrics::default().controller(name),
@@ -108,6 +114,7 @@ impl<C: Reconciler> Runner<C> {
     ) -> Self {
         let keys = Arc::new(keys);
         self.own_writes.watch(Watched::new(cache));
+        self.caches.push(Arc::clone(cache.tracker()));
         let (for_sync, for_revision, for_feed, for_all) =
             (cache.clone(), cache.clone(), cache.clone(), cache.clone());
         let keys_of_all = Arc::clone(&keys);
@@ -290,10 +297,6 @@ impl<C: Reconciler> Runner<C> {
             let Some(taken) = self.queue.take().await else {
                 return;
             };
-            if !self.leadership.is_leading() {
-                self.queue.add(taken.key().clone());
-                continue;
-            }
             self.metrics.taken(taken.queued());
             let span = trace::run("reconcile", self.controller.name(), taken.key());
             self.reconcile(taken).instrument(span).await;
@@ -302,13 +305,13 @@ impl<C: Reconciler> Runner<C> {
 
     async fn reconcile(&self, taken: ActiveKey<C::Key>) {
         let key = taken.key().clone();
-        if !self.own_writes.settled(&key, OWN_WRITES_TIMEOUT).await {
+        if !self.own_writes.settled(&key, CACHE_TIMEOUT).await {
             self.metrics.stale();
-            tracing::debug!(
-                controller = self.controller.name(),
-                ?key,
-                "timed out waiting for own writes to reach the cache"
-            );
+            let error = Error::timeout("the watch for earlier writes");
+            return self.finish(taken, Err(error));
+        }
+        if !self.enter_term() {
+            return self.queue.add(key);
         }
         let begin = tokio::time::Instant::now();
         let run = Run {
@@ -316,6 +319,7 @@ impl<C: Reconciler> Runner<C> {
             executor: &self.executor,
             leadership: &self.leadership,
             own_writes: &self.own_writes,
+            caches: &self.caches,
         };
         let step = self.controller.step(key.clone(), &run).await;
         let errors = match &step {
@@ -329,6 +333,18 @@ impl<C: Reconciler> Runner<C> {
             self.queue.add(key);
         }
         self.finish(taken, step);
+    }
+
+    /// Whether this process leads. The first call in a term restarts the controller's timers.
+    fn enter_term(&self) -> bool {
+        let Some(term) = self.leadership.term() else {
+            return false;
+        };
+        let mut last = self.term.lock();
+        if last.replace(term) != Some(term) {
+            self.controller.restart_timers();
+        }
+        true
     }
 
     /// Records the result of a step and schedules the key's next reconcile.
@@ -346,15 +362,12 @@ impl<C: Reconciler> Runner<C> {
                 if let Some(first) = actions.first() {
                     self.log_failure(taken.key(), &first.action, &first.error);
                 }
-                let retry_after = actions
-                    .iter()
-                    .filter_map(|failed| failed.error.retry_after())
-                    .max();
-                return self.back_off(taken, requeue_after, retry_after);
+                let errors: Vec<&Error> = actions.iter().map(|failed| &failed.error).collect();
+                return self.back_off(taken, requeue_after, &errors);
             }
             Err(error) => {
                 self.log_failure(taken.key(), "reconcile", &error);
-                return self.back_off(taken, None, error.retry_after());
+                return self.back_off(taken, None, &[&error]);
             }
         }
         self.log.succeeded(Timestamp::now());
@@ -365,11 +378,17 @@ impl<C: Reconciler> Runner<C> {
         &self,
         taken: ActiveKey<C::Key>,
         requeue_after: Option<Duration>,
-        retry_after: Option<Duration>,
+        errors: &[&Error],
     ) {
         let key = taken.key().clone();
         let delay = taken.failed();
-        if let Some(due) = requeue_after.filter(|due| *due < delay) {
+        let retry_after = errors.iter().filter_map(|error| error.retry_after()).max();
+        let outage = errors
+            .iter()
+            .any(|error| error.is_outage())
+            .then_some(RETRY_IN_OUTAGE);
+        let soonest = requeue_after.into_iter().chain(outage).min();
+        if let Some(due) = soonest.filter(|due| *due < delay) {
             self.queue.add_after(key.clone(), due);
         }
         if let Some(later) = retry_after.filter(|later| *later > delay) {

@@ -40,7 +40,9 @@ pub async fn follow(client: Client, file: PathBuf, shutdown: Shutdown) {
 
 /// The lines of `file`; none if it is missing or unreadable, since the configured servers remain.
 pub(crate) async fn read(file: &Path) -> Vec<String> {
-    let text = tokio::fs::read_to_string(file).await.unwrap_or_default();
+    let file = file.to_owned();
+    let text = corten_base::tasks::blocking(move || std::fs::read_to_string(file)).await;
+    let text = text.ok().and_then(Result::ok).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 

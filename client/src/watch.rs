@@ -1,16 +1,20 @@
 //! One watch as it comes off the wire: raw events, errors as errors. It neither resumes nor remembers; `cache` does.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use corten_proto::corten::api::v1 as wire;
 
-use crate::client::{Client, ListOptions};
+use crate::client::{Client, ListOptions, stub};
+use crate::connect::{Connected, Link};
 use crate::error::{Error, Result};
 use crate::object::{Revision, Target};
 
-/// How long the server may take to accept a watch. The stream itself has no limit.
+/// How long the server may take to accept a watch.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A server sends a bookmark every 20 s. A stream that misses two has stalled.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// One change, its object still as JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +38,8 @@ pub enum RawEvent {
 #[derive(Debug)]
 pub struct WatchStream {
     stream: tonic::Streaming<wire::WatchReply>,
+    link: Arc<Link>,
+    connected: Connected,
 }
 
 impl WatchStream {
@@ -51,18 +57,28 @@ impl WatchStream {
                 .map(|revision| revision.to_string())
                 .unwrap_or_default(),
         };
-        let mut watches = client.watches();
-        let opened = tokio::time::timeout(OPEN_TIMEOUT, watches.watch(request))
-            .await
-            .map_err(|_| Error::timeout(format_args!("watch {target}")))??;
+        let (link, connected) = (Arc::clone(&client.watches), client.watches.current());
+        let opened = match tokio::time::timeout(OPEN_TIMEOUT, stub(&connected).watch(request)).await
+        {
+            Ok(opened) => opened.map_err(Error::from),
+            Err(_) => Err(Error::timeout(format_args!("watch {target}"))),
+        };
+        link.observe(&connected, opened.as_ref().err());
         Ok(Self {
-            stream: opened.into_inner(),
+            stream: opened?.into_inner(),
+            link,
+            connected,
         })
     }
 
-    /// The next event; `None` when the server ended the stream in good order. Cancel-safe.
+    /// The next event; `None` when the server ended the stream in good order. After 45 s without event or bookmark it
+    /// fails with [`Error::Timeout`], and the client's next watch goes to another server. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<RawEvent>> {
-        let Some(reply) = self.stream.message().await? else {
+        let Ok(reply) = tokio::time::timeout(IDLE_TIMEOUT, self.stream.message()).await else {
+            self.link.leave(&self.connected);
+            return Err(Error::timeout("a watch"));
+        };
+        let Some(reply) = reply? else {
             return Ok(None);
         };
         let object = reply.object;

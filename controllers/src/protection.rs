@@ -52,7 +52,12 @@ fn plan<K: Object>(view: Option<&View<K>>, name: &str) -> Plan {
     };
     let going = object.metadata().deletion_timestamp.is_some();
     match (going, finalizer::contains(&**object, name)) {
-        (true, true) if !used => Plan::of([finalizer::remove(&**object, name)]),
+        (true, true) if !used => {
+            let mut plan = Plan::of([finalizer::remove(&**object, name)]);
+            // A user that the caches do not show yet would lose its data.
+            plan.needs_fresh_caches = true;
+            plan
+        }
         (false, false) => Plan::of([finalizer::add(&**object, name)]),
         _ => Plan::nothing(),
     }

@@ -28,6 +28,8 @@ use crate::garbage::Graph;
 
 /// Period of the full recount, which releases charges for objects that were never stored. Upstream uses five minutes.
 const RECOUNT: Duration = Duration::from_secs(60);
+/// A count can undo the charge of an object that the caches do not show yet, so one that writes is repeated after this.
+const CONFIRM: Duration = Duration::from_millis(500);
 
 /// The controller and the caches that it reads.
 pub struct Quotas {
@@ -292,6 +294,7 @@ impl Controller for Quotas {
             let mut changed = (**quota).clone();
             changed.status = serde_json::from_value(status).ok();
             plan.push(Action::update_status(&changed));
+            plan.requeue(CONFIRM);
         }
         plan
     }
@@ -390,6 +393,7 @@ mod tests {
         let hard = json!({"pods": "5", "cpu": "2", "secrets": "3", "count/jobs.batch": "1"});
         let used = json!({"pods": "2", "cpu": "1500m", "secrets": "2", "count/jobs.batch": "0"});
         assert_eq!(object["status"], json!({"hard": hard, "used": used}));
+        assert_eq!(first.requeue_after, Some(CONFIRM));
         let settled = plan(
             quota(json!({"hard": hard, "used": used})),
             objects(),
@@ -418,9 +422,13 @@ mod tests {
             deleted("1969-12-31T23:59:49Z"),
             deleted("1969-12-31T23:59:57Z"),
         ];
-        let plan = plan(quota(json!({})), pods, &[]);
-        assert_eq!(written_usage(&plan)["pods"], "1");
-        assert_eq!(plan.requeue_after, Some(Duration::from_secs(7)));
+        let first = plan(quota(json!({})), pods.clone(), &[]);
+        assert_eq!(written_usage(&first)["pods"], "1");
+        let [Action::Update { object, .. }] = &first.actions[..] else {
+            panic!("{first:?}")
+        };
+        let second = plan(quota(object["status"].clone()), pods, &[]);
+        assert_eq!(second.requeue_after, Some(Duration::from_secs(7)));
         let mut terminating = Pod::default();
         terminating.metadata.deletion_timestamp =
             serde_json::from_value(json!("1970-01-01T00:00:00Z")).expect("a time");

@@ -96,7 +96,7 @@ impl Caches {
         let entry = started.entry(key).or_insert_with(|| {
             let cache = Cache::start_target(&self.client, target, options, &self.shutdown);
             Entry {
-                progress: cache.shared.progress.subscribe(),
+                progress: cache.shared.tracker.progress.subscribe(),
                 cache: Box::new(cache),
             }
         });

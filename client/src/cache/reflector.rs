@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
+use tokio::sync::watch;
 
 use super::Cache;
 use crate::client::{Client, ListOptions};
@@ -13,11 +14,13 @@ use crate::error::{Error, Result};
 use crate::object::{Cached, ObjectName, Revision};
 use crate::outage::Outage;
 use crate::raw::decode;
-use crate::watch::{RawEvent, WatchStream};
+use crate::watch::RawEvent;
 
 /// First and longest wait before a watch is opened again.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(15);
+/// The longest wait while a refresh is requested.
+const RETRY_REFRESH: Duration = Duration::from_millis(500);
 /// How often a resource that the server does not have is asked for.
 const RETRY_ABSENT: Duration = Duration::from_secs(2);
 
@@ -30,6 +33,16 @@ pub(super) struct Reflector<T: Cached> {
     resume: Option<Revision>,
     /// Names of the initial state so far, while one is coming in.
     named: Option<HashSet<ObjectName>>,
+    /// The number of the last refresh request.
+    requested: watch::Receiver<u64>,
+    /// Whether the current watch has sent its first bookmark.
+    caught_up: bool,
+}
+
+/// Why a watch ended without an error.
+enum Ended {
+    ByServer,
+    ToRefresh,
 }
 
 impl<T: Cached> Reflector<T> {
@@ -40,6 +53,8 @@ impl<T: Cached> Reflector<T> {
         shutdown: Shutdown,
     ) -> Self {
         Self {
+            requested: cache.tracker().requested.subscribe(),
+            caught_up: false,
             client,
             select,
             cache,
@@ -50,85 +65,116 @@ impl<T: Cached> Reflector<T> {
     }
 
     pub(super) async fn run(mut self) {
-        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let shutdown = self.shutdown.clone();
+        tokio::select! {
+            biased;
+            () = shutdown.wait() => {}
+            // Cancel-safe: applied events stay applied, and the stream is not read again.
+            () = self.keep_watching() => {}
+        }
+        let progress = &self.cache.tracker().progress;
+        progress.send_modify(|progress| progress.stopped = true);
+    }
+
+    async fn keep_watching(&mut self) {
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut outage = Outage::default();
+        let target = self.cache.target().clone();
         loop {
+            let (serves, resumed) = (*self.requested.borrow(), self.resume.is_some());
             let before = self.cache.revision();
-            let ended = tokio::select! {
-                biased;
-                // Cancel-safe: applied events stay applied, and the stream is not read again.
-                () = shutdown.wait() => return,
-                ended = self.follow() => ended,
-            };
-            if self.cache.revision() > before {
+            let ended = self.follow(serves).await;
+            let advanced = self.cache.revision() != before;
+            if advanced {
                 backoff.reset();
                 outage.over();
             }
-            let delay = match ended {
-                Err(Error::NotFound(_)) => RETRY_ABSENT,
-                _ => backoff.next_delay(),
-            };
             match ended {
+                Ok(Ended::ToRefresh) => continue,
+                Ok(Ended::ByServer) => tracing::debug!(%target, "watch ended, resuming"),
                 // A custom kind without its definition has no objects.
                 Err(Error::NotFound(_)) => {
                     (self.resume, self.named) = (None, Some(HashSet::new()));
                     self.complete_initial().await;
                     self.cache.advance(true);
+                    self.mark_refreshed(serves);
+                    self.pause(RETRY_ABSENT).await;
+                    continue;
                 }
-
-                Ok(()) => tracing::debug!(target = %self.cache.target(), "watch ended, resuming"),
                 Err(Error::Gone(_)) => {
-                    tracing::info!(target = %self.cache.target(), "revision is gone, listing again");
+                    tracing::info!(%target, "revision is gone, listing again");
                     self.resume = None;
+                    // Only a list that fails itself needs a back-off.
+                    if resumed || advanced {
+                        continue;
+                    }
                 }
-                Err(error) if !outage.should_warn(&error) => {
-                    tracing::debug!(target = %self.cache.target(), %error, "watch failed, resuming");
+                Err(error) if outage.should_warn(&error) => {
+                    tracing::warn!(%target, %error, "watch failed, resuming");
                 }
-                Err(error) => {
-                    tracing::warn!(target = %self.cache.target(), %error, "watch failed, resuming");
-                }
+                Err(error) => tracing::debug!(%target, %error, "watch failed, resuming"),
             }
-            tokio::select! {
-                biased;
-                () = shutdown.wait() => return,
-                () = tokio::time::sleep(delay) => {}
-            }
+            self.pause(backoff.next_delay()).await;
         }
     }
 
-    /// Runs one watch until its stream closes.
-    async fn follow(&mut self) -> Result<()> {
+    /// Sleeps for `delay`, or less if a refresh is requested.
+    async fn pause(&mut self, delay: Duration) {
+        let refreshed = self.cache.tracker().progress.borrow().refreshed;
+        let hurried = async {
+            tokio::time::sleep(RETRY_REFRESH).await;
+            // The sender lives in the cache, so the channel cannot close.
+            drop(self.requested.wait_for(|last| *last > refreshed).await);
+        };
+        let _ = tokio::time::timeout(delay, hurried).await;
+    }
+
+    /// Runs one watch, which serves the refresh requests up to the number `serves`.
+    async fn follow(&mut self, serves: u64) -> Result<Ended> {
         let target = self.cache.target().clone();
-        let mut stream: WatchStream = self
-            .client
-            .watch(&target, &self.select, self.resume)
-            .await?;
+        let opening = self.client.watch(&target, &self.select, self.resume);
+        let mut stream = opening.await?;
         self.named = self.resume.is_none().then(HashSet::new);
-        while let Some(event) = stream.next().await? {
-            self.apply(event).await;
-        }
-        Ok(())
-    }
-
-    async fn apply(&mut self, event: RawEvent) {
-        match event {
-            RawEvent::Added(json) | RawEvent::Modified(json) => self.put(&json).await,
-            RawEvent::Deleted(json, revision) => self.remove(&json, revision).await,
-            RawEvent::Bookmark {
-                revision,
-                initial_end,
-            } => {
-                if initial_end {
-                    self.complete_initial().await;
+        self.caught_up = false;
+        loop {
+            let event = tokio::select! {
+                biased;
+                // Not before the first bookmark, or frequent requests would keep all of them from being served.
+                _ = self.requested.wait_for(|last| *last > serves), if self.caught_up => {
+                    return Ok(Ended::ToRefresh);
                 }
-                self.cache.shared.store.write().advance(revision);
-                self.cache.advance(initial_end);
-                if self.named.is_none() {
-                    self.resume = Some(self.cache.revision());
-                }
+                event = stream.next() => event?,
+            };
+            match event {
+                None => return Ok(Ended::ByServer),
+                Some(RawEvent::Added(json) | RawEvent::Modified(json)) => self.put(&json).await,
+                Some(RawEvent::Deleted(json, revision)) => self.remove(&json, revision).await,
+                Some(RawEvent::Bookmark {
+                    revision,
+                    initial_end,
+                }) => self.bookmark(revision, initial_end, serves).await,
             }
         }
+    }
+
+    async fn bookmark(&mut self, revision: Revision, initial_end: bool, serves: u64) {
+        if initial_end {
+            self.complete_initial().await;
+            self.cache.shared.store.write().listed_at(revision);
+        }
+        if self.named.is_some() {
+            return;
+        }
+        self.cache.shared.store.write().advance(revision);
+        self.cache.advance(initial_end);
+        self.resume = Some(self.cache.revision());
+        self.caught_up = true;
+        self.mark_refreshed(serves);
+    }
+
+    fn mark_refreshed(&self, served: u64) {
+        let progress = &self.cache.tracker().progress;
+        progress.send_if_modified(|now| std::mem::replace(&mut now.refreshed, served) != served);
     }
 
     async fn put(&mut self, json: &[u8]) {

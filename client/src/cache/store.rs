@@ -124,6 +124,11 @@ impl<T: Cached> Store<T> {
         self.revision = self.revision.max(revision);
     }
 
+    /// The objects are a complete list at `revision`, which is lower than before if the store was restored.
+    pub(super) fn listed_at(&mut self, revision: Revision) {
+        self.revision = revision;
+    }
+
     pub(super) fn subscribe(&mut self) -> Changes<T> {
         let current = self.iter().cloned().collect();
         self.subscribers.add(current)

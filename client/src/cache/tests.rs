@@ -172,3 +172,68 @@ async fn an_added_index_covers_earlier_and_later_objects() {
     cache.put_for_test(pod("later")).await;
     assert_eq!(cache.by_index("all", "key").len(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refresh_reopens_the_watch_and_waits_for_its_bookmark() {
+    let mut watches = vec![vec![bookmark(7, true), Step::Hang]];
+    // By now the back-off has reached its maximum.
+    watches.extend(vec![vec![Step::Fail(503)]; 8]);
+    let missed = Step::added(pod_json("a", "missed", 8, ""));
+    watches.push(vec![missed, bookmark(9, false), Step::Hang]);
+    let script = Script::new(watches);
+    let (client, shutdown) = start(script.clone()).await;
+    let cache = Cache::<Pod>::start(&client, CacheOptions::all(), &shutdown);
+    cache.wait_synced().await;
+    assert!(cache.refresh(Duration::from_secs(5)).await);
+    assert_eq!((cache.len(), cache.revision()), (1, Revision(9)));
+    assert_eq!(script.resumes()[1..], ["7"; 9]);
+    shutdown.trigger();
+    assert!(
+        !cache.refresh(LIMIT).await,
+        "a stopped cache is never fresh"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relist_follows_410_at_once_and_may_lower_the_revision() {
+    let script = Script::new(vec![
+        vec![
+            Step::added(pod_json("a", "later", 90, "")),
+            bookmark(99, true),
+            Step::Fail(410),
+        ],
+        vec![
+            Step::added(pod_json("a", "restored", 5, "")),
+            bookmark(7, true),
+            Step::Fail(503),
+        ],
+    ]);
+    let (client, shutdown) = start(script.clone()).await;
+    let cache = Cache::<Pod>::start(&client, CacheOptions::all(), &shutdown);
+    let restored = |cache: &Cache<Pod>| cache.revision() == Revision(7);
+    assert!(cache.wait_until(Duration::from_millis(50), restored).await);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(script.resumes(), ["", "", "7"]);
+    shutdown.trigger();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_without_bookmarks_is_reopened() {
+    let script = Script::new(vec![
+        vec![bookmark(7, true), Step::Hang],
+        vec![Step::added(pod_json("a", "one", 8, "")), Step::Hang],
+    ]);
+    let (client, shutdown) = start(script).await;
+    let cache = Cache::<Pod>::start(&client, CacheOptions::all(), &shutdown);
+    assert!(
+        !cache
+            .wait_revision(Revision(8), Duration::from_secs(41))
+            .await
+    );
+    assert!(
+        cache
+            .wait_revision(Revision(8), Duration::from_secs(9))
+            .await
+    );
+    shutdown.trigger();
+}

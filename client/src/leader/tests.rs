@@ -1,7 +1,8 @@
 //! Elections under paused time, over a scripted server that stores one lease.
 
 use super::*;
-use crate::testing::{Script, start};
+use crate::cache::{Cache, CacheOptions};
+use crate::testing::{Script, Step, bookmark, pod_json, start};
 
 fn config(identity: &str) -> LeaderConfig {
     LeaderConfig::new("test", identity)
@@ -97,6 +98,35 @@ async fn a_dead_holders_lease_expires_by_the_local_clock() {
         waited >= Duration::from_secs(15) && waited < Duration::from_secs(20),
         "{waited:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_term_begins_only_when_the_caches_are_fresh() {
+    let mut watches = vec![vec![bookmark(7, true), Step::Hang]];
+    // These failures last longer than the lease, which must be renewed meanwhile.
+    watches.extend(vec![vec![Step::Fail(503)]; 50]);
+    let missed = Step::added(pod_json("a", "missed", 8, ""));
+    watches.push(vec![missed, bookmark(9, false), Step::Hang]);
+    let script = Script::new(watches);
+    let (client, stop) = start(script.clone()).await;
+    let pods = Cache::<k8s_openapi::api::core::v1::Pod>::start(&client, CacheOptions::all(), &stop);
+    pods.wait_synced().await;
+    let (first, _stop_first) = enter(&script, "a", &client);
+    first.wait_leading().await;
+    assert_eq!((pods.len(), first.term()), (1, Some(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_term_ends_at_its_deadline_without_the_elector() {
+    let deadline = Some(Instant::now() + Duration::from_secs(10));
+    let (_elector, term) = watch::channel(Some(Term {
+        number: 1,
+        deadline,
+    }));
+    let leadership = Leadership(term);
+    assert!(leadership.is_leading());
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert!(!leadership.is_leading());
 }
 
 #[test]

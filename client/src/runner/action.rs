@@ -20,6 +20,9 @@ pub struct Plan {
     groups: Vec<usize>,
     /// Reconcile again after this delay, even if nothing changes.
     pub requeue_after: Option<Duration>,
+    /// Set it if a stale cache could make the actions harmful. The runner then refreshes the watched caches, which is as
+    /// good as live LISTs, and executes the plan that follows from them instead.
+    pub needs_fresh_caches: bool,
 }
 
 impl Plan {

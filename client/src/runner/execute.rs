@@ -138,6 +138,7 @@ impl Executor {
                 match result {
                     Ok(written) => outcome.written.extend(written),
                     Err(error) => {
+                        outcome.written.extend(in_doubt(&tried, &error));
                         outcome.failed.push(Failed {
                             action: tried.to_string(),
                             tried,
@@ -209,6 +210,19 @@ impl Executor {
             }
         }
     }
+}
+
+/// A failed write that may have taken effect all the same.
+fn in_doubt(action: &Action, error: &Error) -> Option<Written> {
+    let (Action::Create { target, .. }
+    | Action::Update { target, .. }
+    | Action::Patch { target, .. }
+    | Action::Delete { target, .. }) = action
+    else {
+        return None;
+    };
+    let collection = target.collection();
+    error.is_outage().then_some(Written::Unknown { collection })
 }
 
 /// Checks a live GET against the expected state. A mismatch means that the cache is stale, and is reported as a

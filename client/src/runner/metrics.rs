@@ -76,7 +76,7 @@ impl Metrics {
         );
         registry.register(
             "corten_controller_stale_runs",
-            "Reconciles started before the caches held the key's earlier writes",
+            "Reconciles put off because the caches did not hold the key's earlier writes",
             self.stale.clone(),
         );
     }

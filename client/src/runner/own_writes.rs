@@ -2,6 +2,7 @@
 //! returns true, every watched cache holds the writes of the key's earlier reconciles.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -10,6 +11,9 @@ use parking_lot::{Mutex, RwLock};
 use crate::cache::Cache;
 use crate::object::{Cached, ObjectName, Revision, Target};
 use crate::queue::Key;
+
+/// How long a write may take to show before its cache is refreshed. One that the cache does not select never shows.
+const REFRESH_AFTER: Duration = Duration::from_secs(1);
 
 /// A write that a cache must show before its key is planned again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,12 +29,16 @@ pub(super) enum Written {
         name: ObjectName,
         uid: Option<String>,
     },
+    /// The call failed in a way that does not say whether it took effect.
+    Unknown { collection: Target },
 }
 
 impl Written {
     fn collection(&self) -> &Target {
         match self {
-            Self::At { collection, .. } | Self::Gone { collection, .. } => collection,
+            Self::At { collection, .. }
+            | Self::Gone { collection, .. }
+            | Self::Unknown { collection } => collection,
         }
     }
 }
@@ -48,14 +56,17 @@ impl Watched {
         let shows = move |written: Written, limit: Duration| -> BoxFuture<'static, bool> {
             let cache = cache.clone();
             Box::pin(async move {
-                match written {
-                    Written::At { revision, .. } => cache.wait_revision(revision, limit).await,
-                    Written::Gone { name, uid, .. } => {
-                        cache
-                            .wait_until(limit, |cache| is_gone(cache, &name, uid.as_deref()))
-                            .await
+                let shown = match written {
+                    Written::At { revision, .. } => {
+                        cache.wait_revision(revision, REFRESH_AFTER).await
                     }
-                }
+                    Written::Gone { name, uid, .. } => {
+                        let gone = |cache: &Cache<T>| is_gone(cache, &name, uid.as_deref());
+                        cache.wait_until(REFRESH_AFTER, gone).await
+                    }
+                    Written::Unknown { .. } => false,
+                };
+                shown || cache.refresh(limit).await
             })
         };
         Self {
@@ -75,7 +86,7 @@ fn is_gone<T: Cached>(cache: &Cache<T>, name: &ObjectName, uid: Option<&str>) ->
 
 /// The writes not yet seen, by key.
 pub(super) struct OwnWrites<K> {
-    watched: RwLock<Vec<std::sync::Arc<Watched>>>,
+    watched: RwLock<Vec<Arc<Watched>>>,
     pending: Mutex<HashMap<K, Vec<Written>>>,
 }
 
@@ -90,7 +101,7 @@ impl<K> Default for OwnWrites<K> {
 
 impl<K: Key> OwnWrites<K> {
     pub(super) fn watch(&self, watched: Watched) {
-        self.watched.write().push(std::sync::Arc::new(watched));
+        self.watched.write().push(Arc::new(watched));
     }
 
     /// Remembers writes of a key, of watched kinds only.
@@ -113,23 +124,25 @@ impl<K: Key> OwnWrites<K> {
         }
     }
 
-    /// Waits until all caches hold the key's writes; returns false if `limit` elapses first. Forgets the writes either
-    /// way.
+    /// Waits until all caches hold the key's writes; returns false if that takes longer than about `limit`. The writes
+    /// are then kept for the next call.
     pub(super) async fn settled(&self, key: &K, limit: Duration) -> bool {
         let Some(pending) = self.pending.lock().remove(key) else {
             return true;
         };
         let watched: Vec<_> = self.watched.read().clone();
-        let waits = pending.into_iter().flat_map(|write| {
+        let waits = pending.iter().flat_map(|write| {
             watched
                 .iter()
                 .filter(|cache| &cache.collection == write.collection())
                 .map(|cache| (cache.shows)(write.clone(), limit))
                 .collect::<Vec<_>>()
         });
-        futures::future::join_all(waits)
-            .await
-            .into_iter()
-            .all(|shown| shown)
+        let waits: Vec<_> = waits.collect();
+        let settled = !futures::future::join_all(waits).await.contains(&false);
+        if !settled {
+            self.add(key, pending);
+        }
+        settled
     }
 }

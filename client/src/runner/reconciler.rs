@@ -1,13 +1,15 @@
 //! The two ways to write a controller: [`Controller`], a pure plan over caches, and [`Reconciler`], an async step.
 //! Every `Controller` is a `Reconciler`, so the runner has one worker loop for both.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
 
 use super::own_writes::OwnWrites;
-use super::{Action, Executor, Failed, Plan};
-use crate::error::Result;
+use super::{Action, CACHE_TIMEOUT, Executor, Failed, Plan};
+use crate::cache::Tracker;
+use crate::error::{Error, Result};
 use crate::leader::Leadership;
 use crate::queue::Key;
 
@@ -36,6 +38,9 @@ pub trait Controller: Send + Sync + 'static {
     fn after_create(&self, _view: &Self::View, _name: &str) -> Option<Action> {
         None
     }
+
+    /// See [`Reconciler::restart_timers`].
+    fn restart_timers(&self) {}
 }
 
 /// A controller whose decisions depend on API responses, such as a live LIST or a SubjectAccessReview.
@@ -53,6 +58,10 @@ pub trait Reconciler: Send + Sync + 'static {
         key: Self::Key,
         run: &Run<'_, Self::Key>,
     ) -> impl Future<Output = Result<Step>> + Send;
+
+    /// Restarts the timers that measure for how long something has not happened. The runner calls it when the controller
+    /// may have been cut off from the cluster: before the first step of each term, and when a refresh of its caches fails.
+    fn restart_timers(&self) {}
 }
 
 /// The result of one step. Whatever it is, a watched change enqueues the key again at once.
@@ -79,6 +88,7 @@ pub struct Run<'a, K> {
     pub(super) executor: &'a Executor,
     pub(super) leadership: &'a Leadership,
     pub(super) own_writes: &'a OwnWrites<K>,
+    pub(super) caches: &'a [Arc<Tracker>],
 }
 
 impl<K: Key> Run<'_, K> {
@@ -93,6 +103,16 @@ impl<K: Key> Run<'_, K> {
         self.own_writes.add(self.key, outcome.written);
         (outcome.failed, outcome.generated)
     }
+
+    /// Waits until the watched caches hold every write that was acknowledged before the call. Fails with
+    /// [`Error::Timeout`] after 10 s.
+    pub async fn refresh_caches(&self) -> Result<()> {
+        let requests: Vec<_> = self.caches.iter().map(|cache| cache.refresh()).collect();
+        match tokio::time::timeout(CACHE_TIMEOUT, futures::future::join_all(requests)).await {
+            Ok(served) if !served.contains(&false) => Ok(()),
+            _ => Err(Error::timeout("a refresh of the caches")),
+        }
+    }
 }
 
 impl<C: Controller> Reconciler for C {
@@ -102,9 +122,19 @@ impl<C: Controller> Reconciler for C {
         Controller::name(self)
     }
 
+    fn restart_timers(&self) {
+        Controller::restart_timers(self);
+    }
+
     async fn step(&self, key: Self::Key, run: &Run<'_, Self::Key>) -> Result<Step> {
-        let view = self.view(&key);
-        let plan = self.plan(&view, Timestamp::now());
+        let mut view = self.view(&key);
+        let mut plan = self.plan(&view, Timestamp::now());
+        if plan.needs_fresh_caches {
+            let refreshed = run.refresh_caches().await;
+            refreshed.inspect_err(|_| Controller::restart_timers(self))?;
+            view = self.view(&key);
+            plan = self.plan(&view, Timestamp::now());
+        }
         let requeue_after = plan.requeue_after;
         let (failed, names) = run.execute_with_names(plan).await;
         if !names.is_empty() {

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::*;
 use crate::cache::CacheOptions;
 use crate::object::ObjectName;
-use crate::testing::{Script, start};
+use crate::testing::{self, Script, bookmark, start};
 
 /// Writes `copy-of-<name>` for each ConfigMap that has none yet.
 struct Copier {
@@ -95,11 +95,105 @@ async fn a_key_waits_until_its_own_write_is_seen() {
         .insert("x".to_owned(), "y".to_owned());
     touched.metadata.uid = Some("new".to_owned());
     cache.put_for_test(touched).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
     assert_eq!(creates(&script), 2, "the cache has not shown the copy yet");
     cache.put_for_test(config_map("copy-of-one", "2")).await;
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!(creates(&script), 2);
+    shutdown.trigger();
+}
+
+/// A watch that shows the ConfigMap `one`, followed by `others`.
+fn watches(others: impl IntoIterator<Item = Vec<testing::Step>>) -> Script {
+    let one = testing::Step::added(serde_json::json!(config_map("one", "0")));
+    let first = vec![one, bookmark(0, true), testing::Step::Hang];
+    Script::new([first].into_iter().chain(others).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_is_not_planned_while_its_writes_cannot_be_seen() {
+    // The first create succeeds, or fails in a way that leaves its outcome unknown.
+    for refusal in [None, Some(504)] {
+        let script = watches(vec![vec![testing::Step::Fail(503)]; 1000]);
+        refusal.inspect(|code| script.refuse_once("create", *code, "Timeout"));
+        let (client, stop) = start(script.clone()).await;
+        let cache = Cache::start(&client, CacheOptions::all(), &stop);
+        let shutdown = run(&client, &cache, Leadership::always());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let mut touched = config_map("one", "0");
+        touched.metadata.uid = Some("new".to_owned());
+        cache.put_for_test(touched).await;
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        assert_eq!(creates(&script), 1, "{refusal:?}");
+        shutdown.trigger();
+    }
+}
+
+/// A [`Copier`] whose plans need fresh caches. It counts the restarts of its timers.
+struct Careful(Copier, Arc<parking_lot::Mutex<u32>>);
+
+impl Controller for Careful {
+    type Key = ObjectName;
+    type View = (String, bool);
+
+    fn name(&self) -> &'static str {
+        "careful"
+    }
+
+    fn view(&self, key: &ObjectName) -> Self::View {
+        self.0.view(key)
+    }
+
+    fn plan(&self, view: &Self::View, now: Timestamp) -> Plan {
+        let mut plan = self.0.plan(view, now);
+        plan.needs_fresh_caches = view.1;
+        plan
+    }
+
+    fn restart_timers(&self) {
+        *self.1.lock() += 1;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plan_that_needs_fresh_caches_is_made_again_from_them() {
+    let copy = testing::Step::added(serde_json::json!(config_map("copy-of-one", "5")));
+    let script = watches([vec![copy, bookmark(5, false), testing::Step::Hang]]);
+    let (client, stop) = start(script.clone()).await;
+    let cache = Cache::start(&client, CacheOptions::all(), &stop);
+    let (restarts, (lead, leadership)) = (Arc::default(), Leadership::manual());
+    let careful = Careful(
+        Copier {
+            cache: cache.clone(),
+        },
+        Arc::clone(&restarts),
+    );
+    let runner = Runner::new(careful, &client)
+        .leader(leadership)
+        .wait_for(&cache);
+    let queue = runner.queue();
+    spawn("runner", TaskKind::Background, runner.run(stop.clone()));
+    for (term, expected) in [(1, 1), (1, 1), (2, 2)] {
+        lead(Some(term));
+        queue.add(ObjectName::new("a", "one"));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(*restarts.lock(), expected, "timers restart once in a term");
+    }
+    assert_eq!((cache.len(), creates(&script)), (2, 0));
+    stop.trigger();
+}
+
+#[tokio::test(start_paused = true)]
+async fn back_off_stays_short_during_an_outage() {
+    let script = Script::new(Vec::new());
+    script.refuse_all(true);
+    let (client, _stop) = start(script.clone()).await;
+    let cache = Cache::fixed([config_map("one", "1")], CacheOptions::all());
+    let shutdown = run(&client, &cache, Leadership::always());
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    script.refuse_all(false);
+    tokio::time::sleep(RETRY_IN_OUTAGE).await;
+    assert_eq!(creates(&script), 1);
     shutdown.trigger();
 }
 
@@ -120,11 +214,11 @@ async fn only_the_leader_writes() {
     let script = Script::new(Vec::new());
     let (client, _stop) = start(script.clone()).await;
     let cache = Cache::fixed([config_map("one", "1")], CacheOptions::all());
-    let (lead, leadership) = Leadership::manual(false);
+    let (lead, leadership) = Leadership::manual();
     let shutdown = run(&client, &cache, leadership);
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(creates(&script), 0);
-    lead.send_replace(true);
+    lead(Some(1));
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(creates(&script), 1);
     shutdown.trigger();

@@ -2,7 +2,7 @@
 //! Watches Nodes and pods; writes `pods/status` (DisruptionTarget) and deletes pods. Keyed by node.
 //!
 //! The toleration period starts when this process has seen both the taint and the pod, so a pod that arrives later gets
-//! its full period.
+//! its full period. It starts again with each term, as with upstream's restart: during an outage no node could recover.
 
 mod first_seen;
 mod tolerate;
@@ -110,6 +110,10 @@ impl Controller for TaintEviction {
         "taint-eviction-controller"
     }
 
+    fn restart_timers(&self) {
+        self.seen.restart();
+    }
+
     fn view(&self, key: &ObjectName) -> View {
         let Some(node) = self.nodes.get_named(key) else {
             return View::default();
@@ -139,9 +143,6 @@ impl Controller for TaintEviction {
             return plan;
         }
         for (pod, age) in &view.pods {
-            if pod.metadata.deletion_timestamp.is_some() || rules::pod::is_terminal(pod) {
-                continue;
-            }
             match tolerate::remaining_time(pod, *age, &view.taints) {
                 tolerate::TolerationTime::Forever => {}
                 tolerate::TolerationTime::Left(left) if left.is_zero() => {
@@ -154,7 +155,18 @@ impl Controller for TaintEviction {
     }
 }
 
+/// As upstream, it also deletes a finished pod, and marks one that is already terminating.
 fn evict(pod: &Arc<Pod>, now: Timestamp, plan: &mut Plan) {
+    let mark = pods::disruption_target(
+        "DeletionByTaintManager",
+        "Taint manager: deleting due to NoExecute taint",
+        now,
+    );
+    let is_marked =
+        rules::pod::condition(pod, &mark.type_).is_some_and(|held| held.status == "True");
+    if is_marked && pod.metadata.deletion_timestamp.is_some() {
+        return;
+    }
     let (namespace, name) = (
         pod.metadata.namespace.as_deref(),
         pod.metadata.name.as_deref(),
@@ -164,6 +176,7 @@ fn evict(pod: &Arc<Pod>, now: Timestamp, plan: &mut Plan) {
         namespace.unwrap_or_default(),
         name.unwrap_or_default()
     );
+    plan.needs_fresh_caches = true;
     // A failed write for one pod must not block the other evictions.
     plan.begin_group();
     plan.push(Action::event(
@@ -172,11 +185,6 @@ fn evict(pod: &Arc<Pod>, now: Timestamp, plan: &mut Plan) {
         "TaintManagerEviction",
         message,
     ));
-    let mark = pods::disruption_target(
-        "DeletionByTaintManager",
-        "Taint manager: deleting due to NoExecute taint",
-        now,
-    );
     if let Some(marked) = pods::with_condition(pod, mark) {
         plan.push(Action::update_status(&marked));
     }

@@ -7,13 +7,15 @@
 //! ```
 //!
 //! Each reconcile makes one of these writes, which triggers the next. If all nodes miss their heartbeats, the control
-//! plane is the likelier cause, and no `NoExecute` taint is set.
+//! plane is the likelier cause: no `NoExecute` taint is set, and pods stay ready. Invariant: silence counts only while this
+//! controller can see heartbeats.
 
 mod conditions;
 mod heartbeats;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_api::rules;
@@ -35,6 +37,10 @@ pub use heartbeats::Heartbeats;
 /// Where nodes renew their leases.
 pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
+/// Two missed renewals. Nodes that are cut off together reach the end of their grace periods up to one renewal apart, so
+/// the first must count the others as silent sooner.
+const OVERDUE: Duration = Duration::from_secs(25);
+
 /// The controller and the caches that it reads.
 pub struct NodeLifecycle {
     /// All nodes.
@@ -49,6 +55,8 @@ pub struct NodeLifecycle {
     pub grace: Duration,
     /// Uids of the nodes whose registration event was recorded, by name.
     pub known: Mutex<HashMap<String, String>>,
+    /// Whether all nodes were silent at the last reconcile.
+    pub disrupted: AtomicBool,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -61,6 +69,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         heartbeats: Heartbeats::default(),
         grace: starter.config.grace,
         known: Mutex::default(),
+        disrupted: AtomicBool::default(),
     };
     let runner = starter
         .runner(controller)
@@ -147,6 +156,22 @@ impl NodeLifecycle {
         vec![ObjectName::of(&**node)]
     }
 
+    /// Whether no node sends heartbeats. When the first is back, the others get a full grace period to follow.
+    fn all_silent(&self) -> bool {
+        let overdue = self.grace.min(OVERDUE);
+        let mut all = true;
+        self.nodes.for_each(|node| {
+            let name = node.metadata.name.as_deref().unwrap_or_default();
+            all = all
+                && (condition_status(node, "Ready") == "Unknown"
+                    || self.heartbeats.silent(name) >= overdue);
+        });
+        if self.disrupted.swap(all, Ordering::Relaxed) && !all {
+            self.heartbeats.restart();
+        }
+        all
+    }
+
     /// Compares a node with the uid last recorded for its name.
     fn node_event(&self, name: &str, node: Option<&Node>) -> Option<NodeEvent> {
         let mut known = self.known.lock();
@@ -169,12 +194,7 @@ impl NodeLifecycle {
             return Vec::new();
         }
         let name = lease.metadata.name.clone().unwrap_or_default();
-        let renewed = lease
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.renew_time.as_ref())
-            .map(|time| time.0);
-        self.heartbeats.lease(&name, renewed);
+        self.heartbeats.lease(&name, renew_time(lease));
         let held_for_silent = self
             .nodes
             .get("", &name)
@@ -186,12 +206,20 @@ impl NodeLifecycle {
     }
 }
 
+fn renew_time(lease: &Lease) -> Option<Timestamp> {
+    Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)
+}
+
 impl Controller for NodeLifecycle {
     type Key = ObjectName;
     type View = View;
 
     fn name(&self) -> &'static str {
         "node-lifecycle-controller"
+    }
+
+    fn restart_timers(&self) {
+        self.heartbeats.restart();
     }
 
     fn view(&self, key: &ObjectName) -> View {
@@ -203,12 +231,11 @@ impl Controller for NodeLifecycle {
                 ..View::default()
             };
         };
-        let mut all_silent = true;
-        self.nodes.for_each(|other| {
-            let name = other.metadata.name.as_deref().unwrap_or_default();
-            all_silent &= condition_status(other, "Ready") == "Unknown"
-                || self.heartbeats.silent(name) >= self.grace;
-        });
+        // After a refresh the cache is ahead of the changes that `of_lease` has seen.
+        if let Some(lease) = self.leases.get(LEASE_NAMESPACE, &key.name) {
+            self.heartbeats.lease(&key.name, renew_time(&lease));
+        }
+        let all_silent = self.all_silent();
         View {
             node_event,
             silent: self.heartbeats.silent(&key.name),
@@ -244,13 +271,21 @@ impl Controller for NodeLifecycle {
                     ));
                 }
                 plan.push(Action::update_status(&status));
+                plan.needs_fresh_caches = true;
                 return plan;
+            }
+            if view.all_silent {
+                // A node that was only overdue comes back without a change that enqueues this one.
+                plan.requeue(view.grace);
             }
         } else {
             // The margin ensures that the grace period has expired by then.
             plan.requeue(view.grace - view.silent + Duration::from_millis(50));
         }
-        let taints = conditions::taints(node, view.all_silent, now);
+        // An Unknown node whose grace period has started again keeps a `NoExecute` taint, but does not get one.
+        let is_unknown = condition_status(node, "Ready") == "Unknown";
+        let spared = is_unknown && !is_silent && !conditions::evicts(node);
+        let taints = conditions::taints(node, view.all_silent || spared, now);
         if taints.as_slice()
             != node
                 .spec
@@ -263,7 +298,7 @@ impl Controller for NodeLifecycle {
                 json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
             plan.push(Action::merge(&**node, patch));
         }
-        if is_silent && condition_status(node, "Ready") == "Unknown" {
+        if is_silent && is_unknown && !view.all_silent {
             for pod in view.pods.iter().filter(|pod| rules::pod::is_ready(pod)) {
                 plan.push(Action::update_status(&conditions::not_ready(pod, now)));
                 plan.push(Action::event(

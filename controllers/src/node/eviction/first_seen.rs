@@ -53,6 +53,13 @@ impl FirstSeen {
             .or_insert_with(Instant::now);
     }
 
+    /// Counts all taints as first seen now.
+    pub(super) fn restart(&self) {
+        let mut known = self.0.lock();
+        let all = known.taints.values_mut().flat_map(BTreeMap::values_mut);
+        all.for_each(|since| *since = Instant::now());
+    }
+
     /// A pod is gone.
     pub(super) fn forget_pod(&self, uid: &str) {
         self.0.lock().pods.remove(uid);

@@ -121,3 +121,30 @@ async fn a_pod_that_comes_later_has_its_full_time() {
         (0, Some(Duration::from_secs(10)))
     );
 }
+
+#[test]
+fn finished_pods_are_deleted_and_terminating_ones_are_marked_once() {
+    let marked = json!({"conditions": [{"type": "DisruptionTarget", "status": "True"}]});
+    for (deleted, status, actions) in [
+        (None, json!({"phase": "Succeeded"}), 3),
+        (Some("2026-01-01T00:00:00Z"), json!({}), 3),
+        (Some("2026-01-01T00:00:00Z"), marked, 0),
+    ] {
+        let mut pod = json!(pod("p", json!([])));
+        (pod["metadata"]["deletionTimestamp"], pod["status"]) = (json!(deleted), status);
+        let controller = controller(vec![serde_json::from_value(pod).expect("pod")]);
+        let view = controller.view(&ObjectName::new("", "n1"));
+        let plan = controller.plan(&view, Timestamp::UNIX_EPOCH);
+        assert_eq!(plan.actions.len(), actions, "{plan:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_does_not_count_towards_a_toleration() {
+    let controller = controller(Vec::new());
+    controller.of_node(&Change::Added(Arc::new(tainted())));
+    tokio::time::advance(Duration::from_secs(600)).await;
+    controller.restart_timers();
+    let view = controller.view(&ObjectName::new("", "n1"));
+    assert_eq!(view.taints[0].1, Duration::ZERO);
+}

@@ -139,3 +139,8 @@ fn is_ours(taint: &Taint) -> bool {
         _ => false,
     }
 }
+
+/// Whether the node has one of this controller's `NoExecute` taints.
+pub(super) fn evicts(node: &Node) -> bool {
+    super::super::taints(node).any(|taint| is_ours(taint) && taint.effect == NO_EXECUTE)
+}

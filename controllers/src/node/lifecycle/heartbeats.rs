@@ -47,6 +47,12 @@ impl Heartbeats {
         }
     }
 
+    /// Gives every node a full grace period from now.
+    pub(super) fn restart(&self) {
+        let now = Instant::now();
+        self.0.lock().values_mut().for_each(|last| last.at = now);
+    }
+
     /// A node is gone.
     pub(super) fn forget(&self, name: &str) {
         self.0.lock().remove(name);

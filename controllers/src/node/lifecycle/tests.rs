@@ -37,6 +37,7 @@ fn controller(nodes: Vec<Node>) -> NodeLifecycle {
         heartbeats: Heartbeats::default(),
         grace: Duration::from_secs(40),
         known: Mutex::default(),
+        disrupted: AtomicBool::default(),
     }
 }
 
@@ -81,6 +82,7 @@ fn a_silent_node_becomes_unknown_with_an_event() {
     let plan = plan(node("n1", "True", json!({})), 40, false);
     let words: Vec<String> = plan.actions.iter().map(ToString::to_string).collect();
     assert_eq!(words, ["event NodeNotReady", "update nodes n1 (status)"]);
+    assert!(plan.needs_fresh_caches);
     let Action::Update { object, .. } = &plan.actions[1] else {
         panic!("{plan:?}")
     };
@@ -180,11 +182,46 @@ fn an_unreachable_node_is_tainted_and_its_pods_are_not_ready() {
 }
 
 #[test]
-fn when_all_nodes_are_silent_nothing_is_evicted() {
-    assert_eq!(
-        taints(&plan(node("n1", "Unknown", json!({})), 41, true)),
-        ["unreachable:NoSchedule"]
-    );
+fn when_all_nodes_are_silent_nothing_is_evicted_and_pods_stay_ready() {
+    let plan = plan(node("n1", "Unknown", json!({})), 41, true);
+    assert_eq!(taints(&plan), ["unreachable:NoSchedule"]);
+    assert_eq!(plan.actions.len(), 1, "{plan:?}");
+}
+
+#[test]
+fn a_new_grace_period_neither_starts_nor_ends_an_eviction() {
+    let fresh = plan(node("n1", "Unknown", json!({})), 1, false);
+    assert_eq!(taints(&fresh), ["unreachable:NoSchedule"]);
+    let taint = |effect| json!({"key": "node.kubernetes.io/unreachable", "effect": effect});
+    let tainted = json!({"taints": [taint("NoSchedule"), taint("NoExecute")]});
+    assert_eq!(plan(node("n1", "Unknown", tainted), 1, false).actions, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_are_cut_off_together_come_back_together() {
+    let nodes = ["n1", "n2"].map(|name| node(name, "True", json!({})));
+    let controller = controller(nodes.to_vec());
+    let view = || controller.view(&ObjectName::new("", "n1"));
+    let renew = |name, second| {
+        let at = Timestamp::from_second(second).ok();
+        controller.heartbeats.lease(name, at);
+    };
+    renew("n1", 0);
+    tokio::time::advance(Duration::from_secs(9)).await;
+    renew("n2", 9);
+    tokio::time::advance(Duration::from_secs(31)).await;
+    assert!(view().all_silent, "n2 is 9 s short of its grace period");
+    renew("n2", 40);
+    assert_eq!((view().all_silent, view().silent), (false, Duration::ZERO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn silence_before_a_term_does_not_count() {
+    let controller = controller(vec![node("n1", "True", json!({}))]);
+    controller.heartbeats.lease("n1", None);
+    tokio::time::advance(Duration::from_secs(70)).await;
+    controller.restart_timers();
+    assert_eq!(controller.heartbeats.silent("n1"), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]

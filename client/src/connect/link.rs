@@ -1,0 +1,146 @@
+//! The connection that a client's clones share, and when to give it up for one to the next server.
+//!
+//! Keep-alive pings find a server that is gone, but not one that answers without being able to serve. Invariant: giving a
+//! connection up fails no call; those in flight finish on it.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tonic::transport::Channel;
+
+use super::{Connector, channel, connector};
+use crate::config::ClientConfig;
+use crate::error::{Error, Result};
+
+/// Calls in a row that get 503, 504 or no response before their server is left. One alone can be a leader election.
+const FAILURES_MAX: u32 = 2;
+
+/// A replaceable channel to one API server at a time.
+#[derive(Debug)]
+pub(crate) struct Link {
+    /// `None` if the caller supplied the channel, which then stays.
+    connector: Option<Arc<Connector>>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    current: Connected,
+    failures: u32,
+}
+
+/// A link's channel at one time.
+#[derive(Clone, Debug)]
+pub(crate) struct Connected {
+    pub(crate) channel: Channel,
+    /// Counts the link's channels, so that late failures of an earlier one are not held against its successor.
+    generation: u64,
+}
+
+impl Link {
+    /// A link to the configured servers. It connects on the first call.
+    pub(crate) fn connect(config: &ClientConfig) -> Result<Arc<Self>> {
+        let connector = connector(config)?;
+        Ok(Self::new(channel(Arc::clone(&connector)), Some(connector)))
+    }
+
+    /// A link over the caller's channel.
+    pub(crate) fn fixed(channel: Channel) -> Arc<Self> {
+        Self::new(channel, None)
+    }
+
+    fn new(channel: Channel, connector: Option<Arc<Connector>>) -> Arc<Self> {
+        let current = Connected {
+            channel,
+            generation: 0,
+        };
+        let state = Mutex::new(State {
+            current,
+            failures: 0,
+        });
+        Arc::new(Self { connector, state })
+    }
+
+    /// A link with a connection of its own, to the next server.
+    pub(crate) fn another(self: &Arc<Self>) -> Arc<Self> {
+        match &self.connector {
+            Some(connector) => Self::new(channel(Arc::clone(connector)), self.connector.clone()),
+            None => Arc::clone(self),
+        }
+    }
+
+    /// The channel for the next call.
+    pub(crate) fn current(&self) -> Connected {
+        self.state.lock().current.clone()
+    }
+
+    /// Records the outcome of a call over `used`.
+    pub(crate) fn observe(&self, used: &Connected, error: Option<&Error>) {
+        let mut state = self.state.lock();
+        if used.generation != state.current.generation {
+            return;
+        }
+        state.failures = match error {
+            Some(error) if error.is_outage() => state.failures.saturating_add(1),
+            _ => 0,
+        };
+        if state.failures >= FAILURES_MAX {
+            drop(state);
+            self.leave(used);
+        }
+    }
+
+    /// Sends later calls to the next server, unless `used` has been given up already.
+    pub(crate) fn leave(&self, used: &Connected) {
+        let mut state = self.state.lock();
+        if let Some(connector) = &self.connector
+            && used.generation == state.current.generation
+        {
+            state.current = Connected {
+                channel: channel(Arc::clone(connector)),
+                generation: used.generation + 1,
+            };
+            state.failures = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_base::pki::{Authority, CertRequest};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_is_left_after_consecutive_failures_of_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let authority = Authority::create("test").unwrap();
+        authority.write(dir.path(), "ca").unwrap();
+        let request = CertRequest::default();
+        authority
+            .issue_to_files(&request, &path("crt"), &path("key"))
+            .unwrap();
+        let link = Link::connect(&ClientConfig {
+            servers: vec!["https://a".to_owned(), "https://b".to_owned()],
+            ca: Some(path("ca.crt")),
+            cert: Some(path("crt")),
+            key: Some(path("key")),
+            servers_file: None,
+        })
+        .unwrap();
+        let first = link.current();
+        let (away, missing) = (
+            Error::Unavailable(Box::default()),
+            Error::NotFound(Box::default()),
+        );
+        for error in [Some(&away), None, Some(&away), Some(&missing), Some(&away)] {
+            link.observe(&first, error);
+        }
+        assert_eq!(link.current().generation, 0);
+        for _ in 0..10 {
+            link.observe(&first, Some(&away));
+        }
+        assert_eq!(link.current().generation, 1);
+    }
+}
