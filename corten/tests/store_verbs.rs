@@ -231,7 +231,11 @@ fn restore_bare(root: &Path, to: &str, key: &str) {
         key,
     ];
     fails(&bare, 1, "has no manifest");
-    ok(&[&bare[..], &["--without-manifest"]].concat());
+    let restored = ok(&[&bare[..], &["--without-manifest"]].concat());
+    assert!(
+        restored.contains("at revision 1000000021"),
+        "the default: {restored}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

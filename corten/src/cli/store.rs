@@ -254,11 +254,15 @@ async fn verify(location: &Location, name: &str, secret: &Secret) -> Result<()> 
 /// Revision flags of the restored cluster.
 #[derive(Debug, Args)]
 struct BeginArgs {
-    /// Add this to the revision, so that revisions which clients have seen are not reused.
-    #[arg(long, value_name = "COUNT")]
-    bump_revision: Option<u64>,
-    /// Mark all earlier revisions as compacted, so that watching clients list again.
+    /// Add this to the revision, so that revisions which clients have seen are not reused. The default exceeds a week of
+    /// 1,000 writes a second.
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000_000_000)]
+    bump_revision: u64,
+    /// Keep the backup's history. Only for a store without watching clients, which would miss what the restore has undone.
     #[arg(long)]
+    keep_history: bool,
+    /// The default; etcdutl's spelling is accepted.
+    #[arg(long, hide = true, conflicts_with = "keep_history")]
     mark_compacted: bool,
 }
 
@@ -267,7 +271,7 @@ struct BeginArgs {
 #[command(
     after_help = "Run it on every host of the new cluster (1, 3 or 5) with the same backup, --initial-cluster and \
 --initial-cluster-token; it prints a revision and a hash that must be the same everywhere. Then start the members with the \
-same flags. Clients that remember revisions from after the backup need --bump-revision with --mark-compacted."
+same flags. Watching clients list again."
 )]
 pub(super) struct Restore {
     /// The backup: a file, a directory or s3://bucket/prefix/ (its newest valid one), s3://bucket/prefix/NAME, or a
@@ -296,8 +300,8 @@ impl Restore {
         corten_store::check_empty(&config.data_dir)?;
         let secret = self.secret.secret()?;
         let how = Refounding {
-            bump_revision: self.begin.bump_revision.unwrap_or(0),
-            mark_compacted: self.begin.mark_compacted,
+            bump_revision: self.begin.bump_revision,
+            mark_compacted: self.begin.mark_compacted || !self.begin.keep_history,
         };
         let (location, name) = self.find().await?;
         let file = match &location {

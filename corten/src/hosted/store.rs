@@ -204,7 +204,6 @@ impl StorePod {
         let status = tokio::process::Command::new(std::env::current_exe()?)
             .args(["restore", backup, "--config", file])
             // Nodes remember revisions from after the backup and must list again.
-            .args(["--bump-revision=1000000000", "--mark-compacted"])
             .args(
                 self.s3_endpoint
                     .iter()
