@@ -72,6 +72,10 @@ e2e-ipv6: setup-test ## A cluster on hosts that have only IPv6
 e2e-upgrade: setup-test ## Upgrade, roll back and upgrade six hosts under load, with short and with default gates
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_upgrade -- --ignored --nocapture --test-threads 1 its_rollback time_targets cut_off
 
+.PHONY: e2e-outage
+e2e-outage: setup-test ## API servers away for 70 s and for 6 minutes, and one cut off from the store
+	@$(ENV); cargo test --workspace --locked --test cli --test e2e_outage -- --ignored --nocapture
+
 e2e-runbooks: setup-test ## Cause the faults that the runbooks describe, and run their commands
 	@$(ENV); cargo test --workspace --locked --test cli --test e2e_runbooks -- --ignored --test-threads 1
 
@@ -119,9 +123,14 @@ test: setup-test ## All tests: unit, component and e2e
 	@$(ENV); step "building the tests"; cargo test --workspace --locked --no-run; step "running the tests"; \
 	  cargo test --workspace --locked --no-fail-fast; times
 
-# The same features as every other step, so that nothing is built twice; only the store has tests of this name.
-sim: setup-test ## Simulate store clusters: SEEDS=n of them, or without end; SEED=n one again
-	@$(ENV); CORTEN_SIM_SEED="$(SEED)" CORTEN_SIM_SEEDS="$(SEEDS)" CORTEN_SIM_FROM="$(FROM)" cargo test --workspace --locked --lib -- sim::runs::more_seeds_hold --exact --ignored --nocapture
+# The same features as every other step, so that nothing is built twice; only one crate has a test of each name.
+SIM = CORTEN_SIM_SEED="$(SEED)" CORTEN_SIM_SEEDS="$(SEEDS)" CORTEN_SIM_FROM="$(FROM)" cargo test --workspace --locked --lib -- --exact --ignored --nocapture
+.PHONY: sim-store
+sim: setup-build ## Simulate whole clusters under faults: SEEDS=n of them, or without end; SEED=n one again
+	@$(ENV); $(SIM) runs::more_seeds_hold
+
+sim-store: setup-build ## Simulate the store alone, with faults of its disks; the same variables
+	@$(ENV); $(SIM) sim::runs::more_seeds_hold
 
 check: setup-build ## Format, lints, tidy: never writes
 	@$(ENV); step "format and lints"; cargo fmt --all --check; cargo clippy --workspace --all-targets --locked -- -D warnings; cargo run -q --locked -p xtask -- tidy; cargo run -q --locked -p xtask -- deps; times

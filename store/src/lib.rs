@@ -26,6 +26,7 @@ mod server;
 pub mod services;
 #[cfg(test)]
 mod sim;
+pub mod simulated;
 mod snapshot;
 
 pub use config::{ClusterState, Config, Repair};

@@ -206,7 +206,7 @@ impl Store {
 }
 
 /// Builds the router for client requests.
-fn router(
+pub(crate) fn router(
     replica: Arc<RaftReplica>,
     config: &Config,
     admin: AdminServer,

@@ -9,17 +9,13 @@
 //! ```
 //!
 //! Not a model: consensus, log, state machine, forwarding, read index, watches, leases, gRPC and HTTP/2 are the real ones. RocksDB
-//! is not (see `tables`). Invariant: everything that happens follows from the seed; so a failure is repeated by its number.
+//! is not (see `simulated`). Invariant: everything that happens follows from the seed; so a failure is repeated by its number.
 
 mod client;
-pub(crate) mod disk;
 mod faults;
 mod holders;
 mod host;
 mod invariants;
 mod membership;
-mod net;
-mod os;
 mod runs;
-mod tables;
 mod world;

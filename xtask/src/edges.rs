@@ -21,6 +21,12 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &[],
         dev: &[],
     },
+    // It replaces libc's clock and randomness, so only tests may link it: docs/decisions/0031.
+    Edges {
+        name: "corten-sim-platform",
+        normal: &["corten-base"],
+        dev: &[],
+    },
     Edges {
         name: "corten-proto",
         normal: &[],
@@ -74,7 +80,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-store-http2",
             "corten-store-backup",
         ],
-        dev: &[],
+        dev: &["corten-sim-platform"],
     },
     // The apiserver reaches the store only through its gRPC API; tests start one in process.
     Edges {
@@ -130,6 +136,24 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-proxy",
         ],
         dev: &[],
+    },
+    // The whole cluster in one simulated process: docs/decisions/0031.
+    Edges {
+        name: "corten-sim",
+        normal: &[],
+        dev: &[
+            "corten-api",
+            "corten-apiserver",
+            "corten-base",
+            "corten-client",
+            "corten-controllers",
+            "corten-node-agent",
+            "corten-proxy",
+            "corten-scheduler",
+            "corten-sim-platform",
+            "corten-store",
+            "corten-store-core",
+        ],
     },
     // Black-box tests: they drive binaries, and share only the launcher's lab code.
     Edges {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::net::HostId;
 use super::world::World;
+use corten_sim_platform::net::HostId;
 
 /// A scheduled action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,10 @@ impl World {
             Act::Resume(host) => self.hosts[host].paused = false,
             Act::LetGo(from, to) => self.net.hold(from, to, false),
             Act::RestoreLatency => self.net.slow(Duration::from_millis(8)),
-            Act::FreeDisk(host) => self.hosts[host].disk.fault(|faults| faults.full = false),
+            Act::FreeDisk(host) => self.hosts[host]
+                .storage
+                .disk
+                .fault(|faults| faults.full = false),
             Act::QuickDisk(host) => self.hosts[host].disk_pace = 1,
         }
         self.note(format!("{act:?}"));
@@ -129,13 +132,17 @@ impl World {
             }
             86..=89 => {
                 self.note(format!("full disk of {host}"));
-                self.hosts[host].disk.fault(|faults| faults.full = true);
+                self.hosts[host]
+                    .storage
+                    .disk
+                    .fault(|faults| faults.full = true);
                 let time = self.millis(300, 2500);
                 self.later(time, Act::FreeDisk(host));
             }
             90..=92 => {
                 self.note(format!("failing sync of {host}"));
                 self.hosts[host]
+                    .storage
                     .disk
                     .fault(|faults| faults.sync_fails = true);
             }
@@ -148,7 +155,7 @@ impl World {
         let jump = self.millis(1, 400_000);
         let ahead = self.rng.random_bool(0.5);
         self.note(format!("clock jump of {host} by {jump:?}, ahead {ahead}"));
-        let wall = &mut self.hosts[host].wall;
+        let wall = &mut self.hosts[host].machine.wall;
         *wall = if ahead {
             *wall + jump
         } else {
@@ -236,6 +243,7 @@ impl World {
         let steps = self.rng.random_range(0..60);
         self.note(format!("{host} stops at operation {steps}"));
         self.hosts[host]
+            .storage
             .disk
             .fault(|faults| faults.fuse = Some(steps));
     }
@@ -249,11 +257,11 @@ impl World {
         let Ok(before) = host.read_log() else {
             return;
         };
-        let Some(flipped) = host.disk.flip() else {
+        let Some(flipped) = host.storage.disk.flip() else {
             return;
         };
         let after = host.read_log();
-        host.disk.unflip(&flipped);
+        host.storage.disk.unflip(&flipped);
         let (path, at, bit) = &flipped;
         let what = format!("{} byte {at} bit {bit} in host {id}", path.display());
         match after {

@@ -13,10 +13,10 @@ use tonic::service::Routes;
 
 use super::client::{HostEvent, Inbox};
 use super::host::Served;
-use super::net::HostId;
 use super::world::World;
 use crate::raft::identity::Identity;
 use crate::raft::types::MemberId;
+use corten_sim_platform::net::HostId;
 
 /// How often the operator looks.
 const LOOK_EVERY: Duration = Duration::from_millis(700);
@@ -66,7 +66,7 @@ impl Operator {
 }
 
 pub(super) fn url(host: HostId) -> String {
-    format!("http://m{host}:1")
+    format!("http://m{host}:2380")
 }
 
 impl World {

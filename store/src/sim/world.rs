@@ -8,12 +8,10 @@ mod traffic;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::client::{Inbox, Operation, Outcome};
-use super::disk::SimDisk;
 use super::faults::Act;
 use super::holders::{HOLDERS, Holder};
 use super::host::Host;
@@ -24,9 +22,11 @@ use super::invariants::leases::Leases;
 use super::invariants::revisions::History;
 use super::invariants::watches::Progress;
 use super::membership::{Operator, url};
-use super::net::{HostId, Net};
 use crate::config::{ClusterState, Config};
 use crate::raft::identity::{self, Identity};
+use crate::simulated::Storage;
+use corten_sim_platform::machine::Machine;
+use corten_sim_platform::net::{HostId, Net};
 
 /// How far time moves at once.
 const TICK: Duration = Duration::from_millis(2);
@@ -142,6 +142,7 @@ impl World {
     pub(super) fn new(plan: Plan, dir: &Path) -> Self {
         let mut rng = StdRng::seed_from_u64(plan.seed);
         let net = Net::new(rng.random());
+        net.log_deliveries();
         let client = |_| Client {
             next: Duration::from_millis(500),
             waiting: None,
@@ -190,17 +191,18 @@ impl World {
             .check()
             .expect("usable");
         self.hosts.push(Host {
-            id,
             identity: identity.unwrap_or_else(|| identity::founding(&settings)),
             settings,
-            disk: SimDisk::new(self.rng.random()),
-            platter: std::sync::Arc::new(Mutex::default()),
+            storage: Storage::new(self.rng.random()),
             rng: StdRng::seed_from_u64(self.rng.random()),
-            net: self.net.clone(),
             process: None,
-            local: Duration::from_secs(1000 + 100 * id as u64),
-            drift_ppm: self.rng.random_range(-20_000..20_000),
-            wall: Duration::from_secs(1_700_000_000) + self.now,
+            machine: Machine {
+                id,
+                net: self.net.clone(),
+                local: Duration::from_secs(1000 + 100 * id as u64),
+                drift_ppm: self.rng.random_range(-20_000..20_000),
+                wall: Duration::from_secs(1_700_000_000) + self.now,
+            },
             paused: false,
             retired: false,
             disk_pace: 1,
@@ -219,7 +221,7 @@ impl World {
     /// Hosts that have a member, or had and will.
     pub(super) fn active(&self) -> Vec<HostId> {
         let active = self.hosts.iter().filter(|host| !host.retired);
-        active.map(|host| host.id).collect()
+        active.map(|host| host.machine.id).collect()
     }
 
     /// Any of those.
@@ -273,7 +275,7 @@ impl World {
             return;
         }
         if let Err(error) = host.boot() {
-            let excused = host.disk.is_harmed();
+            let excused = host.storage.disk.is_harmed();
             host.crash(true);
             let error = format!("host {id} does not start: {error}");
             if excused {
@@ -309,7 +311,7 @@ impl World {
         self.operate();
         self.start_watchers();
         for id in 0..self.hosts.len() {
-            self.hosts[id].pass(TICK);
+            self.hosts[id].machine.pass(TICK);
             self.hosts[id].tick();
             self.hear();
             self.supervise(id);
@@ -325,7 +327,7 @@ impl World {
             self.note(line);
         }
         for id in 0..self.hosts.len() {
-            for line in self.hosts[id].disk.take_log() {
+            for line in self.hosts[id].storage.disk.take_log() {
                 self.note(format!("disk {id}: {line}"));
             }
         }
@@ -333,12 +335,12 @@ impl World {
 
     /// After a host had its turn: has it stopped, does it lead?
     fn supervise(&mut self, id: HostId) {
-        if self.hosts[id].disk.is_dead() {
+        if self.hosts[id].storage.disk.is_dead() {
             self.crash(id, true, "at the operation that was chosen");
             return;
         }
         if let Some(why) = self.hosts[id].failure() {
-            if self.hosts[id].disk.is_harmed() {
+            if self.hosts[id].storage.disk.is_harmed() {
                 self.crash(id, false, &why);
             } else {
                 self.violation(format!("host {id} stopped: {why}"));

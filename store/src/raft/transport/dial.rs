@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 use crate::config::peer::PeerUrl;
 
@@ -16,7 +15,7 @@ pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Connects to peers; the simulation has its own implementation.
+/// Connects to peers.
 pub(crate) trait Dial: Send + Sync + 'static {
     /// Connects to the first of `urls` that responds.
     fn dial(&self, urls: Arc<[String]>) -> BoxFuture<'static, io::Result<Box<dyn Connection>>>;
@@ -66,8 +65,7 @@ async fn dial_one(
     tls: Option<Arc<rustls::ClientConfig>>,
 ) -> io::Result<Box<dyn Connection>> {
     let address = PeerUrl::parse(url)?;
-    let tcp = TcpStream::connect((address.host.as_str(), address.port)).await?;
-    tcp.set_nodelay(true)?;
+    let tcp = corten_base::net::connect(&address.host, address.port).await?;
     if !address.tls {
         return Ok(Box::new(tcp));
     }

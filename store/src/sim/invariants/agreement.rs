@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::Verdict;
-use crate::sim::net::HostId;
+use corten_sim_platform::net::HostId;
 
 /// Rows as hashed at a revision with a compacted one, by applied index.
 #[derive(Default)]

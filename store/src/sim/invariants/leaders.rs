@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::Verdict;
-use crate::sim::net::HostId;
+use corten_sim_platform::net::HostId;
 
 /// Who was seen to lead, by term.
 #[derive(Default)]

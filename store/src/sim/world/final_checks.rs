@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::super::host::Served;
 use super::super::invariants::watches::Progress;
 use super::super::invariants::{Verdict, acknowledged, leases, linearizable, once, refused};
-use super::super::net::HostId;
 use super::{Watcher, World};
+use corten_sim_platform::net::HostId;
 
 /// Time to converge after all faults are healed.
 const RECOVERY: Duration = Duration::from_secs(40);
@@ -65,7 +65,10 @@ impl World {
                     let status = served.member.status();
                     format!("{status:?} at {}", store.revision())
                 });
-                format!("{}: {state:?}, seen up to {:?}", host.id, watcher.progress)
+                format!(
+                    "{}: {state:?}, seen up to {:?}",
+                    host.machine.id, watcher.progress
+                )
             });
         hosts.collect::<Vec<_>>().join("; ")
     }

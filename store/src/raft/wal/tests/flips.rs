@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
-use crate::sim::disk::SimDisk;
+use crate::simulated::SimDisk;
 
 const SEGMENT_BYTES: u64 = 2048;
 

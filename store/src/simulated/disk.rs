@@ -19,7 +19,7 @@ const SECTOR: usize = 512;
 
 /// One host's storage; clones are the same.
 #[derive(Debug, Clone)]
-pub(crate) struct SimDisk(Arc<Mutex<State>>);
+pub struct SimDisk(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
@@ -38,13 +38,13 @@ struct State {
 
 /// The active faults.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Faults {
+pub struct Faults {
     /// No file may be made or grow.
-    pub(crate) full: bool,
+    pub full: bool,
     /// The host stops at the n-th operation from now.
-    pub(crate) fuse: Option<u32>,
+    pub fuse: Option<u32>,
     /// The next sync fails.
-    pub(crate) sync_fails: bool,
+    pub sync_fails: bool,
 }
 
 #[derive(Debug, Default)]
@@ -75,7 +75,8 @@ fn gone() -> io::Error {
 }
 
 impl SimDisk {
-    pub(crate) fn new(seed: u64) -> Self {
+    /// An empty disk.
+    pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(State {
             rng: StdRng::seed_from_u64(seed),
             files: BTreeMap::new(),
@@ -90,38 +91,39 @@ impl SimDisk {
     }
 
     /// Changes the active faults.
-    pub(crate) fn fault(&self, change: impl FnOnce(&mut Faults)) {
+    pub fn fault(&self, change: impl FnOnce(&mut Faults)) {
         let mut state = self.0.lock();
         change(&mut state.faults);
         state.harmed = true;
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    /// Whether no file may grow.
+    pub fn is_full(&self) -> bool {
         self.0.lock().faults.full
     }
 
     /// Whether a fault that may stop the process was injected since it started.
-    pub(super) fn is_harmed(&self) -> bool {
+    pub fn is_harmed(&self) -> bool {
         self.0.lock().harmed
     }
 
     /// Whether the host has stopped in the middle of an operation.
-    pub(super) fn is_dead(&self) -> bool {
+    pub fn is_dead(&self) -> bool {
         self.0.lock().dead
     }
 
     /// One operation of the host's: fails when it stops here.
-    pub(super) fn step(&self) -> io::Result<()> {
+    pub fn step(&self) -> io::Result<()> {
         self.0.lock().step()
     }
 
     /// Nothing is written from here on.
-    pub(super) fn kill(&self) {
+    pub fn kill(&self) {
         self.0.lock().dead = true;
     }
 
     /// Resets the disk to its content after a power loss or, with `kept`, after a process crash.
-    pub(crate) fn restart(&self, kept: bool) {
+    pub fn restart(&self, kept: bool) {
         let mut state = self.0.lock();
         let state = &mut *state;
         state.dead = false;
@@ -134,7 +136,7 @@ impl SimDisk {
     }
 
     /// Flips a bit of a log file, between its first byte and the last one that is not zero. Returns how to undo it.
-    pub(super) fn flip(&self) -> Option<(PathBuf, usize, u8)> {
+    pub fn flip(&self) -> Option<(PathBuf, usize, u8)> {
         let mut state = self.0.lock();
         let state = &mut *state;
         let logs = state.durable_names.iter();
@@ -154,7 +156,7 @@ impl SimDisk {
     }
 
     /// Flips a bit back.
-    pub(super) fn unflip(&self, (path, at, bit): &(PathBuf, usize, u8)) {
+    pub fn unflip(&self, (path, at, bit): &(PathBuf, usize, u8)) {
         let mut state = self.0.lock();
         let state = &mut *state;
         let id = state.durable_names.get(path);
@@ -165,7 +167,7 @@ impl SimDisk {
     }
 
     /// Another disk with what is durable on this one, after a change to the newest log file.
-    pub(crate) fn changed(&self, change: impl FnOnce(&mut Vec<u8>)) -> SimDisk {
+    pub fn changed(&self, change: impl FnOnce(&mut Vec<u8>)) -> SimDisk {
         let other = SimDisk::new(0);
         {
             let (from, mut to) = (self.0.lock(), other.0.lock());
@@ -187,7 +189,7 @@ impl SimDisk {
     }
 
     /// What happened since the last call.
-    pub(super) fn take_log(&self) -> Vec<String> {
+    pub fn take_log(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().log)
     }
 }

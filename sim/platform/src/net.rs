@@ -6,47 +6,49 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use corten_base::net::{Incoming, Network, Stream};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
-use tonic::transport::server::Connected;
-
-use crate::config::peer::PeerUrl;
-use crate::raft::transport::dial::{Connection, Dial};
 
 /// Bytes in flight in one direction before the writer blocks.
 const WINDOW: usize = 256 * 1024;
 /// Connections that wait to be accepted.
 const BACKLOG: usize = 64;
 
-/// A host's number, from zero.
-pub(super) type HostId = usize;
+/// A host's number, from zero. Every name or address that ends in the number leads to the host: `m3`, `10.0.0.3`.
+pub type HostId = usize;
 
 /// The network; clones are the same.
 #[derive(Clone)]
-pub(super) struct Net(Arc<Mutex<State>>);
+pub struct Net(Arc<Mutex<State>>);
 
 struct State {
     rng: StdRng,
     now: Duration,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
-    listening: BTreeMap<HostId, mpsc::Sender<io::Result<Endpoint>>>,
+    listening: BTreeMap<(HostId, u16), mpsc::Sender<(Stream, SocketAddr)>>,
     dials: Vec<Pending>,
     /// Directions in which nothing arrives now.
     held: BTreeSet<(HostId, HostId)>,
     /// Powered-off hosts, which respond to no packet.
     dark: BTreeSet<HostId>,
     slowest: Duration,
-    log: Vec<String>,
+    /// Hosts that something has reached since the last `advance`.
+    woken: BTreeSet<HostId>,
+    /// `None` unless deliveries are logged.
+    log: Option<Vec<String>>,
 }
 
 /// One direction of a connection.
@@ -61,6 +63,8 @@ struct Pipe {
     ends: Option<Duration>,
     ended: bool,
     broken: bool,
+    /// Nothing arrives, while other connections between the same hosts work.
+    stalled: bool,
     reader_gone: bool,
     writer_gone: bool,
     reader: Option<Waker>,
@@ -70,12 +74,14 @@ struct Pipe {
 struct Pending {
     from: HostId,
     to: HostId,
+    port: u16,
     at: Duration,
-    answer: oneshot::Sender<io::Result<Endpoint>>,
+    answer: oneshot::Sender<io::Result<Stream>>,
 }
 
 impl Net {
-    pub(super) fn new(seed: u64) -> Self {
+    /// A network whose delays follow from `seed`.
+    pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(State {
             rng: StdRng::seed_from_u64(seed),
             now: Duration::ZERO,
@@ -86,33 +92,39 @@ impl Net {
             held: BTreeSet::new(),
             dark: BTreeSet::new(),
             slowest: Duration::from_millis(8),
-            log: Vec::new(),
+            woken: BTreeSet::new(),
+            log: None,
         })))
     }
 
-    /// Where `host`'s connections come in.
-    pub(super) fn listen(&self, host: HostId) -> mpsc::Receiver<io::Result<Endpoint>> {
-        let (sender, receiver) = mpsc::channel(BACKLOG);
+    /// Logs every delivery from now on; see [`Net::take_log`].
+    pub fn log_deliveries(&self) {
+        self.0.lock().log = Some(Vec::new());
+    }
+
+    /// A new process starts on `host`. Connections to the previous one are reset.
+    pub(crate) fn boot(&self, host: HostId) {
         let mut state = self.0.lock();
         state.dark.remove(&host);
-        // Connections to the previous process are reset.
         for pair in state.pairs(|pipe| pipe.from == host || pipe.to == host) {
             state.break_pair(pair);
         }
-        state.listening.insert(host, sender);
-        receiver
     }
 
-    /// The dialer of `host`.
-    pub(super) fn dialer(&self, host: HostId) -> Arc<dyn Dial> {
-        Arc::new(Dialer {
-            net: self.clone(),
-            host,
-        })
+    /// The network as `host` sees it.
+    pub(crate) fn interface(&self, host: HostId) -> Arc<dyn Network> {
+        let net = self.clone();
+        Arc::new(Interface { net, host })
+    }
+
+    /// Whether traffic passes between two hosts in both directions.
+    pub fn connects(&self, a: HostId, b: HostId) -> bool {
+        let state = self.0.lock();
+        !state.is_held(a, b) && !state.is_held(b, a)
     }
 
     /// Blocks or unblocks traffic from one host to another.
-    pub(super) fn hold(&self, from: HostId, to: HostId, held: bool) {
+    pub fn hold(&self, from: HostId, to: HostId, held: bool) {
         let mut state = self.0.lock();
         if held {
             state.held.insert((from, to));
@@ -122,19 +134,23 @@ impl Net {
     }
 
     /// Nothing is held any more.
-    pub(super) fn heal(&self) {
+    pub fn heal(&self) {
         let mut state = self.0.lock();
         state.held.clear();
+        state
+            .pipes
+            .values_mut()
+            .for_each(|pipe| pipe.stalled = false);
         state.slowest = Duration::from_millis(8);
     }
 
     /// Messages take up to so long from now on.
-    pub(super) fn slow(&self, slowest: Duration) {
+    pub fn slow(&self, slowest: Duration) {
         self.0.lock().slowest = slowest;
     }
 
     /// Breaks one connection between two hosts, losing its data in flight.
-    pub(super) fn cut_one(&self, a: HostId, b: HostId) {
+    pub fn cut_one(&self, a: HostId, b: HostId) {
         let mut state = self.0.lock();
         let pairs = state.pairs(|pipe| {
             let ends = (pipe.from, pipe.to);
@@ -147,10 +163,19 @@ impl Net {
         state.break_pair(pair);
     }
 
+    /// Stalls one connection of `host` in the direction towards it, until [`Net::heal`].
+    pub fn stall_one(&self, host: HostId) {
+        let State { rng, pipes, .. } = &mut *self.0.lock();
+        let open = |pipe: &&mut Pipe| pipe.to == host && !pipe.broken && !pipe.reader_gone;
+        if let Some(pipe) = pipes.values_mut().filter(open).choose(rng) {
+            pipe.stalled = true;
+        }
+    }
+
     /// A host crashed. Its kernel resets the connections, unless it lost power (`silently`).
-    pub(super) fn gone(&self, host: HostId, silently: bool) {
+    pub fn gone(&self, host: HostId, silently: bool) {
         let mut state = self.0.lock();
-        state.listening.remove(&host);
+        state.listening.retain(|(on, _), _| *on != host);
         state.dials.retain(|dial| dial.from != host);
         if silently {
             // What it had sent is on its way; nothing follows.
@@ -162,23 +187,41 @@ impl Net {
         }
     }
 
-    /// Delivers what has arrived by `now`.
-    pub(super) fn advance(&self, now: Duration) {
+    /// Delivers what has arrived by `now`. Returns the hosts that something has reached since the last call.
+    pub fn advance(&self, now: Duration) -> BTreeSet<HostId> {
         let mut wake = Vec::new();
-        {
+        let (woken, unwanted) = {
             let mut state = self.0.lock();
             state.now = now;
             state.deliver(&mut wake);
-            state.connect(self);
-        }
-        for waker in wake {
-            waker.wake();
-        }
+            let unwanted = state.connect(self);
+            (std::mem::take(&mut state.woken), unwanted)
+        };
+        // Dropping an endpoint takes the lock.
+        drop(unwanted);
+        wake.into_iter().for_each(Waker::wake);
+        woken
+    }
+
+    /// When something arrives next, unless it is held.
+    pub fn next_arrival(&self) -> Option<Duration> {
+        let state = self.0.lock();
+        let data = state
+            .pipes
+            .values()
+            .filter_map(|pipe| Some(pipe.in_flight.front()?.0));
+        let dials = state.dials.iter().map(|dial| dial.at);
+        data.chain(dials).filter(|at| *at > state.now).min()
     }
 
     /// What happened since the last call.
-    pub(super) fn take_log(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().log)
+    pub fn take_log(&self) -> Vec<String> {
+        self.0
+            .lock()
+            .log
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 }
 
@@ -209,6 +252,7 @@ impl State {
         for id in [pair * 2, pair * 2 + 1] {
             if let Some(pipe) = self.pipes.get_mut(&id) {
                 pipe.broken = true;
+                self.woken.insert(pipe.to);
                 pipe.in_flight.clear();
                 pipe.reader.take().into_iter().for_each(Waker::wake);
                 pipe.writer.take().into_iter().for_each(Waker::wake);
@@ -219,9 +263,14 @@ impl State {
     fn deliver(&mut self, wake: &mut Vec<Waker>) {
         self.pipes
             .retain(|_, pipe| !pipe.reader_gone || !pipe.writer_gone);
-        let (now, held, dark) = (self.now, self.held.clone(), self.dark.clone());
+        let (now, held, dark) = (self.now, &self.held, &self.dark);
         for (id, pipe) in &mut self.pipes {
-            if held.contains(&(pipe.from, pipe.to)) || dark.contains(&pipe.to) {
+            let idle = pipe.in_flight.is_empty() && pipe.ends.is_none();
+            if idle
+                || pipe.stalled
+                || held.contains(&(pipe.from, pipe.to))
+                || dark.contains(&pipe.to)
+            {
                 continue;
             }
             let mut news = 0;
@@ -233,19 +282,23 @@ impl State {
             }
             if pipe.in_flight.is_empty() && pipe.ends.is_some_and(|at| at <= now) && !pipe.ended {
                 pipe.ended = true;
+                self.woken.insert(pipe.to);
                 wake.extend(pipe.reader.take());
             }
             if news > 0 {
-                self.log
-                    .push(format!("{} -> {} #{id}: {news} bytes", pipe.from, pipe.to));
+                if let Some(log) = &mut self.log {
+                    log.push(format!("{} -> {} #{id}: {news} bytes", pipe.from, pipe.to));
+                }
+                self.woken.insert(pipe.to);
                 wake.extend(pipe.reader.take());
                 wake.extend(pipe.writer.take());
             }
         }
     }
 
-    fn connect(&mut self, net: &Net) {
-        let now = self.now;
+    /// Completes the dials that are due. Returns the endpoints that nobody has taken.
+    fn connect(&mut self, net: &Net) -> Vec<Stream> {
+        let (now, mut unwanted) = (self.now, Vec::new());
         let due = |state: &State, dial: &Pending| {
             dial.at <= now
                 && !state.is_held(dial.from, dial.to)
@@ -259,7 +312,9 @@ impl State {
                 self.dials.push(dial);
                 continue;
             }
-            let Some(listener) = self.listening.get(&dial.to).cloned() else {
+            self.woken.extend([dial.from, dial.to]);
+            let listener = self.listening.get(&(dial.to, dial.port));
+            let Some(listener) = listener.filter(|it| !it.is_closed()).cloned() else {
                 let _ = dial
                     .answer
                     .send(Err(io::ErrorKind::ConnectionRefused.into()));
@@ -270,20 +325,22 @@ impl State {
             let (there, back) = (pair * 2, pair * 2 + 1);
             self.pipes.insert(there, Pipe::new(dial.from, dial.to));
             self.pipes.insert(back, Pipe::new(dial.to, dial.from));
-            let end = |read, write| Endpoint {
-                net: net.clone(),
-                read,
-                write,
+            let end = |read, write| {
+                let net = net.clone();
+                Stream::Simulated(Box::new(Endpoint { net, read, write }))
             };
-            // An endpoint that finds nobody breaks the connection when it is dropped, for which the lock must be free:
-            // none is dropped here, as both ends have room and a receiver or are kept in the error.
-            let accepted = listener.try_send(Ok(end(there, back)));
-            let refused = match accepted {
-                Ok(()) => dial.answer.send(Ok(end(back, there))).err(),
-                Err(error) => Some(error.into_inner()),
-            };
-            std::mem::forget(refused);
+            let peer = SocketAddr::from(([10, 0, 0, u8::try_from(dial.from).unwrap_or(0)], 0));
+            match listener.try_send((end(there, back), peer)) {
+                Ok(()) => unwanted.extend(
+                    dial.answer
+                        .send(Ok(end(back, there)))
+                        .err()
+                        .and_then(Result::ok),
+                ),
+                Err(full) => unwanted.push(full.into_inner().0),
+            }
         }
+        unwanted
     }
 }
 
@@ -299,6 +356,7 @@ impl Pipe {
             ends: None,
             ended: false,
             broken: false,
+            stalled: false,
             reader_gone: false,
             writer_gone: false,
             reader: None,
@@ -307,51 +365,45 @@ impl Pipe {
     }
 }
 
-struct Dialer {
+struct Interface {
     net: Net,
     host: HostId,
 }
 
-impl Dial for Dialer {
-    fn dial(&self, urls: Arc<[String]>) -> BoxFuture<'static, io::Result<Box<dyn Connection>>> {
-        let (net, from) = (self.net.clone(), self.host);
-        Box::pin(async move {
-            let url = urls.first().ok_or(io::ErrorKind::NotFound)?;
-            let host = PeerUrl::parse(url)?.host;
-            let to = host
-                .strip_prefix('m')
-                .and_then(|number| number.parse::<HostId>().ok())
-                .ok_or(io::ErrorKind::NotFound)?;
-            let (answer, answered) = oneshot::channel();
-            {
-                let mut state = net.0.lock();
-                let at = state.now + state.latency();
-                state.dials.push(Pending {
-                    from,
-                    to,
-                    at,
-                    answer,
-                });
-            }
-            let endpoint = answered
-                .await
-                .map_err(|_| io::Error::from(io::ErrorKind::ConnectionAborted))??;
-            Ok(Box::new(endpoint) as Box<dyn Connection>)
-        })
+impl Network for Interface {
+    fn connect(&self, host: &str, port: u16) -> BoxFuture<'static, io::Result<Stream>> {
+        let (answer, answered) = oneshot::channel();
+        let number = host.rsplit(|c: char| !c.is_ascii_digit()).next();
+        if let Some(to) = number.and_then(|number| number.parse().ok()) {
+            let mut state = self.net.0.lock();
+            let (from, at) = (self.host, state.now + state.latency());
+            state.dials.push(Pending {
+                from,
+                to,
+                port,
+                at,
+                answer,
+            });
+        }
+        Box::pin(async move { answered.await.map_err(|_| io::ErrorKind::HostUnreachable)? })
+    }
+
+    fn listen(&self, port: u16) -> Incoming {
+        let (sender, receiver) = mpsc::channel(BACKLOG);
+        self.net
+            .0
+            .lock()
+            .listening
+            .insert((self.host, port), sender);
+        receiver
     }
 }
 
 /// One end of a connection.
-pub(super) struct Endpoint {
+struct Endpoint {
     net: Net,
     read: u64,
     write: u64,
-}
-
-impl Connected for Endpoint {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) {}
 }
 
 fn reset() -> io::Error {
@@ -379,9 +431,7 @@ impl AsyncRead for Endpoint {
             return Poll::Pending;
         }
         let len = buf.remaining().min(pipe.arrived.len());
-        let (front, _) = pipe.arrived.as_slices();
-        let len = len.min(front.len());
-        buf.put_slice(&front[..len]);
+        buf.put_slice(&pipe.arrived.make_contiguous()[..len]);
         pipe.arrived.drain(..len);
         Poll::Ready(Ok(()))
     }

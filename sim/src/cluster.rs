@@ -1,0 +1,232 @@
+//! The hosts of a run: starting, killing, pausing and stepping their processes.
+//!
+//! A runtime does not say when its next timer is due, so an idle process is polled, less often the longer it has been idle.
+//! Invariant: within a step the hosts take turns in a fixed order.
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use corten_base::tasks::{TaskKind, spawn};
+use corten_sim_platform::machine::{Machine, Process};
+use corten_sim_platform::net::{HostId, Net};
+use corten_store::simulated::{SimMember, Storage};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::log;
+use crate::roles::{self, ALL, API_SERVERS, Environment, MEMBERS, USERS};
+
+/// The shortest and the longest time between two turns of a process. Timers are late by up to the latter.
+const POLL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(128));
+/// The resolution of time.
+const TICK: Duration = Duration::from_millis(1);
+/// 2030-01-01.
+const EPOCH: Duration = Duration::from_secs(1_893_456_000);
+
+pub(crate) struct Cluster {
+    pub(crate) net: Net,
+    pub(crate) environment: Environment,
+    hosts: Vec<Host>,
+    rng: StdRng,
+}
+
+struct Host {
+    name: String,
+    machine: Machine,
+    /// The time up to which the machine's clocks have been moved.
+    moved: Duration,
+    storage: Storage,
+    running: Option<Running>,
+    paused: bool,
+    /// The time of its next turn, and the interval that led to it.
+    next_turn: (Duration, Duration),
+}
+
+struct Running {
+    member: Option<SimMember>,
+    /// Why the main function has returned.
+    ended: Arc<OnceLock<String>>,
+    process: Process,
+    since: Duration,
+}
+
+impl Host {
+    fn enter(&mut self) {
+        self.machine.pass(log::now() - self.moved);
+        self.moved = log::now();
+        self.machine.enter();
+        log::set_source(&self.name);
+    }
+
+    fn kill(&mut self) {
+        self.storage.disk.kill();
+        self.enter();
+        self.running = None;
+        self.paused = false;
+    }
+}
+
+impl Cluster {
+    /// A cluster whose processes have all been started.
+    pub(crate) fn start(seed: u64, dir: &Path) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let net = Net::new(rng.random());
+        let host = |id: HostId| Host {
+            name: roles::name(id),
+            machine: Machine {
+                id,
+                net: net.clone(),
+                local: Duration::from_secs(10_000),
+                wall: EPOCH,
+                // The users write at the same instants.
+                drift_ppm: if USERS.contains(&id) {
+                    0
+                } else {
+                    rng.random_range(-500..500)
+                },
+            },
+            moved: Duration::ZERO,
+            storage: Storage::new(rng.random()),
+            running: None,
+            paused: false,
+            next_turn: (Duration::ZERO, POLL.0),
+        };
+        let mut hosts: Vec<Host> = ALL.map(host).collect();
+        // Certificates are issued by the simulated clock.
+        hosts[0].enter();
+        let environment = Environment::new(dir).expect("the certificates are written");
+        let mut cluster = Self {
+            net,
+            environment,
+            hosts,
+            rng,
+        };
+        ALL.for_each(|id| cluster.boot(id));
+        cluster
+    }
+
+    /// Starts the host's process, unless it runs.
+    pub(crate) fn boot(&mut self, id: HostId) {
+        let host = &mut self.hosts[id];
+        if host.running.is_some() {
+            return;
+        }
+        host.enter();
+        let process = host.machine.boot().expect("a runtime");
+        let (entered, ended) = (process.enter(), Arc::<OnceLock<String>>::default());
+        let member = MEMBERS.contains(&id).then(|| {
+            SimMember::start(self.environment.member(id), &host.storage).expect("the member starts")
+        });
+        if member.is_none() {
+            let (main, ended) = (
+                Box::pin(self.environment.clone().main(id)),
+                Arc::clone(&ended),
+            );
+            spawn("main", TaskKind::Critical, async move {
+                let result = main.await;
+                ended.get_or_init(|| format!("{result:?}"));
+            });
+        }
+        drop(entered);
+        host.running = Some(Running {
+            member,
+            ended,
+            process,
+            since: log::now(),
+        });
+    }
+
+    /// Kills the host's process. After a loss of `power` no peer is told, and a member loses its page cache.
+    pub(crate) fn kill(&mut self, id: HostId, power: bool) {
+        let host = &mut self.hosts[id];
+        if host.running.is_some() {
+            self.net.gone(id, power);
+            host.kill();
+            host.storage.restart(power, &mut self.rng);
+        }
+    }
+
+    /// As SIGSTOP and SIGCONT.
+    pub(crate) fn pause(&mut self, id: HostId, paused: bool) {
+        self.hosts[id].paused = paused;
+    }
+
+    /// Since when the host's process exists; `None` if it is dead or paused.
+    pub(crate) fn running_since(&self, id: HostId) -> Option<Duration> {
+        let host = &self.hosts[id];
+        Some(host.running.as_ref().filter(|_| !host.paused)?.since)
+    }
+
+    /// Whether both hosts run and can reach each other.
+    pub(crate) fn connects(&self, a: HostId, b: HostId) -> bool {
+        let runs = |id| self.running_since(id).is_some();
+        runs(a) && runs(b) && self.net.connects(a, b)
+    }
+
+    /// The API servers that can reach a member which is part of a quorum.
+    pub(crate) fn healthy_servers(&self) -> Vec<HostId> {
+        let peers = |member| MEMBERS.filter(|peer| self.connects(member, *peer)).count();
+        let quorum: Vec<HostId> = MEMBERS
+            .filter(|member| peers(*member) > MEMBERS.len() / 2)
+            .collect();
+        let healthy = |server: &HostId| quorum.iter().any(|member| self.connects(*server, *member));
+        API_SERVERS.filter(healthy).collect()
+    }
+
+    /// Moves time on to the next arrival or turn, and runs the processes that it concerns. Fails if one has ended.
+    pub(crate) fn step(&mut self) -> Result<(), String> {
+        let turns = self.hosts.iter().map(|host| host.next_turn.0);
+        let next = turns
+            .chain(self.net.next_arrival())
+            .min()
+            .unwrap_or_default();
+        let now = next.max(log::now() + TICK);
+        log::set_now(now);
+        let woken = self.net.advance(now);
+        for id in ALL {
+            let (due, interval) = self.hosts[id].next_turn;
+            let interval = match woken.contains(&id) {
+                true => POLL.0,
+                false if now < due => continue,
+                false => (interval * 4).min(POLL.1),
+            };
+            self.hosts[id].next_turn = (now + interval, interval);
+            self.turn(id)?;
+        }
+        Ok(())
+    }
+
+    fn turn(&mut self, id: HostId) -> Result<(), String> {
+        let host = &mut self.hosts[id];
+        host.enter();
+        if let Some(kernel) = self.environment.kernels.get(&id) {
+            kernel.step();
+        }
+        let Some(running) = host.running.as_mut().filter(|_| !host.paused) else {
+            return Ok(());
+        };
+        running.process.settle();
+        let mut ended = running.ended.get().cloned();
+        if let Some(member) = &mut running.member {
+            for _ in 0..2 {
+                member.flush();
+                let entered = running.process.enter();
+                member.apply();
+                drop(entered);
+                running.process.settle();
+            }
+            if let Some(state) = member.state() {
+                self.environment.shared.lock().history.follow(&state);
+            }
+            ended = member.failure();
+        }
+        ended.map_or(Ok(()), |why| Err(format!("{} has ended: {why}", host.name)))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.hosts.iter_mut().for_each(Host::kill);
+    }
+}

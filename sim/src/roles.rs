@@ -1,0 +1,276 @@
+//! The processes of the cluster: their configurations and main functions.
+//!
+//! Each has a host of its own, so that any one can be cut off. Timers have their production defaults, except Raft's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Result;
+use corten_api::rules::ip::Family;
+use corten_base::pki::{Authority, CertRequest, Usage};
+use corten_base::shutdown::Shutdown;
+use corten_client::cache::{Cache, CacheOptions};
+use corten_client::{Client, ClientConfig};
+use corten_node_agent::cgroup::Cgroups;
+use corten_node_agent::testing::{DirectoryImage, PlainVolumes};
+use corten_node_agent::{Agent, Services};
+use corten_proxy::sync::{BY_SERVICE, service_of};
+use corten_sim_platform::net::HostId;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
+
+use crate::kernel::Kernel;
+use crate::users::{self, Handle};
+
+pub(crate) const MEMBERS: Range<HostId> = 0..3;
+pub(crate) const API_SERVERS: Range<HostId> = 3..6;
+pub(crate) const CONTROLLERS: Range<HostId> = 6..8;
+pub(crate) const SCHEDULERS: Range<HostId> = 8..10;
+pub(crate) const AGENTS: Range<HostId> = 10..13;
+pub(crate) const PROXIES: Range<HostId> = 13..16;
+pub(crate) const USERS: Range<HostId> = 16..18;
+pub(crate) const ALL: Range<HostId> = 0..18;
+
+/// A host's name in the log, and the Node's name for an agent's.
+pub(crate) fn name(host: HostId) -> String {
+    let roles = [
+        ("member", MEMBERS),
+        ("apiserver", API_SERVERS),
+        ("controllers", CONTROLLERS),
+        ("scheduler", SCHEDULERS),
+        ("node", AGENTS),
+        ("proxy", PROXIES),
+        ("user", USERS),
+    ];
+    let found = roles.into_iter().find(|(_, hosts)| hosts.contains(&host));
+    let (role, hosts) = found.expect("every host has a role");
+    format!("{role}-{}", host - hosts.start)
+}
+
+fn address(host: HostId) -> IpAddr {
+    IpAddr::from([10, 0, 0, u8::try_from(host).expect("few hosts")])
+}
+
+/// What the processes keep outside of themselves; clones are the same.
+#[derive(Clone)]
+pub(crate) struct Environment {
+    dir: PathBuf,
+    /// By the agent's host.
+    pub(crate) kernels: BTreeMap<HostId, Kernel>,
+    /// By the proxy's host.
+    pub(crate) proxies: Arc<Mutex<BTreeMap<HostId, ProxyCaches>>>,
+    pub(crate) shared: Handle,
+}
+
+/// The inputs of a proxy's model.
+pub(crate) struct ProxyCaches {
+    services: Cache<Service>,
+    slices: Cache<EndpointSlice>,
+}
+
+impl ProxyCaches {
+    /// The ready addresses that the proxy would send traffic to, by `namespace/name` of the Service.
+    pub(crate) fn endpoints(&self) -> BTreeMap<String, BTreeSet<IpAddr>> {
+        let of = |service: &Arc<Service>| {
+            let key = corten_client::ObjectName::of(&**service).to_string();
+            let slices = self.slices.by_index(BY_SERVICE, &key);
+            let slices: Vec<&EndpointSlice> = slices.iter().map(|slice| &**slice).collect();
+            let ports = corten_proxy::model::service_ports(service, &slices, "", Family::V4);
+            let all = ports.iter().flat_map(|(_, port)| &port.endpoints);
+            (key, all.filter(|it| it.ready).map(|it| it.ip).collect())
+        };
+        self.services.list().iter().map(of).collect()
+    }
+}
+
+impl Environment {
+    /// Writes a CA and every host's certificate into `dir`.
+    pub(crate) fn new(dir: &Path) -> Result<Self> {
+        let authority = Authority::create("simulation")?;
+        authority.write(dir, "ca")?;
+        for host in API_SERVERS.start..ALL.end {
+            let (common_name, group) = match host {
+                _ if CONTROLLERS.contains(&host) => {
+                    ("system:kube-controller-manager".to_owned(), None)
+                }
+                _ if SCHEDULERS.contains(&host) => ("system:kube-scheduler".to_owned(), None),
+                _ if USERS.contains(&host) => (name(host), Some("system:masters")),
+                _ if API_SERVERS.contains(&host) => (name(host), None),
+                _ => (
+                    format!("system:node:{}", name(node_of(host))),
+                    Some("system:nodes"),
+                ),
+            };
+            let request = CertRequest {
+                common_name,
+                organizations: group.map(str::to_owned).into_iter().collect(),
+                ips: vec![address(host)],
+                usage: Usage::Both,
+                ..CertRequest::default()
+            };
+            let file = |suffix| dir.join(name(host)).with_extension(suffix);
+            authority.issue_to_files(&request, &file("crt"), &file("key"))?;
+        }
+        Ok(Self {
+            dir: dir.to_owned(),
+            kernels: AGENTS.map(|host| (host, Kernel::default())).collect(),
+            proxies: Arc::default(),
+            shared: Handle::default(),
+        })
+    }
+
+    fn file(&self, host: HostId, suffix: &str) -> PathBuf {
+        self.dir.join(name(host)).with_extension(suffix)
+    }
+
+    /// Where an agent keeps a directory for each pod.
+    pub(crate) fn pods_dir(&self, agent: HostId) -> PathBuf {
+        self.file(agent, "data").join("pods")
+    }
+
+    pub(crate) fn member(&self, host: HostId) -> corten_store::Config {
+        let url = |host| format!("http://m{host}:2380");
+        let cluster: Vec<String> = MEMBERS
+            .map(|host| format!("m{host}={}", url(host)))
+            .collect();
+        corten_store::Config {
+            name: format!("m{host}"),
+            listen_peer_urls: vec![url(host)],
+            initial_advertise_peer_urls: vec![url(host)],
+            initial_cluster: cluster.join(","),
+            // Heartbeats would take most of a run's CPU time.
+            heartbeat_interval: 400,
+            election_timeout: 2000,
+            corruption_check_interval: 0,
+            ..corten_store::Config::embedded(self.file(host, "data"))
+        }
+    }
+
+    fn client(&self, host: HostId) -> ClientConfig {
+        let on_node = AGENTS.contains(&host) || PROXIES.contains(&host);
+        ClientConfig {
+            servers: API_SERVERS
+                .map(|server| format!("https://{}:6443", address(server)))
+                .collect(),
+            ca: Some(self.dir.join("ca.crt")),
+            cert: Some(self.file(host, "crt")),
+            key: Some(self.file(host, "key")),
+            servers_file: on_node.then(|| self.file(node_of(host), "servers")),
+        }
+    }
+
+    /// The main function of any process but a member's. It returns only on an error.
+    pub(crate) async fn main(self, host: HostId) -> Result<()> {
+        let never = Shutdown::new();
+        if API_SERVERS.contains(&host) {
+            let server = corten_apiserver::Server::build(&self.api_server(host)).await?;
+            return Ok(Box::pin(server.run(never)).await?);
+        }
+        let client = Client::connect(&self.client(host))?;
+        if CONTROLLERS.contains(&host) {
+            let config = corten_controllers::Config {
+                cluster_cidr: Some("10.244.0.0/16".parse().map_err(anyhow::Error::msg)?),
+                root_ca_file: Some(self.dir.join("ca.crt")),
+                ..Default::default()
+            };
+            corten_controllers::Controllers::build(config, Some(client))?
+                .run(never)
+                .await?;
+        } else if SCHEDULERS.contains(&host) {
+            let config = corten_scheduler::Config {
+                admin_listen: None,
+                ..Default::default()
+            };
+            Box::pin(corten_scheduler::Scheduler::build(config, Some(client))?.run(never)).await?;
+        } else if AGENTS.contains(&host) {
+            let building = Agent::build_with(self.agent(host), client, Some(self.services(host)));
+            Box::pin(Box::pin(building).await?.run(never)).await;
+        } else if PROXIES.contains(&host) {
+            let caches = ProxyCaches {
+                services: Cache::start(&client, CacheOptions::all(), &never),
+                slices: Cache::start(
+                    &client,
+                    CacheOptions::all().index(BY_SERVICE, service_of),
+                    &never,
+                ),
+            };
+            self.proxies.lock().insert(host, caches);
+            corten_client::servers::follow(client, self.file(node_of(host), "servers"), never)
+                .await;
+        } else {
+            let shared = || Arc::clone(&self.shared);
+            let deploys = async {
+                if host == USERS.start {
+                    Box::pin(users::workloads::run(client.clone(), shared())).await;
+                }
+            };
+            let writes = Box::pin(users::registers::write(client.clone(), host, shared()));
+            tokio::join!(
+                deploys,
+                writes,
+                users::registers::watch(client.clone(), shared())
+            );
+        }
+        Ok(())
+    }
+
+    fn api_server(&self, host: HostId) -> corten_apiserver::Config {
+        corten_apiserver::Config {
+            advertise_address: Some(address(host)),
+            store_endpoints: MEMBERS
+                .map(|member| format!("http://m{member}:2379"))
+                .collect(),
+            tls_cert_file: Some(self.file(host, "crt")),
+            tls_private_key_file: Some(self.file(host, "key")),
+            client_ca_file: Some(self.dir.join("ca.crt")),
+            startup_wait_seconds: Some(30),
+            ..Default::default()
+        }
+    }
+
+    fn agent(&self, host: HostId) -> corten_node_agent::Config {
+        corten_node_agent::Config {
+            node_name: name(host),
+            node_ips: vec![address(host)],
+            data_dir: self.file(host, "data"),
+            run_dir: self.file(host, "run"),
+            pod_log_dir: self.file(host, "log").join("pods"),
+            admin_listen: SocketAddr::new(address(host), 0),
+            tls_ca: Some(self.dir.join("ca.crt")),
+            tls_cert: Some(self.file(host, "crt")),
+            tls_key: Some(self.file(host, "key")),
+            // The real machine's pressure must not reach a run.
+            eviction_memory_bytes: 0,
+            pressure_disk_percent: 0,
+            pressure_inodes_percent: 0,
+            pressure_pids_percent: 0,
+            ..Default::default()
+        }
+    }
+
+    fn services(&self, host: HostId) -> Services {
+        let kernel = Arc::new(self.kernels[&host].clone());
+        Services {
+            images: Arc::new(DirectoryImage(self.file(host, "image"))),
+            volumes: Arc::new(PlainVolumes),
+            devices: None,
+            network: kernel.clone(),
+            runtime: kernel,
+            // Without controllers, every operation on a cgroup does nothing.
+            cgroups: Cgroups::V1 {
+                controllers: BTreeMap::new(),
+                unified: None,
+            },
+            supervisor: PathBuf::new(),
+        }
+    }
+}
+
+/// The agent's host for itself or for the proxy of its node.
+fn node_of(host: HostId) -> HostId {
+    AGENTS.start + (host - AGENTS.start) % AGENTS.len()
+}

@@ -1,0 +1,30 @@
+//! The tests that run seeds: a few in `make test`, any number with `make sim`.
+
+use corten_sim_platform::seeds::{self, Simulation};
+
+const CLUSTER: Simulation = Simulation {
+    verb: "sim",
+    test: "runs::one_seed_holds",
+};
+
+#[test]
+fn seeds_hold() {
+    CLUSTER.run(0, 2);
+}
+
+#[test]
+fn the_same_seed_twice_gives_the_same_log() {
+    CLUSTER.replay(7, 1000);
+}
+
+#[test]
+#[ignore = "make sim runs it"]
+fn more_seeds_hold() {
+    CLUSTER.run_requested();
+}
+
+#[test]
+#[ignore = "the others run it, in a process of its own"]
+fn one_seed_holds() {
+    seeds::run_here(crate::world::run);
+}

@@ -1,0 +1,179 @@
+//! Clients that use ConfigMaps as registers, to see whether the API is linearizable and its watches complete.
+//!
+//! All clients write at the same instants. To `counter` they write the same bytes, which only a resourceVersion tells
+//! apart; to `register` they write unique values, which the history must show once or never.
+
+use std::time::Duration;
+
+use corten_client::client::{ListOptions, Patch};
+use corten_client::watch::RawEvent;
+use corten_client::{Client, Error, PartialObject, Revision};
+use k8s_openapi::api::core::v1::ConfigMap;
+use serde_json::json;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{Handle, Phase, core, ensure, phase, wait_for_phase};
+
+const NAMESPACE: &str = "default";
+/// The registers' keys in the store, and their label.
+pub(crate) const PREFIX: &str = "configmaps/default/register-";
+const LABEL: &str = "register";
+const ROUND: Duration = Duration::from_secs(4);
+
+/// One write that has been answered, or given up.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) name: &'static str,
+    pub(crate) value: String,
+    /// The resourceVersion that it was conditional on.
+    pub(crate) base: Option<Revision>,
+    pub(crate) outcome: Result<(), Error>,
+}
+
+/// Reads and writes while faults are injected. `user` tells the clients apart.
+pub(crate) async fn write(client: Client, user: usize, shared: Handle) {
+    let began = Instant::now();
+    for name in ["register-counter", "register-unique"] {
+        let object =
+            json!({"metadata": {"name": name, "labels": {LABEL: ""}}, "data": {"value": "0"}});
+        ensure(&client, &core("configmaps", NAMESPACE), object).await;
+    }
+    wait_for_phase(&shared, Phase::Faults).await;
+    while phase(&shared) == Phase::Faults {
+        let (counter, unique) = tokio::join!(
+            read(&client, "register-counter", &shared),
+            read(&client, "register-unique", &shared)
+        );
+        let round =
+            u32::try_from(began.elapsed().as_secs() / ROUND.as_secs() + 1).expect("a short run");
+        sleep_until(began + ROUND * round).await;
+        let next = counter
+            .as_ref()
+            .map(|it| (value_of(it).parse().unwrap_or(0) + 1).to_string());
+        let value = format!("{user}.{round}");
+        tokio::join!(
+            async {
+                if let Some(next) = next {
+                    set(&client, "register-counter", counter, next, &shared).await;
+                }
+            },
+            set(
+                &client,
+                "register-unique",
+                unique.filter(|_| rand::random()),
+                value,
+                &shared
+            ),
+        );
+        // The other client's write comes first, so that both start from the same version.
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
+fn value_of(register: &ConfigMap) -> &str {
+    &register.data.as_ref().expect("data")["value"]
+}
+
+async fn read(client: &Client, name: &str, shared: &Handle) -> Option<ConfigMap> {
+    let key = format!("configmaps/{NAMESPACE}/{name}");
+    let committed = shared.lock().history.revision_of(&key);
+    let register: ConfigMap = client.get(NAMESPACE, name).await.ok()?;
+    let Revision(read) = Revision::of(&register.metadata);
+    if read < committed {
+        let stale =
+            format!("a GET of {name} returned revision {read} after {committed} was committed");
+        shared.lock().violations.push(stale);
+    }
+    Some(register)
+}
+
+/// Writes with PUT on top of `base`, or else with an unconditional patch.
+async fn set(
+    client: &Client,
+    name: &'static str,
+    base: Option<ConfigMap>,
+    value: String,
+    shared: &Handle,
+) {
+    let revision = base.as_ref().map(|base| Revision::of(&base.metadata));
+    let outcome = match base {
+        Some(mut register) => {
+            register.data = Some([("value".to_owned(), value.clone())].into());
+            client.update(&register).await
+        }
+        None => {
+            let patch =
+                Patch::Json(json!([{"op": "replace", "path": "/data/value", "value": value}]));
+            client.patch(NAMESPACE, name, &patch).await
+        }
+    };
+    let write = Write {
+        name,
+        value,
+        base: revision,
+        outcome: outcome.map(drop),
+    };
+    tracing::info!("{write:?}");
+    shared.lock().writes.push(write);
+}
+
+/// Watches the registers, and resumes on whichever server answers. Each event must be the next change in the history.
+pub(crate) async fn watch(client: Client, shared: Handle) {
+    let (target, select) = (
+        core("configmaps", NAMESPACE),
+        ListOptions::namespace(NAMESPACE).labels(LABEL),
+    );
+    let mut seen = None;
+    loop {
+        let Err(error): Result<(), Error> = async {
+            let mut stream = client.watch(&target, &select, seen).await?;
+            while let Some(event) = stream.next().await? {
+                seen = match (event, seen) {
+                    (RawEvent::Bookmark { revision, .. }, None) => Some(revision),
+                    (RawEvent::Bookmark { revision, .. }, Some(seen)) => {
+                        Some(check(&shared, seen, revision, false))
+                    }
+                    (_, None) => None,
+                    (
+                        RawEvent::Added(json)
+                        | RawEvent::Modified(json)
+                        | RawEvent::Deleted(json, _),
+                        Some(seen),
+                    ) => {
+                        let object: PartialObject =
+                            serde_json::from_slice(&json).expect("an object");
+                        Some(check(&shared, seen, Revision::of(&object.metadata), true))
+                    }
+                };
+            }
+            Ok(())
+        }
+        .await
+        else {
+            continue;
+        };
+        if matches!(error, Error::Gone(_)) {
+            seen = None;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Checks that a watch at `seen` may go on with an event or a bookmark at `next`, and returns that.
+fn check(shared: &Handle, seen: Revision, next: Revision, is_event: bool) -> Revision {
+    let mut shared = shared.lock();
+    let changes = &shared.history.changes;
+    let later = &changes[changes.partition_point(|change| change.revision <= seen.0)..];
+    let due = later.iter().find(|change| change.key.starts_with(PREFIX));
+    let due = due.map(|change| Revision(change.revision));
+    let holds = match is_event {
+        true => due == Some(next),
+        false => next >= seen && due.is_none_or(|due| next < due),
+    };
+    if !holds {
+        let wrong =
+            format!("a watch went from revision {seen} to {next}; the next change is {due:?}");
+        shared.violations.push(wrong);
+    }
+    next
+}

@@ -1,0 +1,144 @@
+//! One run.
+//!
+//! ```text
+//! setup ──▶ faults ──▶ recovery: consistent in 60 s, settled, quiet ──▶ teardown: nothing is left
+//! ```
+//!
+//! Invariant: the safety rules are checked in every phase, and the first violation ends the run.
+
+use std::path::Path;
+use std::time::Duration;
+
+use corten_sim_platform::seeds::Outcome;
+
+use crate::cluster::Cluster;
+use crate::faults::Faults;
+use crate::history::History;
+use crate::invariants::containers::Containers;
+use crate::invariants::nodes::Nodes;
+use crate::invariants::objects::Objects;
+use crate::invariants::{Verdict, convergence, writes};
+use crate::log;
+use crate::users::Phase;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// For statuses and proxies to be right again after the last fault.
+const CONSISTENT_WITHIN: Duration = Duration::from_secs(60);
+/// For workloads to reach their spec after that. A rollout can wait for a crashed container's back-off.
+const SETTLED_WITHIN: Duration = Duration::from_secs(180);
+/// Writes that follow from the last change, such as a status, may take this long. Then it must stay quiet for the second.
+const QUIET: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(25));
+
+pub(crate) fn run(seed: u64, dir: &Path) -> Outcome {
+    let _tracing = log::capture();
+    let mut world = World {
+        cluster: Cluster::start(seed, dir),
+        objects: Objects::default(),
+        nodes: Nodes::default(),
+        containers: Containers::default(),
+        checked: 0,
+        next_second: SECOND,
+    };
+    let verdict = world.run(seed);
+    if let Err(why) = &verdict {
+        log::note("VIOLATION", why);
+    }
+    let shared = world.cluster.environment.shared.lock();
+    let (changes, writes) = (shared.history.changes.len(), shared.writes.len());
+    let seconds = log::now().as_secs();
+    Outcome {
+        verdict,
+        log: log::take(),
+        summary: format!("{seconds} s simulated, {changes} changes, {writes} writes of clients"),
+    }
+}
+
+struct World {
+    cluster: Cluster,
+    objects: Objects,
+    nodes: Nodes,
+    containers: Containers,
+    /// How many changes of the history have been checked.
+    checked: usize,
+    next_second: Duration,
+}
+
+impl World {
+    fn run(&mut self, seed: u64) -> Verdict {
+        self.until(SETTLED_WITHIN, convergence::has_settled)?;
+        self.enter(Phase::Faults);
+        let mut faults = Faults::new(seed);
+        while !faults.are_over() {
+            faults.step(&mut self.cluster);
+            if self.step()?
+                && let Some(uid) = faults.crash_a_container(&self.cluster)
+            {
+                self.containers.crashed(&uid);
+            }
+        }
+        self.cluster.net.heal();
+        self.enter(Phase::Recovery);
+        self.until(CONSISTENT_WITHIN, convergence::is_consistent)?;
+        self.wait(QUIET.0)?;
+        self.until(SETTLED_WITHIN, convergence::has_settled)?;
+        self.wait(QUIET.0)?;
+        let settled = self.checked;
+        self.wait(QUIET.1)?;
+        {
+            let shared = self.cluster.environment.shared.lock();
+            shared.history.changes[settled..]
+                .iter()
+                .try_for_each(convergence::is_heartbeat)?;
+        }
+        self.enter(Phase::Teardown);
+        self.until(CONSISTENT_WITHIN, convergence::is_empty)
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        log::note("PHASE", format_args!("{phase:?}"));
+        self.cluster.environment.shared.lock().phase = phase;
+    }
+
+    fn wait(&mut self, time: Duration) -> Verdict {
+        let end = log::now() + time;
+        while log::now() < end {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Runs until `holds`, which is checked once a second.
+    fn until(&mut self, limit: Duration, holds: fn(&Cluster, &History) -> Verdict) -> Verdict {
+        let end = log::now() + limit;
+        loop {
+            self.wait(SECOND)?;
+            let verdict = holds(
+                &self.cluster,
+                &self.cluster.environment.shared.lock().history,
+            );
+            if verdict.is_ok() || log::now() >= end {
+                return verdict.map_err(|why| format!("after {limit:?}, {why}"));
+            }
+        }
+    }
+
+    /// One step of the cluster, with the safety checks. Returns whether a new second has begun.
+    fn step(&mut self) -> Result<bool, String> {
+        self.cluster.step()?;
+        let mut shared = self.cluster.environment.shared.lock();
+        shared.violations.pop().map_or(Ok(()), Err)?;
+        for change in &shared.history.changes[self.checked..] {
+            self.objects.see(change)?;
+            self.nodes.see(change)?;
+        }
+        self.checked = shared.history.changes.len();
+        if log::now() < self.next_second {
+            return Ok(false);
+        }
+        self.next_second += SECOND;
+        self.nodes.check(&self.cluster)?;
+        self.containers.check(&self.cluster, &shared.history)?;
+        writes::verify(&shared.writes, &shared.history)?;
+        Ok(true)
+    }
+}
