@@ -63,7 +63,8 @@ pub fn until_available<'a>(
     let limit = i64::from(min_ready_seconds);
     pods.filter_map(ready_since)
         .map(|since| limit - (now.as_second() - since.as_second()))
-        .filter(|left| *left > 0)
+        // Without a limit a ready pod is available, even if its node's clock is ahead.
+        .filter(|left| *left > 0 && limit > 0)
         // A clock that went back must not make the wait longer than the limit.
         .map(|left| Duration::from_secs(u64::try_from(left.min(limit)).unwrap_or(1)))
         .min()
@@ -134,5 +135,15 @@ mod tests {
         assert_eq!(short_name(b"x", 5), short_name(b"x", 5));
         assert_ne!(short_name(b"x", 5), short_name(b"y", 5));
         assert_eq!(short_name(b"x", 5).len(), 5);
+    }
+
+    #[test]
+    fn a_node_clock_that_is_ahead_causes_no_wait_of_zero() {
+        let ready = serde_json::json!({"type": "Ready", "status": "True", "lastTransitionTime": "1970-01-01T00:01:00Z"});
+        let pod: Pod =
+            serde_json::from_value(serde_json::json!({"status": {"conditions": [ready]}}))
+                .expect("pod");
+        let wait = |limit| until_available([&pod].into_iter(), limit, Timestamp::UNIX_EPOCH);
+        assert_eq!((wait(0), wait(5)), (None, Some(Duration::from_secs(5))));
     }
 }
