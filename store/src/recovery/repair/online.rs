@@ -70,8 +70,15 @@ pub(crate) async fn run_repairs(member: Arc<Member>, repairer: Repairer, shutdow
         if Instant::now() < again {
             continue;
         }
-        let began = Instant::now();
-        let turn = member.repair_self(&repairer, damage);
+        // Waiting for the alarm or for another leader costs nothing, so it does not lengthen the pause.
+        let mut began = None;
+        let turn = async {
+            if !member.prepare_repair(&repairer).await? {
+                return Ok(());
+            }
+            began = Some(Instant::now());
+            member.repair_self(&repairer, damage).await
+        };
         let done = tokio::select! {
             biased;
             () = shutdown.wait() => return,
@@ -90,7 +97,7 @@ pub(crate) async fn run_repairs(member: Arc<Member>, repairer: Repairer, shutdow
                 + match refusal.is_final() {
                     true => RETRY_DELAY_PERMANENT,
                     // Comparing reads all keys of all members: not without a pause.
-                    false => RETRY_DELAY.max(began.elapsed() * PAUSE),
+                    false => began.map_or(RETRY_DELAY, |at| RETRY_DELAY.max(at.elapsed() * PAUSE)),
                 };
         }
     }
@@ -116,25 +123,26 @@ impl Member {
         *last = Some(text);
     }
 
-    async fn repair_self(
-        &self,
-        repairer: &Repairer,
-        damage: Option<String>,
-    ) -> Result<(), Refusal> {
+    /// Raises the alarm and gives up the leadership. Returns whether the repair can begin.
+    async fn prepare_repair(&self, repairer: &Repairer) -> Result<bool, Refusal> {
         if self.membership().nodes().count() < 2 {
             return Err(Refusal::Alone);
         }
         if !self.is_corrupt() {
             // Only this member knows of the damage so far. Raise the alarm to stop serving clients.
-            let raised = self.set_corrupt(self.id(), true).await;
-            raised.map_err(|error| Refusal::Later(error.to_string()))?;
+            // If applying halts meanwhile, the alarm is never applied here, and the member serves nobody either.
+            if let Err(error) = self.set_corrupt(self.id(), true).await
+                && !self.is_corrupt()
+            {
+                return Err(Refusal::Later(error.to_string()));
+            }
         }
         if repairer.settings.config.repair == Repair::Off {
             return Err(Refusal::Off);
         }
         // A learner is compared once it has caught up.
         if !self.has_final_role() {
-            return Ok(());
+            return Ok(false);
         }
         if self.leading_term().is_some() {
             if let Some(successor) = self.best_successor() {
@@ -143,6 +151,14 @@ impl Member {
             }
             return Err(Refusal::Later("this member leads".to_owned()));
         }
+        Ok(true)
+    }
+
+    async fn repair_self(
+        &self,
+        repairer: &Repairer,
+        damage: Option<String>,
+    ) -> Result<(), Refusal> {
         // It may have been repaired, or an operator has raised the alarm.
         if damage.is_none() && self.agrees().await? {
             return Ok(());
