@@ -22,7 +22,8 @@ use corten_base::tasks::{TaskKind, spawn};
 
 pub use caches::Caches;
 pub use changes::{Change, Changes};
-use progress::Progress;
+pub use progress::Contents;
+use progress::{AnyCache, Progress};
 pub(crate) use progress::{Started, Tracker};
 use store::Store;
 
@@ -94,6 +95,29 @@ impl CacheOptions<PartialObject> {
 struct Shared<T> {
     store: parking_lot::RwLock<Store<T>>,
     tracker: Arc<Tracker>,
+    select: ListOptions,
+}
+
+impl<T: Cached> AnyCache for Shared<T> {
+    fn tracker(&self) -> &Tracker {
+        &self.tracker
+    }
+
+    fn contents(&self) -> Contents {
+        let version = |it: &Arc<T>| (ObjectName::of(&**it), Revision::of(it.meta()));
+        Contents {
+            target: self.tracker.target.clone(),
+            select: self.select.clone(),
+            objects: self.store.read().iter().map(version).collect(),
+        }
+    }
+}
+
+impl Client {
+    /// What the running caches of this client and its clones hold now. It copies the name of every object.
+    pub fn cached(&self) -> Vec<Contents> {
+        self.caches.contents()
+    }
 }
 
 /// A cheap handle; clones share the copy.
@@ -159,11 +183,11 @@ impl<T: Cached> Cache<T> {
         options: CacheOptions<T>,
         shutdown: &Shutdown,
     ) -> Self {
-        let select = options.select.clone();
         let cache = Self::detached(target, options);
-        client.caches.add(cache.tracker());
-        let reflector =
-            reflector::Reflector::new(client.clone(), select, cache.clone(), shutdown.clone());
+        client
+            .caches
+            .add(Arc::<Shared<T>>::downgrade(&cache.shared));
+        let reflector = reflector::Reflector::new(client.clone(), cache.clone(), shutdown.clone());
         spawn("cache", TaskKind::Critical, reflector.run());
         cache
     }
@@ -190,6 +214,7 @@ impl<T: Cached> Cache<T> {
         let shared = Shared {
             store: parking_lot::RwLock::new(store),
             tracker: Tracker::new(target),
+            select: options.select,
         };
         Self {
             shared: Arc::new(shared),

@@ -68,6 +68,8 @@ pub struct LeaderElector {
     config: LeaderConfig,
     term: watch::Sender<Option<Term>>,
     observed: Option<Observed>,
+    /// Until when the holder of a deleted lease may still act.
+    vacant_at: Option<Instant>,
 }
 
 /// The latest version of the lease, and when it was first observed.
@@ -88,6 +90,7 @@ impl LeaderElector {
                 config,
                 term,
                 observed: None,
+                vacant_at: None,
             },
             Leadership(receiver),
         )
@@ -204,9 +207,7 @@ impl LeaderElector {
             .get_opt::<Lease>(&config.namespace, &config.name)
             .await?
         else {
-            let lease = claim(config, Lease::default(), Timestamp::now());
-            let created = self.client.create(&lease).await;
-            return self.written(created);
+            return self.create().await;
         };
         let changed = self
             .observed
@@ -230,6 +231,23 @@ impl LeaderElector {
             .update(&claim(&self.config, lease, Timestamp::now()))
             .await;
         self.written(updated)
+    }
+
+    /// Creates the lease. A deleted one still binds for its duration, since its holder may just have renewed it.
+    async fn create(&mut self) -> Result<bool> {
+        let (config, now) = (&self.config, Instant::now());
+        if let Some(Observed { lease, since }) = self.observed.take() {
+            let holder = lease.spec.and_then(|spec| spec.holder_identity);
+            let is_ours =
+                holder.as_ref() == Some(&config.identity) && now < since + config.renew_deadline;
+            self.vacant_at = (!is_ours).then(|| now + config.lease_duration);
+        }
+        if self.vacant_at.is_some_and(|at| now < at) {
+            return Ok(false);
+        }
+        let lease = claim(config, Lease::default(), Timestamp::now());
+        let created = self.client.create(&lease).await;
+        self.written(created)
     }
 
     /// Losing the race to another replica is not an error.

@@ -169,7 +169,7 @@ impl<K: Key> WorkQueue<K> {
         if delay.is_zero() {
             return self.add(key);
         }
-        let at = Instant::now() + delay;
+        let at = after(delay);
         let mut state = self.inner.state.lock();
         match state.due.get(&key) {
             Some(due) if *due <= at => return,
@@ -200,7 +200,7 @@ impl<K: Key> WorkQueue<K> {
 
     /// Moves a delayed key to no earlier than `delay` from now; does nothing to a key that is not delayed.
     pub fn postpone(&self, key: &K, delay: Duration) {
-        let at = Instant::now() + delay;
+        let at = after(delay);
         let mut state = self.inner.state.lock();
         let Some(due) = state.due.get(key).copied().filter(|due| *due < at) else {
             return;
@@ -331,6 +331,11 @@ impl<K: Key> State<K> {
         self.processing.insert(key.clone());
         Some((key, since))
     }
+}
+
+/// Delays come from objects, whose seconds may lie beyond the range of the clock.
+fn after(delay: Duration) -> Instant {
+    Instant::now() + delay.min(Duration::from_secs(u32::MAX.into()))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use corten_base::shutdown::Shutdown;
 use tokio::sync::watch;
 
 use super::Cache;
-use crate::client::{Client, ListOptions};
+use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::object::{Cached, ObjectName, Revision};
 use crate::outage::Outage;
@@ -26,7 +26,6 @@ const RETRY_ABSENT: Duration = Duration::from_secs(2);
 
 pub(super) struct Reflector<T: Cached> {
     client: Client,
-    select: ListOptions,
     cache: Cache<T>,
     shutdown: Shutdown,
     /// The revision to resume from; `None` requests the initial state.
@@ -46,17 +45,11 @@ enum Ended {
 }
 
 impl<T: Cached> Reflector<T> {
-    pub(super) fn new(
-        client: Client,
-        select: ListOptions,
-        cache: Cache<T>,
-        shutdown: Shutdown,
-    ) -> Self {
+    pub(super) fn new(client: Client, cache: Cache<T>, shutdown: Shutdown) -> Self {
         Self {
             requested: cache.tracker().requested.subscribe(),
             caught_up: false,
             client,
-            select,
             cache,
             shutdown,
             resume: None,
@@ -132,7 +125,9 @@ impl<T: Cached> Reflector<T> {
     /// Runs one watch, which serves the refresh requests up to the number `serves`.
     async fn follow(&mut self, serves: u64) -> Result<Ended> {
         let target = self.cache.target().clone();
-        let opening = self.client.watch(&target, &self.select, self.resume);
+        let opening = self
+            .client
+            .watch(&target, &self.cache.shared.select, self.resume);
         let mut stream = opening.await?;
         self.named = self.resume.is_none().then(HashSet::new);
         self.caught_up = false;
@@ -189,9 +184,11 @@ impl<T: Cached> Reflector<T> {
     }
 
     async fn remove(&mut self, json: &[u8], revision: Revision) {
-        let Some(object) = self.read(json) else {
+        let Some(mut object) = self.read(json) else {
             return;
         };
+        // The server removes an object only without a grace period. One that is merely missing from a list keeps its own.
+        object.meta_mut().deletion_grace_period_seconds = Some(0);
         let name = ObjectName::of(&object);
         let delivery = {
             let mut store = self.cache.shared.store.write();

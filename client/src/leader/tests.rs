@@ -101,6 +101,30 @@ async fn a_dead_holders_lease_expires_by_the_local_clock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deleted_lease_binds_others_for_its_duration() {
+    let (client, _stop) = start(Script::new(Vec::new())).await;
+    let [mut first, mut second] =
+        ["a", "b"].map(|it| LeaderElector::new(client.clone(), config(it)).0);
+    let delete = async || {
+        let options = crate::client::DeleteOptions::default();
+        let deleted = client.delete::<Lease>("kube-system", "test", &options);
+        deleted.await.expect("deleted");
+    };
+    let holds = async |elector: &mut LeaderElector| elector.attempt().await.expect("an answer");
+    assert!(holds(&mut first).await && !holds(&mut second).await);
+    delete().await;
+    assert!(!holds(&mut second).await && holds(&mut first).await);
+    assert!(!holds(&mut second).await);
+    delete().await;
+    assert!(!holds(&mut second).await);
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    assert!(holds(&mut second).await);
+    // The first has not seen that it lost the lease.
+    delete().await;
+    assert!(!holds(&mut first).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_term_begins_only_when_the_caches_are_fresh() {
     let mut watches = vec![vec![bookmark(7, true), Step::Hang]];
     // These failures last longer than the lease, which must be renewed meanwhile.

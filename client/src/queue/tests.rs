@@ -42,6 +42,7 @@ async fn a_key_is_not_processed_twice_concurrently() {
 #[tokio::test(start_paused = true)]
 async fn delays_end_in_time_and_the_shortest_counts() {
     let queue = WorkQueue::default();
+    queue.add_after(1, Duration::MAX);
     queue.add_after(1, SECOND * 5);
     queue.add_after(1, SECOND);
     queue.add_after(1, SECOND * 9);
