@@ -23,14 +23,17 @@ mod walk;
 mod yaml;
 
 pub use patched::{check_patched, decode_applied, parse_patch, parse_with_duplicates};
+pub use scalar::read_bytes;
 pub use unicode::repair_json;
 use walk::Fault;
 use yaml::from_yaml;
 
 /// Bodies larger than this are rejected with 413 by the caller, before they are read.
 pub const BODY_BYTES_MAX: usize = 3 << 20;
-/// Objects nested deeper than this are rejected: deeper than any real one, and safe for every stack.
+/// Objects nested deeper than this are rejected: deeper than any real one.
 pub const DEPTH_MAX: usize = 120;
+/// The stack of a thread that decodes, with a wide margin. The YAML parser's frames are large, above all without optimization.
+pub const STACK_BYTES: usize = 16 << 20;
 
 /// What to do about unknown and duplicate fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

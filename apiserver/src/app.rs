@@ -302,3 +302,12 @@ fn read(path: &Path) -> Result<String, BuildError> {
         source,
     })
 }
+
+/// A runtime whose threads have the stack that a server needs for deeply nested objects.
+pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder
+        .thread_stack_size(corten_api::decode::STACK_BYTES)
+        .enable_all()
+        .build()
+}

@@ -16,8 +16,7 @@ struct Args {
     flags: Config,
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> std::io::Result<ExitCode> {
     let Args { common, flags } = Args::parse();
     let role = common.run("corten-apiserver", async |shutdown| {
         let config = flags.over(common.load::<Config>()?);
@@ -26,5 +25,5 @@ async fn main() -> ExitCode {
         server.run(shutdown).await?;
         Ok(())
     });
-    role.await
+    Ok(corten_apiserver::runtime()?.block_on(role))
 }

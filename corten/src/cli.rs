@@ -155,7 +155,7 @@ pub(crate) fn main() -> ExitCode {
             Verb::Kubeconfig { paths } => kubeconfig(&paths),
             Verb::Lab(lab) => lab::run(lab, &cli.telemetry),
             other => {
-                tokio::runtime::Runtime::new()?.block_on(run_async(other, &cli.telemetry, &matches))
+                corten_apiserver::runtime()?.block_on(run_async(other, &cli.telemetry, &matches))
             }
         }
     };

@@ -82,6 +82,18 @@ fn time_error(text: &str, micro: bool) -> String {
     format!("parsing time {whole}: day out of range")
 }
 
+/// Reads what Go's JSON decoder takes for `[]byte`: base64 with any line breaks, a list of numbers, or null.
+pub fn read_bytes(value: &serde_json::Value) -> Option<Vec<u8>> {
+    match value.as_str() {
+        Some(text) => BASE64.decode(text.replace(['\r', '\n'], "")).ok(),
+        None => Some(
+            <Option<Vec<u8>> as serde::Deserialize>::deserialize(value)
+                .ok()?
+                .unwrap_or_default(),
+        ),
+    }
+}
+
 pub(super) fn encode_bytes(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }

@@ -377,3 +377,17 @@ fn kinds_without_schema_pass() {
     let body = r#"{"apiVersion":"example.com/v1","kind":"Widget","spec":{"a":null}}"#;
     assert_eq!(object(&widget, body)["spec"], json!({"a": null}));
 }
+
+#[test]
+fn an_eighth_of_the_depth_limit_takes_less_than_a_tenth_of_the_stack() {
+    let decode_all = || {
+        let depth = DEPTH_MAX / 8;
+        for (open, close) in [("[", "]"), ("{a: ", "}")] {
+            let body = format!("x: {}1{}", open.repeat(depth), close.repeat(depth));
+            assert!(parse(body.as_bytes(), Encoding::Yaml).is_ok());
+            assert!(parse_patch(body.as_bytes()).is_ok());
+        }
+    };
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES / 10);
+    thread.spawn(decode_all).unwrap().join().unwrap();
+}

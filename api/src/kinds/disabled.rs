@@ -6,6 +6,7 @@
 use serde_json::Value;
 
 use super::value::{Get, remove};
+use crate::field::FieldError;
 
 /// The fields of one feature. In their paths `/` separates steps, `*` is every item of a list or map, and a step that
 /// ends in `?` is removed too if that leaves it empty.
@@ -23,6 +24,24 @@ pub(super) fn drop_unused(new: &mut Value, old: &Value, root: &str, features: &[
             }
         }
     }
+}
+
+/// Whether an error rejects a value of a disabled feature that `old` already uses.
+pub(super) fn rejects_value_in_use(error: &FieldError, old: &Value) -> bool {
+    let is_comparison = |operator: &Value| operator == "Gt" || operator == "Lt";
+    let path = error.path.to_string();
+    let Some((spec, _)) = path
+        .split_once(".tolerations[")
+        .filter(|_| path.ends_with("].operator"))
+    else {
+        return false;
+    };
+    let before = spec
+        .split('.')
+        .fold(old, |it, step| it.at(step))
+        .list("tolerations");
+    error.value.as_ref().is_some_and(is_comparison)
+        && before.iter().any(|it| is_comparison(it.at("operator")))
 }
 
 fn has(value: &Value, path: &str) -> bool {

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use smallvec::SmallVec;
 
+use super::disabled::rejects_value_in_use;
 use super::value::{Get, keep, object_at, remove, same, set};
 use super::{Errors, Path, addresses, duration, names, object_meta};
 use crate::field::FieldError;
@@ -346,7 +347,9 @@ pub trait Strategy: Send + Sync {
         object_meta::validate_update(new, old, &mut errors);
         self.validate(new, &mut errors);
         self.validate_change(new, old, &mut errors);
-        errors.finish()
+        let mut errors = errors.finish();
+        errors.retain(|error| !rejects_value_in_use(error, old));
+        errors
     }
 
     /// All validation errors of an update of `status`.

@@ -4,11 +4,16 @@
 //! so they cannot disagree about a request.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::selector::FieldSelector;
+use corten_api::status::Status;
+use corten_cel::syntax::duration;
 use http::{HeaderMap, Method, Uri};
 use http_body_util::BodyExt;
+
+use super::REQUEST_TIMEOUT;
 
 #[cfg(test)]
 mod tests;
@@ -220,6 +225,22 @@ pub fn parse_flag(value: &str) -> bool {
 /// All query parameters in order, decoded (`+` is a blank).
 pub fn query_pairs(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     form_urlencoded::parse(query.as_bytes())
+}
+
+/// How long a request may take: its parameter `timeout` if that is positive, but at most [`REQUEST_TIMEOUT`]. Fails with 400
+/// if the parameter is not a Go duration.
+pub(crate) fn timeout(query: &str) -> Result<Duration, Status> {
+    let asked = query_value(query, "timeout").filter(|text| !text.is_empty());
+    let asked = asked
+        .map(|text| duration::parse(&text))
+        .transpose()
+        .map_err(|why| {
+            Status::bad_request(format!(
+                "invalid timeout specified in the request URL - {why}"
+            ))
+        })?;
+    let asked = asked.filter(|it| it.is_positive());
+    Ok(asked.map_or(REQUEST_TIMEOUT, |it| it.unsigned_abs().min(REQUEST_TIMEOUT)))
 }
 
 /// The User-Agent of a request, empty when absent or not text.

@@ -93,7 +93,9 @@ impl Destination {
             Some(("", _)) => format!("https://{authority}{path}{location}"),
             _ => format!("https://{authority}{}/{location}", path.rsplit_once('/')?.0),
         };
-        Self::url(&url).ok()
+        let mut to = Self::url(&url).ok()?;
+        to.path = without_dot_segments(&to.path);
+        Some(to)
     }
 
     /// A path, which may be empty, on a port of a Service.
@@ -130,6 +132,21 @@ impl fmt::Display for Address {
     }
 }
 
+/// Resolves `.` and `..` in an absolute path (RFC 3986, 5.2.4). A query stays as it is.
+fn without_dot_segments(target: &str) -> String {
+    let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
+    let mut segments = Vec::new();
+    for segment in path.split('/').skip(1) {
+        match segment {
+            "." => {}
+            ".." => drop(segments.pop()),
+            _ => segments.push(segment),
+        }
+    }
+    segments.extend((path.ends_with("/.") || path.ends_with("/..")).then_some(""));
+    format!("/{}{query}", segments.join("/"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,6 +157,7 @@ mod tests {
         for (location, expected) in [
             ("/c/", Some("s.n.svc:443/c/")),
             ("c?x=a:b", Some("s.n.svc:443/a/c?x=a:b")),
+            ("../c/./d/..?x=/..", Some("s.n.svc:443/c/?x=/..")),
             ("?x", Some("s.n.svc:443/a/b?x")),
             ("https://s.n.svc/a/b/", Some("s.n.svc:443/a/b/")),
             ("//other:8443/c", Some("other:8443/c")),

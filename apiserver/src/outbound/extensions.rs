@@ -57,7 +57,9 @@ impl Originals {
 fn is_accepted(extension: &X509Extension<'_>, is_leaf: bool) -> bool {
     match extension.parsed_extension() {
         ParsedExtension::ExtendedKeyUsage(usage) => usage.any,
-        ParsedExtension::CertificatePolicies(_) => extension.critical,
+        ParsedExtension::CertificatePolicies(_) | ParsedExtension::InhibitAnyPolicy(_) => {
+            extension.critical
+        }
         ParsedExtension::BasicConstraints(constraints) => is_leaf && constraints.ca,
         _ => false,
     }

@@ -17,6 +17,10 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use serde_json::Value;
+use x509_parser::certificate::{BasicExtension, X509Certificate};
+use x509_parser::extensions::ExtendedKeyUsage;
+use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 
 use super::Error;
 use super::extensions::{Originals, Unmasking};
@@ -64,24 +68,27 @@ impl Trust {
 
 pub(super) fn config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, String> {
     tls::install_provider();
-    let verifying = |roots, pinned| {
+    let verifying = |bundle| {
         let builder = ClientConfig::builder();
         let algorithms = builder.crypto_provider().signature_verification_algorithms;
-        let verifier = Arc::new(Verifier {
-            roots,
-            pinned,
-            algorithms,
-        });
+        let verifier = Arc::new(Verifier { bundle, algorithms });
         builder
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_no_client_auth()
     };
     let mut config = match trust {
-        Trust::System => verifying(Arc::clone(&SYSTEM_ROOTS), Vec::new()),
+        Trust::System => verifying(None),
         Trust::Bundle(pem) => {
-            let bundle = certificates(pem);
-            verifying(Arc::new(roots_of(&bundle)?), bundle)
+            let mut bundle = certificates(pem);
+            bundle.retain(|der| parse_x509_certificate(der).is_ok());
+            if bundle.is_empty() {
+                return Err(
+                    "unable to load root certificates: unable to parse bytes as PEM block"
+                        .to_owned(),
+                );
+            }
+            verifying(Some(bundle))
         }
         Trust::Any => {
             Arc::unwrap_or_clone(tls::unverified_client_config().map_err(|e| e.to_string())?)
@@ -118,27 +125,36 @@ fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
         .collect()
 }
 
-fn roots_of(bundle: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(
-        bundle
-            .iter()
-            .map(|root| Originals::default().mask(root, false)),
-    );
-    match roots.is_empty() {
-        true => {
-            Err("unable to load root certificates: unable to parse bytes as PEM block".to_owned())
-        }
-        false => Ok(roots),
-    }
+/// Whether a certificate is valid now, and its extended key usage allows servers.
+fn is_for_servers(certificate: &X509Certificate<'_>) -> bool {
+    let allows = |usage: Option<BasicExtension<&ExtendedKeyUsage<'_>>>| {
+        usage.is_none_or(|it| it.value.any || it.value.server_auth)
+    };
+    certificate.validity().is_valid() && certificate.extended_key_usage().is_ok_and(allows)
 }
 
-/// Verifies like Go, where WebPKI alone refuses certificates that webhooks use.
+/// Whether a certificate may sign those of servers. WebPKI checks nothing of a root, and no intermediate's key usage.
+fn is_authority(der: &[u8]) -> bool {
+    parse_x509_certificate(der).is_ok_and(|(_, certificate)| {
+        let usage = certificate.key_usage();
+        (certificate.version() == X509Version::V1 || certificate.is_ca())
+            && usage.is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
+            && is_for_servers(&certificate)
+    })
+}
+
+fn roots_of(bundle: &[CertificateDer<'_>]) -> Arc<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    let authorities = bundle.iter().filter(|der| is_authority(der));
+    roots.add_parsable_certificates(authorities.map(|root| Originals::default().mask(root, false)));
+    Arc::new(roots)
+}
+
+/// Verifies like Go, where WebPKI alone refuses certificates that webhooks use, or trusts too much.
 #[derive(Debug)]
 struct Verifier {
-    roots: Arc<RootCertStore>,
-    /// A server's certificate is also trusted if it is itself in the bundle.
-    pinned: Vec<CertificateDer<'static>>,
+    /// `None` for the system's roots. A server's certificate is also trusted if it is itself in the bundle.
+    bundle: Option<Vec<CertificateDer<'static>>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -151,14 +167,22 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let pinned = self.pinned.iter().any(|known| known[..] == leaf[..])
-            && x509_parser::parse_x509_certificate(leaf)
-                .is_ok_and(|(_, parsed)| parsed.validity().is_valid());
+        let pinned = self
+            .bundle
+            .iter()
+            .flatten()
+            .any(|known| known[..] == leaf[..])
+            && parse_x509_certificate(leaf).is_ok_and(|(_, parsed)| is_for_servers(&parsed));
         let mut originals = Originals::default();
         let leaf = originals.mask(leaf, true);
         let leaf = ParsedCertificate::try_from(&leaf)?;
         if !pinned {
-            let chain: Vec<_> = chain.iter().map(|der| originals.mask(der, false)).collect();
+            let roots = self
+                .bundle
+                .as_deref()
+                .map_or_else(|| Arc::clone(&SYSTEM_ROOTS), roots_of);
+            let chain = chain.iter().filter(|der| is_authority(der));
+            let chain: Vec<_> = chain.map(|der| originals.mask(der, false)).collect();
             let originals = &originals;
             let all = self.algorithms.all.iter();
             let all: Vec<_> = all
@@ -169,7 +193,7 @@ impl ServerCertVerifier for Verifier {
                 .collect();
             let all: Vec<&dyn SignatureVerificationAlgorithm> =
                 all.iter().map(|it| it as _).collect();
-            verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, &chain, now, &all)?;
+            verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &chain, now, &all)?;
         }
         verify_server_name(&leaf, name)?;
         Ok(ServerCertVerified::assertion())

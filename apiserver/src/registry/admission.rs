@@ -9,7 +9,7 @@ mod devices;
 pub mod dynamic;
 mod ingress;
 mod limits;
-mod namespace;
+pub(super) mod namespace;
 mod nodes;
 mod pod_security;
 mod pods;

@@ -80,7 +80,7 @@ impl DeleteOptions {
                 .as_i64()
                 .map(|seconds| if seconds < 0 { 1 } else { seconds }),
             propagation,
-            uid: text(&body["preconditions"]["uid"]),
+            uid: body["preconditions"]["uid"].as_str().map(str::to_owned),
             resource_version: text(&body["preconditions"]["resourceVersion"]),
             dry_run: !dry_runs.is_empty(),
         })
@@ -183,6 +183,7 @@ impl Registry {
             };
             match (self.store.commit(&txn).await?, marked) {
                 (Committed::Applied(_), None) => {
+                    self.delete_endpoints_of(target).await;
                     return Ok(removed(target, &current, old, context.now));
                 }
                 (Committed::Applied(revision), Some(new)) => {
@@ -201,6 +202,32 @@ impl Registry {
             "delete",
             1,
         ))
+    }
+
+    /// Deletes the Endpoints of a Service that was just removed, also hand-written ones, which no controller owns. As
+    /// upstream, a failure is only logged.
+    pub(super) async fn delete_endpoints_of(&self, removed: &Target) {
+        if (removed.descriptor.group(), removed.descriptor.resource()) != ("", "services") {
+            return;
+        }
+        let deletion = async {
+            let target = Target::of("", "endpoints", &removed.namespace, &removed.name)?;
+            let stored = self.store.get(&target.store_key()).await?;
+            let (item, all) = (
+                self.decode_stored(&target, stored)?,
+                Target::of("", "endpoints", "", "")?,
+            );
+            if let Some(txn) = unadmitted(&all, &item) {
+                self.store.commit(&txn).await?;
+            }
+            Ok::<(), Status>(())
+        };
+        match Box::pin(deletion).await {
+            Err(status) if status.code() != 404 => {
+                tracing::warn!(service = removed.key(), %status, "cannot delete the Endpoints of a deleted Service");
+            }
+            _ => {}
+        }
     }
 
     /// Deletes all selected objects and returns their previous states.
@@ -282,7 +309,7 @@ impl Registry {
     }
 }
 
-/// The transaction that deletes an item of a custom kind without admission; `None` if it waits for finalizers already.
+/// The transaction that deletes an item without admission; `None` if it waits for finalizers already.
 pub(super) fn unadmitted(collection: &Target, item: &Item) -> Option<Txn> {
     let key = format!("{}{}", collection.store_key(), item.key);
     match plan_deletion(

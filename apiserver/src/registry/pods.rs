@@ -226,6 +226,14 @@ fn take_disruption(budget: &mut Value, pod: &Value, now: jiff::Timestamp) -> Res
     let status = &mut budget["status"];
     status["disruptionsAllowed"] = (status["disruptionsAllowed"].as_i64().unwrap_or(0) - 1).into();
     status["disruptedPods"][meta::name(pod)] = meta::format_time(now).into();
+    let is_spent = status["disruptionsAllowed"] == 0;
+    let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
+    let mut conditions = conditions.into_iter().flatten().filter(|_| is_spent);
+    if let Some(allowed) = conditions.find(|it| it["type"] == "DisruptionAllowed") {
+        allowed["status"] = "False".into();
+        allowed["reason"] = "InsufficientPods".into();
+        allowed["lastTransitionTime"] = meta::format_time(now).into();
+    }
     Ok(true)
 }
 
@@ -335,6 +343,17 @@ mod tests {
         let cause = refused.to_json()["details"]["causes"][0]["message"].clone();
         let cause = cause.as_str().unwrap_or_default().to_owned();
         (refused.retry_after_seconds(), cause)
+    }
+
+    #[test]
+    fn the_last_disruption_turns_the_condition_false() {
+        let allowed = json!([{"type": "DisruptionAllowed", "status": "True"}]);
+        let mut budget = json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": 2, "conditions": allowed}});
+        for (name, expected) in [("a", "True"), ("b", "False")] {
+            let pod = json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+            assert!(take_disruption(&mut budget, &pod, jiff::Timestamp::UNIX_EPOCH).unwrap());
+            assert_eq!(budget["status"]["conditions"][0]["status"], expected);
+        }
     }
 
     #[test]

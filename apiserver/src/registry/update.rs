@@ -266,6 +266,7 @@ impl Registry {
             if let Committed::Refused(mut states) = self.store.commit(&txn).await? {
                 return Ok(Attempt::Conflict(states.swap_remove(0)));
             }
+            self.delete_endpoints_of(target).await;
         }
         let descriptor = &self.cache(target)?.descriptor;
         let item = Item::from_value(descriptor, &target.key(), last, current.revision)?;

@@ -16,6 +16,7 @@ use corten_api::status::Status;
 use serde_json::{Map, Value};
 
 use super::admission::dynamic::Attributes;
+use super::admission::namespace::commit_while_active;
 use super::admission::{Operation, Review};
 use super::allocators::{AddressPool, Plan};
 use super::custom::is_definition;
@@ -179,10 +180,11 @@ impl Write<'_> {
                 old,
                 time_to_live(target),
             );
-            registry
-                .store
-                .commit(&txn.and(allocations.txn.clone()))
-                .await?
+            let txn = txn.and(allocations.txn.clone());
+            match old {
+                Some(_) => registry.store.commit(&txn).await?,
+                None => commit_while_active(registry, target, txn).await?,
+            }
         };
         match committed {
             Committed::Applied(revision) => {
@@ -220,12 +222,20 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// Whether an apply left a custom object's content as it was. The stored object lacks the defaults that only the
+    /// Whether an apply left a custom object as it was. The stored object lacks the defaults that only the
     /// request's version has, so adding them would count as a change each time.
     fn is_unchanged_apply(&self, object: &Value) -> bool {
+        let same_metadata = |old: &Value| {
+            let fields = ["labels", "annotations", "finalizers", "ownerReferences"];
+            fields
+                .iter()
+                .all(|it| object["metadata"][it] == old["metadata"][it])
+        };
         self.ownership == Ownership::Keep
             && self.target.descriptor.is_custom()
-            && self.old.is_some_and(|(old, _)| same_content(object, old))
+            && self
+                .old
+                .is_some_and(|(old, _)| same_content(object, old) && same_metadata(old))
     }
 
     /// The new `managedFields`. `given` is the value that the object arrived with.

@@ -38,8 +38,8 @@ use crate::handlers::custom::Publisher;
 use crate::handlers::streaming::Streaming;
 use crate::http::metrics::{Metrics, RequestLabels};
 use crate::http::request::{self, Body, RequestInfo};
+use crate::http::respond;
 use crate::http::unread_body::UnreadBody;
-use crate::http::{REQUEST_TIMEOUT, respond};
 use crate::registry::Registry;
 
 /// Response header with the audit ID.
@@ -286,7 +286,8 @@ impl FilterChain {
         record: &mut RequestRecord,
     ) -> Result<Response<Body>, Status> {
         let info = Arc::clone(&record.info);
-        let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
+        let query = request.uri().query().filter(|_| !record.is_long_running());
+        let deadline = tokio::time::Instant::now() + request::timeout(query.unwrap_or_default())?;
 
         // Authentication first: every later step needs the user.
         let authenticated = self

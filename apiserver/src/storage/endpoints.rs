@@ -263,7 +263,7 @@ pub(super) fn is_not_proposed(status: &Status) -> bool {
                 error.is_remote() && (graceful || error.reason() == Some(h2::Reason::REFUSED_STREAM))
             })
     };
-    status.message() == "etcdserver: no leader"
+    ["etcdserver: no leader", "etcdserver: corrupt cluster"].contains(&status.message())
         || std::iter::successors(status.source(), |cause| (*cause).source()).any(unsent)
 }
 
@@ -271,6 +271,8 @@ pub(super) fn is_not_proposed(status: &Status) -> bool {
 pub(super) fn is_transient(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Aborted => true,
+        // A member with a CORRUPT alarm refuses all calls until it is repaired, while the others serve.
+        Code::DataLoss => true,
         // Only transport errors have a source. A request that meets a stopping member's GOAWAY is reported as Internal.
         Code::Unknown | Code::Internal => std::error::Error::source(status).is_some(),
         _ => false,
@@ -374,6 +376,19 @@ mod tests {
         assert!(!is_transient(&status));
         status.set_source(Arc::new(std::io::Error::other("GOAWAY")));
         assert!(is_transient(&status));
+    }
+
+    #[tokio::test]
+    async fn a_corrupt_member_is_passed_over() {
+        let members = [(); 2].map(|()| member("http://127.0.0.1:1", None).unwrap());
+        let corrupt = Status::data_loss("etcdserver: corrupt cluster");
+        assert!(is_not_proposed(&corrupt));
+        let mut answers = [Err(corrupt), Ok(())].into_iter();
+        let request = |_| std::future::ready(answers.next().unwrap());
+        round_robin(0..2, &members, request, is_transient)
+            .await
+            .unwrap();
+        assert!(members[0].failing.load(Ordering::Relaxed));
     }
 
     #[tokio::test]

@@ -19,7 +19,7 @@ use super::{Error, Revision, Store, Stored, number_of, revision_of};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A precondition of a transaction.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Guard {
     /// The key does not exist.
     Absent(String),

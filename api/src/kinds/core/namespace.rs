@@ -71,7 +71,7 @@ impl Strategy for Namespace {
 
     fn default(&self, object: &mut Value) {
         let name = object.at("metadata").text("name").to_owned();
-        // A generated name is not known yet; `init` runs again once it is.
+        // A generated name is not known yet; `set_generated_name` adds the label.
         if !name.is_empty()
             && let Some(labels) =
                 object_at(object, "metadata").and_then(|meta| object_at(meta, "labels"))
@@ -81,6 +81,11 @@ impl Strategy for Namespace {
         if let Some(status) = object_at(object, "status").filter(|it| it.get("phase").is_none()) {
             set(status, "phase", "Active");
         }
+    }
+
+    fn set_generated_name(&self, object: &mut Value, name: &str) {
+        crate::meta::set_name(object, name.to_owned());
+        self.default(object);
     }
 
     fn init(&self, object: &mut Value) {

@@ -102,3 +102,20 @@ fn a_lifecycle_goes_with_its_only_field() {
     kind.strategy.drop_disabled(&mut pod, &Value::Null);
     assert_eq!(pod["spec"]["containers"], json!([{}, {"lifecycle": {}}]));
 }
+
+#[test]
+fn a_disabled_toleration_operator_is_allowed_only_where_it_is_in_use() {
+    let strategy = registry().type_meta("v1", "Pod").unwrap().strategy;
+    let pod = |tolerations: Value| {
+        let mut pod = json!({"metadata": {"name": "p", "namespace": "n", "resourceVersion": "1"},
+            "spec": {"containers": [{"name": "c", "image": "i"}], "tolerations": tolerations}});
+        strategy.default(&mut pod);
+        pod
+    };
+    let (with, without) = (
+        pod(json!([{"key": "k", "operator": "Gt", "value": "1"}])),
+        pod(json!([])),
+    );
+    assert_eq!(strategy.validate_update(&with, &with), []);
+    assert_ne!(strategy.validate_update(&with, &without), []);
+}

@@ -56,6 +56,13 @@ pub(super) fn is_tracked(name: &str) -> bool {
 /// none.
 pub fn missing<'a>(pod: &Value, names: impl Iterator<Item = &'a String>) -> String {
     let spec = pod.at("spec");
+    // As upstream, any resource at the pod's level lifts the requirement for all.
+    if ["requests", "limits"]
+        .iter()
+        .any(|which| !spec.at("resources").is_empty_at(which))
+    {
+        return String::new();
+    }
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let containers = || {
         let init = spec.list("initContainers").iter();
@@ -67,7 +74,7 @@ pub fn missing<'a>(pod: &Value, names: impl Iterator<Item = &'a String>) -> Stri
             None => ("requests", name.as_str()),
             Some(_) => continue,
         };
-        if !matches!(plain, "cpu" | "memory") || spec.at("resources").at(which).has(plain) {
+        if !matches!(plain, "cpu" | "memory") {
             continue;
         }
         let without =

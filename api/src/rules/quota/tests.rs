@@ -134,6 +134,9 @@ fn a_cpu_quota_requires_cpu_on_every_container() {
         missing(&pod(json!({}), json!({}))),
         "cpu for: c; limits.memory for: c"
     );
+    let mut whole = pod(json!({}), json!({}));
+    whole["spec"]["resources"] = json!({"requests": {"cpu": "1"}});
+    assert_eq!(missing(&whole), "");
 }
 
 #[test]

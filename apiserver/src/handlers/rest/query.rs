@@ -226,7 +226,8 @@ impl Query {
 
     pub(super) fn watch_timeout(&self) -> Duration {
         match self.timeout_seconds {
-            Some(seconds) => Duration::from_secs(seconds),
+            // A later deadline could lie beyond the range of the clock.
+            Some(seconds) => Duration::from_secs(seconds.min(u32::MAX.into())),
             None => WATCH_MIN + WATCH_MIN.mul_f64(rand::rng().random::<f64>()),
         }
     }

@@ -32,6 +32,10 @@ fn policy(params: &mut CertificateParams) {
 
 /// A server with a leaf for `hook` and an intermediate CA, and its root in PEM.
 fn server(intermediate: Change, leaf: Change) -> (TlsAcceptor, String) {
+    server_below(|_| {}, intermediate, leaf)
+}
+
+fn server_below(root: Change, intermediate: Change, leaf: Change) -> (TlsAcceptor, String) {
     tls::install_provider();
     let make = |name: &str, changes: &[Change]| {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
@@ -42,7 +46,7 @@ fn server(intermediate: Change, leaf: Change) -> (TlsAcceptor, String) {
         (params, KeyPair::generate().unwrap())
     };
     let (root, middle, leaf) = (
-        make("root", &[as_ca]),
+        make("root", &[as_ca, root]),
         make("middle", &[as_ca, intermediate]),
         make("hook", &[leaf]),
     );
@@ -122,5 +126,21 @@ async fn damaged_blocks_of_a_bundle_are_skipped() {
             "{damaged}"
         );
         assert!(config(&Trust::Bundle(damaged.into()), None).is_err());
+    }
+}
+
+#[tokio::test]
+async fn only_a_valid_authority_for_servers_vouches_for_others() {
+    let flaws: [Change; 5] = [
+        |it| it.is_ca = IsCa::NoCa,
+        |it| it.is_ca = IsCa::ExplicitNoCa,
+        |it| it.not_after = rcgen::date_time_ymd(2001, 1, 1),
+        |it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth],
+        |it| it.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature],
+    ];
+    for (index, flaw) in flaws.into_iter().enumerate() {
+        for (server, root) in [server_below(flaw, |_| {}, |_| {}), server(flaw, |_| {})] {
+            assert!(!connects(&server, &root, "hook").await, "{index}");
+        }
     }
 }

@@ -1,17 +1,22 @@
 //! The NamespaceLifecycle admission plugin.
 //!
-//! Invariant: a namespace is reported as missing only after a consistent read, because the cache may lag.
+//! Invariants: a create is rejected only after a consistent read, because the cache may lag. It takes effect only while its
+//! namespace is active, however long admission took, because its transaction compares the namespace's key.
 
 use corten_api::meta;
 use corten_api::status::Status;
 
 use crate::registry::{Registry, Target};
-use crate::storage::Revision;
+use crate::storage::cache::Item;
+use crate::storage::{Committed, Guard, Revision, Txn};
 
-/// Rejects a create in a missing or terminating namespace.
-pub(super) async fn require_active(registry: &Registry, target: &Target) -> Result<(), Status> {
+/// Rejects a create in a missing or terminating namespace. Returns the guard that holds while the namespace is unchanged.
+pub(super) async fn require_active(
+    registry: &Registry,
+    target: &Target,
+) -> Result<Option<Guard>, Status> {
     if target.namespace.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let namespace = Target::of("", "namespaces", "", &target.namespace)?;
     let cached = {
@@ -19,13 +24,45 @@ pub(super) async fn require_active(registry: &Registry, target: &Target) -> Resu
         let cache = registry.caches().of(&namespace.descriptor);
         cache.and_then(|cache| cache.snapshot().get("", &target.namespace).cloned())
     };
-    let item = match cached {
+    let item = match cached.filter(|item| check(target, item).is_ok()) {
         Some(item) => item,
-        None => registry.item(&namespace, None).await?,
+        None => {
+            let item = registry.item(&namespace, None).await?;
+            check(target, &item)?;
+            item
+        }
     };
-    let object = item.value();
-    let terminating = meta::is_deleting(&object) || object["status"]["phase"] == "Terminating";
-    if !terminating {
+    Ok(Some(Guard::Unchanged(namespace.store_key(), item.revision)))
+}
+
+/// Commits the transaction that creates `target`, or fails like [`require_active`].
+pub(in crate::registry) async fn commit_while_active(
+    registry: &Registry,
+    target: &Target,
+    mut txn: Txn,
+) -> Result<Committed, Status> {
+    let Some(mut guard) = require_active(registry, target).await? else {
+        return Ok(registry.store.commit(&txn).await?);
+    };
+    loop {
+        txn.guards.push(guard);
+        let mut states = match registry.store.commit(&txn).await? {
+            Committed::Refused(states) => states,
+            applied => return Ok(applied),
+        };
+        let namespace = Target::of("", "namespaces", "", &target.namespace)?;
+        let current = registry.decode_stored(&namespace, states.pop().flatten())?;
+        check(target, &current)?;
+        guard = Guard::Unchanged(namespace.store_key(), current.revision);
+        if txn.guards.pop().as_ref() == Some(&guard) {
+            return Ok(Committed::Refused(states));
+        }
+    }
+}
+
+fn check(target: &Target, namespace: &Item) -> Result<(), Status> {
+    let object = namespace.value();
+    if !meta::is_deleting(&object) && object["status"]["phase"] != "Terminating" {
         return Ok(());
     }
     let why = format!(

@@ -245,3 +245,43 @@ async fn a_node_cannot_choose_its_pod_cidrs() {
     assert_eq!(patch(&node, second_family).await, Err(403));
     assert_eq!(patch(&node, json!({"unschedulable": true})).await, Ok(()));
 }
+
+#[tokio::test]
+async fn an_admitted_create_is_stored_only_while_its_namespace_is_active() {
+    use crate::registry::admission::namespace::commit_while_active;
+    let api = TestApi::start().await;
+    api.create("", "namespaces", "", json!({"metadata": {"name": "n"}}))
+        .await;
+    let namespace = Target::of("", "namespaces", "", "n").unwrap();
+    let store = &api.registry.store;
+    // The create follows each change at once, before the cache can have seen it.
+    for (name, phase, code) in [
+        ("a", Some("Active"), None),
+        ("b", Some("Terminating"), Some(403)),
+        ("c", None, Some(404)),
+    ] {
+        let key = namespace.store_key();
+        let revision = store.get(&key).await.unwrap().unwrap().mod_revision;
+        let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}, "status": {"phase": phase}});
+        let change = match phase {
+            Some(_) => Txn::update(&key, object.to_string().into(), revision, None),
+            None => Txn::delete(&key, revision),
+        };
+        let target = Target::of("", "configmaps", "n", name).unwrap();
+        let create = Txn::create(
+            &target.store_key(),
+            config_map(name, json!({})).to_string().into(),
+            None,
+        );
+        let (changed, created) = tokio::join!(
+            store.commit(&change),
+            commit_while_active(&api.registry, &target, create)
+        );
+        changed.unwrap();
+        assert_eq!(created.err().map(|status| status.code()), code, "{name}");
+        assert_eq!(
+            store.get(&target.store_key()).await.unwrap().is_some(),
+            code.is_none()
+        );
+    }
+}

@@ -277,3 +277,32 @@ async fn a_second_family_comes_and_goes_with_the_policy_and_the_first_stays() {
         .await;
     assert!(again.unwrap_err().message.contains("already allocated"));
 }
+
+#[tokio::test]
+async fn hand_written_endpoints_go_with_their_service() {
+    let api = TestApi::start().await;
+    for name in ["a", "b"] {
+        api.create("", "services", "default", service(name, json!({})))
+            .await;
+        api.create(
+            "",
+            "endpoints",
+            "default",
+            json!({"metadata": {"name": name}}),
+        )
+        .await;
+    }
+    let (context, options) = (Context::internal(), DeleteOptions::default());
+    api.registry
+        .delete(&context, &target("a"), &options)
+        .await
+        .unwrap();
+    for (name, exists) in [("a", false), ("b", true)] {
+        let endpoints = Target::of("", "endpoints", "default", name).unwrap();
+        assert_eq!(
+            api.registry.get(&endpoints, None).await.is_ok(),
+            exists,
+            "{name}"
+        );
+    }
+}

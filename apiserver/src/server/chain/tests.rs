@@ -12,6 +12,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::http::REQUEST_TIMEOUT;
 use crate::http::request::{BoxError, empty, full};
 use crate::objects::Change;
 use crate::server::Local;
@@ -36,10 +37,10 @@ fn echo(label: &'static str) -> Handler {
 }
 
 fn chain() -> Arc<FilterChain> {
-    chain_with(echo("grpc"))
+    chain_with(echo("rest"), echo("grpc"))
 }
 
-fn chain_with(grpc: Handler) -> Arc<FilterChain> {
+fn chain_with(rest: Handler, grpc: Handler) -> Arc<FilterChain> {
     let authorizer = ClusterAuthorizer::new();
     authorizer.apply(
         "clusterroles",
@@ -50,7 +51,7 @@ fn chain_with(grpc: Handler) -> Arc<FilterChain> {
         "roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "User", "name": "jane"}]})));
     FilterChain::new(Parts {
         grpc,
-        ..fixture::parts(authorizer, echo("rest"))
+        ..fixture::parts(authorizer, rest)
     })
 }
 
@@ -288,7 +289,7 @@ async fn anonymous_requests_get_401_except_for_health_and_version() {
 #[tokio::test(start_paused = true)]
 async fn a_grpc_call_without_a_deadline_times_out() {
     let stuck: Handler = Arc::new(|_, _| Box::pin(std::future::pending()));
-    let chain = chain_with(stuck);
+    let chain = chain_with(echo("rest"), stuck);
     let peer = Peer {
         is_front_proxy: false,
         expires: None,
@@ -306,4 +307,33 @@ async fn a_grpc_call_without_a_deadline_times_out() {
     let watch = chain.handle(&peer, call("Watch"));
     let unlimited = tokio::time::timeout(10 * REQUEST_TIMEOUT, watch).await;
     assert!(unlimited.is_err(), "watches last");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_parameter_timeout_shortens_the_deadline() {
+    let chain = chain_with(
+        Arc::new(|_, _| Box::pin(std::future::pending())),
+        echo("grpc"),
+    );
+    let peer = Peer {
+        user: Some(Arc::new(jane())),
+        ..Peer::default()
+    };
+    for (timeout, code, seconds) in [
+        ("5s", 504, 5),
+        ("0", 504, 60),
+        ("1h", 504, 60),
+        ("5", 400, 0),
+    ] {
+        let request = Request::get(format!("/api/v1/pods?timeout={timeout}"));
+        let began = tokio::time::Instant::now();
+        let response = chain
+            .handle(&peer, request.body(empty()).expect("a request"))
+            .await;
+        assert_eq!(
+            (response.status().as_u16(), began.elapsed().as_secs()),
+            (code, seconds),
+            "{timeout}"
+        );
+    }
 }

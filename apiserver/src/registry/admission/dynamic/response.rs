@@ -2,8 +2,7 @@
 //!
 //! Invariant: errors quote nothing of the response, since they are logged and it may hold a Secret's data.
 
-use base64::Engine;
-use corten_api::decode::repair_json;
+use corten_api::decode::{self, Encoding, read_bytes, repair_json};
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
@@ -11,6 +10,8 @@ use super::{items, text};
 
 /// The AdmissionReview version whose responses are checked strictly. For v1beta1, webhooks never had to echo anything.
 pub(super) const V1: &str = "admission.k8s.io/v1";
+
+const UNDECODABLE: &str = "received undecodable patch in webhook response";
 
 /// A well-formed AdmissionResponse.
 pub(super) struct Response {
@@ -28,14 +29,16 @@ impl Response {
         mutating: bool,
     ) -> Result<Self, String> {
         let invalid = |why: &str| format!("received invalid webhook response: {why}");
-        let mut review: Value =
-            serde_json::from_slice(&repair_json(body)).map_err(|_| invalid("it is not JSON"))?;
+        let json = serde_json::from_slice::<Value>(&repair_json(body)).ok();
+        // Upstream's client also takes YAML, and so JSON after a byte order mark.
+        let review = json.or_else(|| decode::parse(body, Encoding::Yaml).ok());
+        let mut review = review.ok_or_else(|| invalid("it is not JSON"))?;
         let fields = review
             .get_mut("response")
             .map(Value::take)
             .filter(Value::is_object);
         let fields = fields.ok_or_else(|| invalid("webhook response was absent"))?;
-        let encoded = text(&fields["patch"]);
+        let encoded = read_bytes(&fields["patch"]).ok_or(UNDECODABLE)?;
         if api_version == V1 {
             if fields["uid"] != uid {
                 return Err(invalid(&format!("expected response.uid={uid:?}")));
@@ -50,15 +53,9 @@ impl Response {
         }
         let mut patch = None;
         if mutating && fields["allowed"] == true && !encoded.is_empty() {
-            // The encoders of Ruby and others break lines, which Go ignores.
-            let decoded = base64::engine::general_purpose::STANDARD
-                .decode(encoded.replace(['\r', '\n'], ""))
-                .ok();
             // Go webhooks encode an empty patch as null.
-            let operations = decoded.and_then(|json| {
-                serde_json::from_slice::<Option<Vec<Value>>>(&repair_json(&json)).ok()
-            });
-            let operations = operations.ok_or("received undecodable patch in webhook response")?;
+            let operations = serde_json::from_slice::<Option<Vec<Value>>>(&repair_json(&encoded));
+            let operations = operations.map_err(|_| UNDECODABLE)?;
             patch = operations
                 .filter(|operations| !operations.is_empty())
                 .map(Value::Array);
@@ -126,5 +123,15 @@ mod tests {
         let response = Response::parse(body, "admission.k8s.io/v1beta1", "", true).unwrap();
         assert_eq!(response.warnings().next(), Some("cut \u{fffd}"));
         assert_eq!(response.patch, Some(json!([{}])));
+    }
+
+    #[test]
+    fn a_patch_may_be_a_list_of_bytes_and_the_review_yaml() {
+        let review = json!({"apiVersion": V1, "kind": "AdmissionReview",
+            "response": {"uid": "u", "allowed": true, "patchType": "JSONPatch", "patch": b"[{}]"}});
+        for prefix in ["", "\u{feff}", "---\n"] {
+            let response = Response::parse(format!("{prefix}{review}").as_bytes(), V1, "u", true);
+            assert_eq!(response.unwrap().patch, Some(json!([{}])), "{prefix:?}");
+        }
     }
 }
