@@ -174,11 +174,7 @@ impl Controller for EndpointSlices {
 
     fn plan(&self, view: &View, _now: Timestamp) -> Plan {
         // The garbage collector removes the slices of a deleted Service through their owner reference.
-        let Some(service) = view
-            .service
-            .as_ref()
-            .filter(|service| service.metadata.deletion_timestamp.is_none())
-        else {
+        let Some(service) = &view.service else {
             return Plan::nothing();
         };
         let external =
@@ -212,6 +208,10 @@ impl Controller for EndpointSlices {
         }
         plan.actions
             .extend(placed.deletes.iter().map(Action::delete));
+        // New slices of a terminating Service would race with the garbage collector.
+        if service.metadata.deletion_timestamp.is_some() {
+            return plan;
+        }
         let mut taken: Vec<String> = view
             .slices
             .iter()

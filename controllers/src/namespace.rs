@@ -1,8 +1,9 @@
 //! Namespace controller: empties terminating namespaces. Watches Namespaces; deletes their contents, writes
 //! `namespaces/status` and finally `namespaces/finalize`.
 //!
-//! It uses live LISTs, because an object that is not cached yet would outlive its namespace. Invariant: the finalizer
-//! is removed only after the list of every kind was empty.
+//! It uses live LISTs, because an object that is not cached yet would outlive its namespace. Invariants: the finalizer
+//! is removed only after the list of every kind was empty. Nothing is deleted without a live look at the namespace just
+//! before, since a new one may have taken its name.
 
 mod aggregated;
 mod conditions;
@@ -38,8 +39,6 @@ pub const RETRY: RetryPolicy = RetryPolicy {
 pub struct Namespaces {
     /// The API client.
     pub client: Client,
-    /// All namespaces.
-    pub namespaces: Cache<Namespace>,
     /// The custom kinds.
     pub custom: CustomKinds,
     /// Says which group versions are aggregated.
@@ -52,7 +51,6 @@ const WORKERS: usize = 8;
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Namespaces {
         client: starter.client_of(NAME),
-        namespaces: caches.of(),
         custom: CustomKinds::of(caches),
         api_services: caches.of(),
     };
@@ -94,6 +92,10 @@ impl Content {
     }
 }
 
+fn name_of(namespace: &Namespace) -> &str {
+    namespace.metadata.name.as_deref().unwrap_or_default()
+}
+
 /// Enqueues a terminating namespace.
 pub fn of_namespace(change: &Change<Namespace>) -> Vec<ObjectName> {
     let namespace = change.object();
@@ -113,7 +115,8 @@ impl Reconciler for Namespaces {
     }
 
     async fn step(&self, key: ObjectName, _run: &Run<'_, ObjectName>) -> Result<Step> {
-        let Some(namespace) = self.namespaces.get_named(&key) else {
+        // The cache may still show a namespace whose name another has taken.
+        let Some(namespace) = self.client.get_opt::<Namespace>("", &key.name).await? else {
             return Ok(Step::Done);
         };
         let finalizers = namespace
@@ -124,12 +127,12 @@ impl Reconciler for Namespaces {
         if namespace.metadata.deletion_timestamp.is_none() || finalizers.is_empty() {
             return Ok(Step::Done);
         }
-        let content = self.empty(&key.name).await;
+        let content = self.empty(&namespace).await;
         self.update_conditions(&namespace, &content).await?;
         if !content.is_empty() {
             return Ok(Step::Retry);
         }
-        self.finalize(&key.name).await?;
+        self.finalize(&namespace).await?;
         Ok(Step::Done)
     }
 }
@@ -137,7 +140,7 @@ impl Reconciler for Namespaces {
 impl Namespaces {
     /// Deletes the contents and returns what remains. Pods are deleted first, as they may need Secrets and ConfigMaps
     /// to terminate.
-    async fn empty(&self, namespace: &str) -> Content {
+    async fn empty(&self, namespace: &Namespace) -> Content {
         let mut content = Content::default();
         let pods = Target::resource("", "v1", "pods");
         self.empty_kind(&pods, namespace, &mut content).await;
@@ -162,18 +165,35 @@ impl Namespaces {
                     .await;
             }
         }
+        if !matches!(self.current(namespace).await, Ok(Some(_))) {
+            content
+                .failures
+                .push("cannot confirm that the namespace is still terminating".to_owned());
+            return content;
+        }
         Box::pin(aggregated::empty(
             &self.client,
             &self.api_services,
-            namespace,
+            name_of(namespace),
             &mut content,
         ))
         .await;
         content
     }
 
-    async fn empty_kind(&self, target: &Target, namespace: &str, content: &mut Content) {
-        let resource = target.to_string();
+    /// The live version of a terminating namespace; `None` if it is gone.
+    async fn current(&self, namespace: &Namespace) -> Result<Option<Namespace>> {
+        let live = self
+            .client
+            .get_opt::<Namespace>("", name_of(namespace))
+            .await?;
+        let is_same = |live: &Namespace| live.metadata.uid == namespace.metadata.uid;
+        // A restore can bring it back from before its deletion.
+        Ok(live.filter(|live| is_same(live) && live.metadata.deletion_timestamp.is_some()))
+    }
+
+    async fn empty_kind(&self, target: &Target, terminating: &Namespace, content: &mut Content) {
+        let (resource, namespace) = (target.to_string(), name_of(terminating));
         let result = async {
             let before = self.list(target, namespace).await?;
             if before.is_empty() {
@@ -182,6 +202,7 @@ impl Namespaces {
             if before
                 .iter()
                 .any(|object| object.metadata.deletion_timestamp.is_none())
+                && self.current(terminating).await?.is_some()
             {
                 let scope = target.clone().in_namespace(namespace);
                 let all = ListOptions::namespace(namespace);
@@ -226,8 +247,9 @@ impl Namespaces {
         if new == old || (old.is_empty() && content.is_empty()) {
             return Ok(());
         }
-        let patch = Patch::Merge(json!({"status": {"conditions": new}}));
-        let name = namespace.metadata.name.as_deref().unwrap_or_default();
+        let metadata = json!({"uid": namespace.metadata.uid});
+        let patch = Patch::Merge(json!({"metadata": metadata, "status": {"conditions": new}}));
+        let name = name_of(namespace);
         match self
             .client
             .patch_status::<Namespace>("", name, &patch)
@@ -238,15 +260,17 @@ impl Namespaces {
         }
     }
 
-    async fn finalize(&self, name: &str) -> Result<()> {
-        let Some(mut namespace) = self.client.get_opt::<Namespace>("", name).await? else {
+    async fn finalize(&self, emptied: &Namespace) -> Result<()> {
+        let Some(mut namespace) = self.current(emptied).await? else {
             return Ok(());
         };
         let spec = namespace.spec.get_or_insert_default();
         spec.finalizers
             .get_or_insert_default()
             .retain(|finalizer| finalizer != FINALIZER);
-        let target = Target::of::<Namespace>().named(name).sub("finalize");
+        let target = Target::of::<Namespace>()
+            .named(name_of(emptied))
+            .sub("finalize");
         let body = serde_json::to_vec(&namespace).expect("a namespace has string keys only");
         match self.client.update_raw(&target, body).await {
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),

@@ -33,7 +33,10 @@ pub fn claims_of(pod: &Pod) -> Vec<String> {
         return Vec::new();
     }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let over = rules::pod::is_terminal(pod);
+    // The node has confirmed the deletion. In the foreground, the pod then waits for the claims that it owns.
+    let metadata = &pod.metadata;
+    let over =
+        metadata.deletion_timestamp.is_some() && metadata.deletion_grace_period_seconds == Some(0);
     let used =
         rules::storage::pod_claims(pod).filter(|(volume, _)| !over || volume.ephemeral.is_none());
     used.map(|(_, name)| format!("{namespace}/{name}"))
@@ -109,15 +112,9 @@ impl Claims {
         vec![ObjectName::of(&**change.object())]
     }
 
-    /// Keys to enqueue for a changed pod: the claims it uses, and those it has used.
+    /// Keys to enqueue for a changed pod: all claims that it names, whether or not it still uses them.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        let now = claims_of(change.object());
-        let before = change.old().map(|old| claims_of(old)).unwrap_or_default();
-        let names = now.iter().chain(&before);
-        let names = names.filter_map(|claim| claim.split_once('/'));
-        names
-            .map(|(namespace, name)| ObjectName::new(namespace, name))
-            .collect()
+        crate::volumes::claims_of_pod(change.object())
     }
 }
 
@@ -132,7 +129,15 @@ impl Controller for Claims {
     fn view(&self, key: &ObjectName) -> Self::View {
         let object = self.claims.get_named(key)?;
         let claim = format!("{}/{}", key.namespace, key.name);
-        let used = !self.pods.by_index(BY_CLAIM, &claim).is_empty();
+        let uses = |pod: &Arc<Pod>| {
+            let [name, uid] =
+                [&pod.metadata.name, &pod.metadata.uid].map(|it| it.as_deref().unwrap_or_default());
+            // An ephemeral volume never uses another's claim of the same name.
+            let is_own = rules::storage::claim::check_owner(&object, name, uid).is_ok();
+            rules::storage::pod_claims(pod)
+                .any(|(volume, name)| name == key.name && (is_own || volume.ephemeral.is_none()))
+        };
+        let used = self.pods.by_index(BY_CLAIM, &claim).iter().any(uses);
         Some(View { object, used })
     }
 
@@ -272,11 +277,12 @@ mod tests {
     }
 
     fn planned(claim: PersistentVolumeClaim, pods: Vec<Pod>) -> Vec<String> {
+        let name = ObjectName::of(&claim);
         let controller = Claims {
             claims: Cache::fixed([claim], CacheOptions::all()),
             pods: Cache::fixed(pods, CacheOptions::all().index(BY_CLAIM, claims_of)),
         };
-        let view = controller.view(&ObjectName::new("n", "c"));
+        let view = controller.view(&name);
         let plan = controller.plan(&view, Timestamp::UNIX_EPOCH);
         plan.actions.iter().map(ToString::to_string).collect()
     }
@@ -285,14 +291,12 @@ mod tests {
     fn a_claim_is_protected_while_a_scheduled_pod_uses_it() {
         let named = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
         let other = json!({"name": "v", "persistentVolumeClaim": {"claimName": "d"}});
-        let own = json!({"name": "c", "ephemeral": {}});
         assert!(planned(claim(true, true), vec![pod(Some("h"), "Running", &named)]).is_empty());
         assert!(planned(claim(true, true), vec![pod(Some("h"), "Succeeded", &named)]).is_empty());
         for free in [
             vec![],
             vec![pod(None, "Pending", &named)],
             vec![pod(Some("h"), "Running", &other)],
-            vec![pod(Some("h"), "Failed", &own)],
         ] {
             assert_eq!(planned(claim(true, true), free).len(), 1);
         }
@@ -302,9 +306,35 @@ mod tests {
     }
 
     #[test]
-    fn ephemeral_claims_are_named_after_pod_and_volume() {
-        let own = json!({"name": "v", "ephemeral": {}});
-        assert_eq!(claims_of(&pod(Some("h"), "Running", &own)), ["n/p-v"]);
+    fn an_ephemeral_claim_is_protected_until_its_own_pod_is_shut_down() {
+        let mut pod = pod(Some("h"), "Failed", &json!({"name": "v", "ephemeral": {}}));
+        pod.metadata.uid = Some("own".to_owned());
+        let mut claim = claim(true, true);
+        claim.metadata.name = Some("p-v".to_owned());
+        assert_eq!(planned(claim.clone(), vec![pod.clone()]).len(), 1);
+        claim.metadata.owner_references =
+            Some(vec![corten_client::object::controller_reference(&pod)]);
+        assert!(planned(claim.clone(), vec![pod.clone()]).is_empty());
+        pod.metadata.deletion_timestamp = claim.metadata.deletion_timestamp.clone();
+        for (grace, actions) in [(30, 0), (0, 1)] {
+            pod.metadata.deletion_grace_period_seconds = Some(grace);
+            assert_eq!(planned(claim.clone(), vec![pod.clone()]).len(), actions);
+        }
+    }
+
+    #[test]
+    fn the_deletion_of_a_pod_enqueues_its_ephemeral_claim() {
+        let mut pod = pod(Some("h"), "Failed", &json!({"name": "v", "ephemeral": {}}));
+        pod.metadata.deletion_timestamp = claim(true, true).metadata.deletion_timestamp;
+        pod.metadata.deletion_grace_period_seconds = Some(0);
+        let controller = Claims {
+            claims: Cache::fixed(None, CacheOptions::all()),
+            pods: Cache::fixed(None, CacheOptions::all()),
+        };
+        assert_eq!(
+            controller.of_pod(&Change::Deleted(Arc::new(pod))),
+            [ObjectName::new("n", "p-v")]
+        );
     }
 
     #[test]

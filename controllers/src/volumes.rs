@@ -123,7 +123,7 @@ fn node_of(pod: &Pod) -> Option<&str> {
         .filter(|name| !name.is_empty())
 }
 
-fn claims_of_pod(pod: &Pod) -> Vec<ObjectName> {
+pub(crate) fn claims_of_pod(pod: &Pod) -> Vec<ObjectName> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     storage::pod_claims(pod)
         .map(|(_, name)| ObjectName::new(namespace, name))

@@ -49,7 +49,9 @@ fn shrink_old(deployment: &Deployment, sets: &mut Sets, plan: &mut Plan) {
             removable -= unhealthy;
         }
     }
-    let mut spare = sets.available() - minimum;
+    // The status of a set that has just been shrunk still counts the pods that are about to go.
+    let staying: i32 = sets.all().map(|set| set.available().min(set.size)).sum();
+    let mut spare = staying - minimum;
     for set in &mut sets.old {
         if spare <= 0 {
             return;

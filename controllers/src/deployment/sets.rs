@@ -181,7 +181,7 @@ impl Sets {
             .unwrap_or(0);
         let mut change = json!({});
         if spec != has {
-            change["spec"] = json!({"minReadySeconds": spec});
+            change["spec"] = json!({"minReadySeconds": Some(spec).filter(|seconds| *seconds != 0)});
         }
         if !patch.is_empty() {
             change["metadata"] = json!({"annotations": patch});

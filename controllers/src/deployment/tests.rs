@@ -134,6 +134,13 @@ fn condition(status: &Value, kind: &str) -> String {
 }
 
 #[test]
+fn pods_that_are_about_to_go_do_not_count_as_available() {
+    let web = deployment("b", 4, rolling(json!(2), json!(0)));
+    let sets = vec![set("a", 1, 3, 4, (4, 6)), set("b", 2, 3, 2, (4, 6))];
+    assert!(changes(&plan(web, sets)).contains(&"a=2".to_owned()));
+}
+
+#[test]
 fn the_first_rollout_makes_a_full_set_of_revision_1() {
     let plan = plan(deployment("a", 3, json!({})), vec![]);
     assert_eq!(changes(&plan), ["+3", "deployment#1"]);

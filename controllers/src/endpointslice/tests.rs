@@ -56,6 +56,18 @@ fn written(plan: &Plan) -> Vec<EndpointSlice> {
 }
 
 #[test]
+fn the_slices_of_a_terminating_service_follow_its_pods() {
+    let pods = |ready| vec![pod("a", "10.0.0.1", 8080, ready, false)];
+    let slices = written(&plan(service(json!({})), pods(true), vec![]));
+    let mut going = service(json!({}));
+    going.metadata.deletion_timestamp =
+        serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("time");
+    assert_eq!(plan(going.clone(), pods(true), vec![]).actions, []);
+    let updated = json!(written(&plan(going, pods(false), slices)));
+    assert_eq!(updated[0]["endpoints"][0]["conditions"]["ready"], false);
+}
+
+#[test]
 fn an_endpoint_describes_its_pod() {
     let slice = written(&plan(
         service(json!({})),

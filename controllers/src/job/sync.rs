@@ -267,7 +267,9 @@ fn wake_at_deadline(run: &Run<'_>, plan: &mut Plan) {
         return;
     };
     let left = i128::from(seconds) * 1000 - (run.now.duration_since(started)).as_millis();
-    plan.requeue(Duration::from_millis(u64::try_from(left).unwrap_or(0)));
+    plan.requeue(Duration::from_millis(
+        u64::try_from(left.max(0)).unwrap_or(u64::MAX),
+    ));
 }
 
 pub(super) fn delete(job: &Job, pod: &Pod, plan: &mut Plan) {

@@ -51,6 +51,8 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 pub struct View {
     /// Taints that evict, with their age.
     pub taints: Vec<(Taint, Duration)>,
+    /// For how long the node has had the taint for not ready or that for unreachable.
+    pub unready: Duration,
     /// The pods on the node, with the time that they were seen there.
     pub pods: Vec<(Arc<Pod>, Duration)>,
 }
@@ -133,6 +135,7 @@ impl Controller for TaintEviction {
         });
         View {
             taints,
+            unready: self.seen.unready_age(&key.name),
             pods: aged.collect(),
         }
     }
@@ -143,7 +146,7 @@ impl Controller for TaintEviction {
             return plan;
         }
         for (pod, age) in &view.pods {
-            match tolerate::remaining_time(pod, *age, &view.taints) {
+            match tolerate::remaining_time(pod, *age, &view.taints, view.unready) {
                 tolerate::TolerationTime::Forever => {}
                 tolerate::TolerationTime::Left(left) if left.is_zero() => {
                     evict(pod, now, &mut plan)

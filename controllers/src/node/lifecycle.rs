@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Each reconcile makes one of these writes, which triggers the next. If all nodes miss their heartbeats, the control
-//! plane is the likelier cause: no `NoExecute` taint is set, and pods stay ready. Invariant: silence counts only while this
-//! controller can see heartbeats.
+//! plane is the likelier cause: pods stay ready. No `NoExecute` taint is set while no node is ready. Invariant: silence
+//! counts only while this controller can see heartbeats.
 
 mod conditions;
 mod heartbeats;
@@ -127,6 +127,8 @@ pub struct View {
     pub grace: Duration,
     /// Whether all nodes have missed their heartbeats.
     pub all_silent: bool,
+    /// Whether no node is ready and sends heartbeats. Evicted pods would have nowhere to go.
+    pub none_ready: bool,
     /// The pods on it.
     pub pods: Vec<Arc<Pod>>,
 }
@@ -158,18 +160,27 @@ impl NodeLifecycle {
 
     /// Whether no node sends heartbeats. When the first is back, the others get a full grace period to follow.
     fn all_silent(&self) -> bool {
-        let overdue = self.grace.min(OVERDUE);
         let mut all = true;
         self.nodes.for_each(|node| {
-            let name = node.metadata.name.as_deref().unwrap_or_default();
-            all = all
-                && (condition_status(node, "Ready") == "Unknown"
-                    || self.heartbeats.silent(name) >= overdue);
+            all = all && (condition_status(node, "Ready") == "Unknown" || self.is_overdue(node));
         });
         if self.disrupted.swap(all, Ordering::Relaxed) && !all {
             self.heartbeats.restart();
         }
         all
+    }
+
+    fn none_ready(&self) -> bool {
+        let mut none = true;
+        self.nodes.for_each(|node| {
+            none = none && (condition_status(node, "Ready") != "True" || self.is_overdue(node));
+        });
+        none
+    }
+
+    fn is_overdue(&self, node: &Node) -> bool {
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        self.heartbeats.silent(name) >= self.grace.min(OVERDUE)
     }
 
     /// Compares a node with the uid last recorded for its name.
@@ -241,6 +252,7 @@ impl Controller for NodeLifecycle {
             silent: self.heartbeats.silent(&key.name),
             grace: self.grace,
             all_silent,
+            none_ready: self.none_ready(),
             pods: self.pods.by_index(BY_NODE, &key.name),
             node: Some(node),
         }
@@ -250,11 +262,7 @@ impl Controller for NodeLifecycle {
         let reported = view.node_event.as_ref();
         let mut plan =
             Plan::of(reported.and_then(|node_event| node_event.event(view.node.as_deref())));
-        let Some(node) = view
-            .node
-            .as_ref()
-            .filter(|node| node.metadata.deletion_timestamp.is_none())
-        else {
+        let Some(node) = &view.node else {
             return plan;
         };
         let is_silent = view.silent >= view.grace;
@@ -274,7 +282,7 @@ impl Controller for NodeLifecycle {
                 plan.needs_fresh_caches = true;
                 return plan;
             }
-            if view.all_silent {
+            if view.none_ready {
                 // A node that was only overdue comes back without a change that enqueues this one.
                 plan.requeue(view.grace);
             }
@@ -285,7 +293,7 @@ impl Controller for NodeLifecycle {
         // An Unknown node whose grace period has started again keeps a `NoExecute` taint, but does not get one.
         let is_unknown = condition_status(node, "Ready") == "Unknown";
         let spared = is_unknown && !is_silent && !conditions::evicts(node);
-        let taints = conditions::taints(node, view.all_silent || spared, now);
+        let taints = conditions::taints(node, view.none_ready || spared, now);
         if taints.as_slice()
             != node
                 .spec

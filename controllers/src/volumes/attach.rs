@@ -1,7 +1,7 @@
 //! Creates a VolumeAttachment for each node whose pods use a CSI volume, and deletes it once the node has unmounted
 //! the volume. The driver's attacher does the rest. Invariant: a single-node volume has at most one attachment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +10,11 @@ use corten_api::rules::storage::{self, claim, volume};
 use corten_client::cache::Change;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Controller, Plan};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{
     BY_CLAIM, BY_NODE, BY_VOLUME, Storage, attached_volume, claim_key, claim_of, claims_of_pod,
@@ -20,15 +22,19 @@ use super::{
 };
 use crate::app::Starter;
 
-/// How long a node that is not ready keeps a volume that it reports as mounted; upstream's value.
-const UNMOUNT_TIMEOUT: SignedDuration = SignedDuration::from_mins(6);
+/// How long a node that is not ready keeps a mounted volume after its last pod has gone; upstream's value.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 /// Taints that assert that the node's containers have stopped.
 const STOPPED: [&str; 2] = [
     "node.kubernetes.io/out-of-service",
     "node.corten.dev/fenced",
 ];
 
-pub(super) struct Attacher(pub(super) Storage);
+pub(super) struct Attacher {
+    storage: Storage,
+    /// Since when attachments have been seen without a pod, by volume and node.
+    unneeded: Mutex<HashMap<String, BTreeMap<String, Instant>>>,
+}
 
 /// The inputs of one plan.
 pub(super) struct View {
@@ -37,11 +43,13 @@ pub(super) struct View {
     /// A pod that needs the volume attached, for each node that has one.
     users: BTreeMap<String, Arc<Pod>>,
     attachments: Vec<(Arc<VolumeAttachment>, Option<Arc<Node>>)>,
+    /// For how long each node has had the volume attached without a pod.
+    pub(super) unneeded: BTreeMap<String, Duration>,
 }
 
 pub(super) fn start(storage: &Storage, starter: &mut Starter) {
     let runner = starter
-        .runner(Attacher(storage.clone()))
+        .runner(Attacher::new(storage.clone()))
         .watch(&storage.volumes, |_, change| vec![name_of(change)])
         .watch(&storage.claims, |_, change| {
             key(claim::volume_name(change.object()))
@@ -51,14 +59,15 @@ pub(super) fn start(storage: &Storage, starter: &mut Starter) {
         })
         .watch(&storage.pods, Attacher::of_pod)
         .watch(&storage.nodes, |it, change| {
-            let attachments = it.0.attachments.by_index(BY_NODE, &name_of(change));
+            let attachments = it.storage.attachments.by_index(BY_NODE, &name_of(change));
             attachments
                 .iter()
                 .flat_map(|it| key(attached_volume(it)))
                 .collect()
         })
         .watch(&storage.drivers, |it, _| {
-            it.0.volumes
+            it.storage
+                .volumes
                 .list()
                 .iter()
                 .map(|it| volume::name(it).to_owned())
@@ -68,25 +77,62 @@ pub(super) fn start(storage: &Storage, starter: &mut Starter) {
 }
 
 impl Attacher {
+    pub(super) fn new(storage: Storage) -> Self {
+        Self {
+            storage,
+            unneeded: Mutex::default(),
+        }
+    }
+
+    /// Records the nodes that have the volume attached without a pod, and returns for how long each has.
+    fn note_unneeded(
+        &self,
+        volume: &str,
+        nodes: impl Iterator<Item = String>,
+    ) -> BTreeMap<String, Duration> {
+        let mut all = self.unneeded.lock();
+        let before = all.remove(volume).unwrap_or_default();
+        let since = |node: String| {
+            (
+                before.get(&node).copied().unwrap_or_else(Instant::now),
+                node,
+            )
+        };
+        let now: BTreeMap<_, _> = nodes
+            .map(since)
+            .map(|(since, node)| (node, since))
+            .collect();
+        let ages = now
+            .iter()
+            .map(|(node, since)| (node.clone(), since.elapsed()))
+            .collect();
+        if !now.is_empty() {
+            all.insert(volume.to_owned(), now);
+        }
+        ages
+    }
+
     fn of_pod(&self, change: &Change<Pod>) -> Vec<String> {
         let claims = claims_of_pod(change.object());
         let volumes = claims
             .iter()
-            .flat_map(|it| self.0.volumes.by_index(BY_CLAIM, &claim_key(it)));
+            .flat_map(|it| self.storage.volumes.by_index(BY_CLAIM, &claim_key(it)));
         volumes.map(|it| volume::name(&it).to_owned()).collect()
     }
 
     fn users(&self, volume: &PersistentVolume) -> Option<BTreeMap<String, Arc<Pod>>> {
         let driver = &volume::csi(volume)?.driver;
         let name = claim_of(volume)?;
-        let claim = self.0.claims.get_named(&name)?;
+        let claim = self.storage.claims.get_named(&name)?;
         let bound = claim::volume_name(&claim) == Some(volume::name(volume))
             && volume::refers_to(volume, &claim);
-        if !bound || !storage::needs_attachment(driver, self.0.drivers.get("", driver).as_deref()) {
+        if !bound
+            || !storage::needs_attachment(driver, self.storage.drivers.get("", driver).as_deref())
+        {
             return None;
         }
         let pods = self
-            .0
+            .storage
             .pods
             .by_index(BY_CLAIM, &claim_key(&name))
             .into_iter();
@@ -106,23 +152,31 @@ impl Controller for Attacher {
         "attachdetach-controller"
     }
 
+    fn restart_timers(&self) {
+        self.unneeded.lock().clear();
+    }
+
     fn view(&self, name: &String) -> View {
-        let volume = self.0.volumes.get("", name);
-        let attachments = self.0.attachments.by_index(BY_VOLUME, name).into_iter();
+        let volume = self.storage.volumes.get("", name);
+        let users = volume
+            .as_ref()
+            .and_then(|it| self.users(it))
+            .unwrap_or_default();
+        let attachments = self.storage.attachments.by_index(BY_VOLUME, name);
+        let nodes = attachments.iter().map(|it| it.spec.node_name.clone());
         View {
             name: name.clone(),
-            users: volume
-                .as_ref()
-                .and_then(|it| self.users(it))
-                .unwrap_or_default(),
+            unneeded: self.note_unneeded(name, nodes.filter(|node| !users.contains_key(node))),
+            users,
             attachments: attachments
-                .map(|it| (it.clone(), self.0.nodes.get("", &it.spec.node_name)))
+                .iter()
+                .map(|it| (it.clone(), self.storage.nodes.get("", &it.spec.node_name)))
                 .collect(),
             volume,
         }
     }
 
-    fn plan(&self, view: &View, now: Timestamp) -> Plan {
+    fn plan(&self, view: &View, _now: Timestamp) -> Plan {
         let mut plan = Plan::nothing();
         for (attachment, node) in &view.attachments {
             // Attachments with other names belong to whoever created them.
@@ -131,21 +185,26 @@ impl Controller for Attacher {
                 .name
                 .as_ref()
                 .is_some_and(|name| name.starts_with("csi-"));
-            let needed = view.users.contains_key(&attachment.spec.node_name);
-            if !ours || needed || attachment.metadata.deletion_timestamp.is_some() {
+            let unneeded = view.unneeded.get(&attachment.spec.node_name);
+            let Some(unneeded) =
+                unneeded.filter(|_| ours && attachment.metadata.deletion_timestamp.is_none())
+            else {
                 continue;
-            }
+            };
             let Some(volume) = &view.volume else {
                 return Plan::of([
                     Action::expect_gone::<PersistentVolume>("", &view.name),
                     Action::delete(&**attachment),
                 ]);
             };
-            match node
-                .as_ref()
-                .map_or(Some(Duration::ZERO), |node| detach_after(volume, node, now))
-            {
-                Some(Duration::ZERO) => plan.push(Action::delete(&**attachment)),
+            match node.as_ref().map_or(Some(Duration::ZERO), |node| {
+                detach_after(volume, node, *unneeded)
+            }) {
+                Some(Duration::ZERO) => {
+                    plan.push(Action::delete(&**attachment));
+                    // The node may just have reported the volume as mounted.
+                    plan.needs_fresh_caches = true;
+                }
                 Some(delay) => plan.requeue(delay),
                 None => {}
             }
@@ -158,7 +217,7 @@ impl Controller for Attacher {
 }
 
 /// How long until the volume may be taken from the node. `None` while a ready node has it mounted.
-fn detach_after(volume: &PersistentVolume, node: &Node, now: Timestamp) -> Option<Duration> {
+fn detach_after(volume: &PersistentVolume, node: &Node, unneeded: Duration) -> Option<Duration> {
     let source = volume::csi(volume)?;
     let name = storage::unique_name(&source.driver, &source.volume_handle);
     let mounted = node
@@ -174,9 +233,8 @@ fn detach_after(volume: &PersistentVolume, node: &Node, now: Timestamp) -> Optio
         return Some(Duration::ZERO);
     }
     let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
-    let unready = conditions.find(|it| it.type_ == "Ready" && it.status != "True")?;
-    let left = UNMOUNT_TIMEOUT - now.duration_since(unready.last_transition_time.as_ref()?.0);
-    Some(left.try_into().unwrap_or_default())
+    conditions.find(|it| it.type_ == "Ready" && it.status != "True")?;
+    Some(UNMOUNT_TIMEOUT.saturating_sub(unneeded))
 }
 
 fn attach(view: &View, volume: &PersistentVolume, plan: &mut Plan) {

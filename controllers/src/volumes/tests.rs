@@ -25,6 +25,15 @@ fn cache<K: Object>(objects: &[&Value]) -> Cache<K> {
 
 /// The plan for `key`, ten minutes after the epoch.
 fn plan<C: Controller>(controller: fn(Storage) -> C, key: &C::Key, all: &[&Value]) -> Vec<String> {
+    plan_changed(controller, key, all, |_| {})
+}
+
+fn plan_changed<C: Controller>(
+    controller: fn(Storage) -> C,
+    key: &C::Key,
+    all: &[&Value],
+    change: impl Fn(&mut C::View),
+) -> Vec<String> {
     let storage = Storage {
         claims: cache(all),
         volumes: cache(all),
@@ -36,10 +45,9 @@ fn plan<C: Controller>(controller: fn(Storage) -> C, key: &C::Key, all: &[&Value
         pods: cache(all),
     };
     let controller = controller(storage.indexed());
-    let plan = controller.plan(
-        &controller.view(key),
-        jiff::Timestamp::from_second(600).unwrap(),
-    );
+    let mut view = controller.view(key);
+    change(&mut view);
+    let plan = controller.plan(&view, jiff::Timestamp::from_second(600).unwrap());
     plan.actions
         .iter()
         .map(Action::to_string)
@@ -224,7 +232,7 @@ fn a_deleted_node_does_not_hold_back_its_released_volumes() {
 
 #[test]
 fn a_single_node_volume_is_detached_before_it_is_attached_elsewhere() {
-    let attach = |all: &[&Value]| plan(attach::Attacher, &"v".to_owned(), all);
+    let attach = |all: &[&Value]| plan(attach::Attacher::new, &"v".to_owned(), all);
     let (claim, volume) = pair("d", 4);
     let both = attach(&[&claim, &volume, &pod("h"), &pod("i")]);
     assert!(both[0].starts_with("create volumeattachments"), "{both:?}");
@@ -232,26 +240,32 @@ fn a_single_node_volume_is_detached_before_it_is_attached_elsewhere() {
     let attachment = json!({"kind": "VolumeAttachment", "metadata": {"name": "csi-1"},
         "spec": {"nodeName": "h", "source": {"persistentVolumeName": "v"}}});
     let actions = ["delete volumeattachments csi-1", "event FailedAttachVolume"];
-    for (in_use, ready, since_minute, taint, waits) in [
-        ("x", "True", 0, "", true),
+    for (in_use, ready, minutes, taint, waits) in [
+        ("x", "True", 9, "", true),
         ("other", "True", 0, "", false),
         ("x", "Unknown", 5, "", true),
-        ("x", "Unknown", 4, "", false),
+        ("x", "Unknown", 6, "", false),
         (
             "x",
             "Unknown",
-            9,
+            0,
             "node.kubernetes.io/out-of-service",
             false,
         ),
     ] {
         let mut node = node();
-        let since = format!("1970-01-01T00:0{since_minute}:00Z");
+        let unneeded = [("h".to_owned(), std::time::Duration::from_secs(60 * minutes))];
+        let wait = |view: &mut attach::View| view.unneeded = unneeded.clone().into();
         node["spec"] = json!({"taints": [{"key": taint}]});
         node["status"] = json!({"volumesInUse": [storage::unique_name("d", in_use)],
-            "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]});
+            "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": "1970-01-01T00:00:00Z"}]});
         assert_eq!(
-            attach(&[&claim, &volume, &attachment, &node, &pod("i")]),
+            plan_changed(
+                attach::Attacher::new,
+                &"v".to_owned(),
+                &[&claim, &volume, &attachment, &node, &pod("i")],
+                wait
+            ),
             actions[usize::from(waits)..],
             "{node}"
         );

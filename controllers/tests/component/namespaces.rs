@@ -111,3 +111,42 @@ async fn a_namespace_is_deleted_only_when_empty() {
     assert!(cluster.list::<ConfigMap>("room").await.is_empty());
     assert!(cluster.list::<Secret>("room").await.is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_namespace_is_not_emptied_for_the_old_one_of_its_name() {
+    let cluster = room().await;
+    for round in 0..20 {
+        let finalizers = ["test/hold"];
+        let secret =
+            json!({"metadata": {"namespace": "room", "name": "s", "finalizers": finalizers}});
+        cluster.create::<Secret>(secret).await;
+        cluster
+            .wait::<ServiceAccount>("the default account", "room", |all| !all.is_empty())
+            .await;
+        let room: Namespace = cluster.client.get("", "room").await.expect("read");
+        let secret: Secret = cluster.client.get("room", "s").await.expect("read");
+        assert!(
+            room.spec.and_then(|it| it.finalizers).is_some(),
+            "round {round}"
+        );
+        assert_eq!(secret.metadata.deletion_timestamp, None, "round {round}");
+        cluster
+            .delete::<Namespace>("", "room", &DeleteOptions::default())
+            .await;
+        // The conditions that the finalizer causes enqueue the namespace once more.
+        cluster
+            .wait::<Secret>("the deletion", "room", |all| {
+                all[0].metadata.deletion_timestamp.is_some()
+            })
+            .await;
+        cluster
+            .merge::<Secret>("room", "s", json!({"metadata": {"finalizers": null}}))
+            .await;
+        let again = crate::harness::parse::<Namespace>(json!({"metadata": {"name": "room"}}));
+        let created = async { while cluster.client.create(&again).await.is_err() {} };
+        let limit = std::time::Duration::from_secs(60);
+        tokio::time::timeout(limit, created)
+            .await
+            .expect("the old namespace goes");
+    }
+}

@@ -139,6 +139,8 @@ pub struct PodInfo {
     pub created: Timestamp,
     pub started: Option<Timestamp>,
     pub terminating: bool,
+    /// Whether it is terminating as a victim of preemption.
+    pub preempted: bool,
     pub requests: Resources,
     pub score_requests: (i64, i64),
     pub ports: Vec<HostPort>,
@@ -158,6 +160,15 @@ pub struct PodInfo {
     pub gated: bool,
     /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
+}
+
+/// The reason of a victim's condition `DisruptionTarget`.
+pub const PREEMPTED: &str = "PreemptionByScheduler";
+
+fn is_preempted(pod: &Pod) -> bool {
+    let mark = corten_api::rules::pod::condition(pod, "DisruptionTarget");
+    pod.metadata.deletion_timestamp.is_some()
+        && mark.is_some_and(|it| it.status == "True" && it.reason.as_deref() == Some(PREEMPTED))
 }
 
 impl PodInfo {
@@ -196,6 +207,7 @@ impl PodInfo {
                 .and_then(|status| status.start_time.as_ref())
                 .map(|time| time.0),
             terminating: meta.deletion_timestamp.is_some(),
+            preempted: is_preempted(pod),
             requests: pod_requests(pod),
             score_requests: pod_score_requests(pod),
             ports: host_port::of_pod(pod),

@@ -109,7 +109,7 @@ fn ineligible(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> Option<String
     let going = cluster.node_named(node).is_some_and(|node| {
         node.pods
             .values()
-            .any(|other| other.terminating && other.priority < pod.priority)
+            .any(|other| other.preempted && other.priority < pod.priority)
     });
     (still_helps && going)
         .then(|| "not eligible due to a terminating pod on the nominated node.".to_owned())

@@ -106,6 +106,10 @@ pub(super) fn pod(name: &str, fields: &[(&str, &str)]) -> (Arc<PodInfo>, Option<
             "spec" => merge(&mut pod["spec"], serde_json::from_str(value).expect("JSON")),
             "on" => on = Some((*value).to_owned()),
             "terminating" => pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"),
+            "disrupted" => {
+                pod["status"]["conditions"] =
+                    json!([{"type": "DisruptionTarget", "status": "True", "reason": value}])
+            }
             "nominated" => pod["status"]["nominatedNodeName"] = json!(value),
             "started" => pod["status"]["startTime"] = json!(format!("2026-01-01T00:00:{value}Z")),
             resource => {

@@ -138,13 +138,18 @@ impl Worker {
         let condition = json!({
             "type": "DisruptionTarget",
             "status": "True",
-            "reason": "PreemptionByScheduler",
+            "reason": crate::core::pod::PREEMPTED,
             "message": format!("{}: preempting to accommodate a higher priority pod", self.scheduler_name),
             "lastTransitionTime": now(),
             "observedGeneration": victim.generation,
         });
-        self.patch(victim, json!({"status": {"conditions": [condition]}}))
-            .await;
+        // The preemptor waits only for victims that are marked. It tries again later.
+        if !self
+            .patch(victim, json!({"status": {"conditions": [condition]}}))
+            .await
+        {
+            return;
+        }
         let options = DeleteOptions::uid(&victim.uid);
         let deleted = self
             .client
@@ -168,7 +173,8 @@ impl Worker {
         has_moved_on(cached.as_deref(), pod)
     }
 
-    async fn patch(&self, pod: &PodInfo, patch: Value) {
+    /// Returns false if the write failed and is still needed.
+    async fn patch(&self, pod: &PodInfo, patch: Value) -> bool {
         let patch = Patch::Strategic(of_exactly(pod, patch));
         match self
             .client
@@ -176,8 +182,11 @@ impl Worker {
             .await
         {
             // The pod was deleted or replaced, so the write is obsolete.
-            Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => {}
-            Err(error) => tracing::warn!(pod = pod.full_name(), %error, "pod status not written"),
+            Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => true,
+            Err(error) => {
+                tracing::warn!(pod = pod.full_name(), %error, "pod status not written");
+                false
+            }
         }
     }
 }

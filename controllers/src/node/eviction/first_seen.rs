@@ -7,6 +7,8 @@ use k8s_openapi::api::core::v1::Taint;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::node::{NOT_READY, UNREACHABLE};
+
 #[derive(Debug, Default)]
 struct Timestamps {
     /// By node, then by key and value of the taint.
@@ -17,6 +19,9 @@ struct Timestamps {
 /// First-seen times on the monotonic clock.
 #[derive(Debug, Default)]
 pub struct FirstSeen(Mutex<Timestamps>);
+
+/// Stands for either of the two taints that replace each other while a node is not ready.
+const UNREADY: &str = "";
 
 fn name(taint: &Taint) -> String {
     format!(
@@ -33,8 +38,12 @@ impl FirstSeen {
         let mut known = self.0.lock();
         let before = known.taints.remove(node).unwrap_or_default();
         let after: BTreeMap<String, Instant> = taints
-            .map(|taint| {
-                let name = name(taint);
+            .flat_map(|taint| {
+                let is_unready = [NOT_READY, UNREACHABLE].contains(&taint.key.as_str());
+                [Some(name(taint)), is_unready.then(|| UNREADY.to_owned())]
+            })
+            .flatten()
+            .map(|name| {
                 let since = before.get(&name).copied().unwrap_or(now);
                 (name, since)
             })
@@ -67,11 +76,20 @@ impl FirstSeen {
 
     /// Time since a taint was first seen; zero if it is unknown.
     pub(super) fn taint_age(&self, node: &str, taint: &Taint) -> Duration {
+        self.age(node, &name(taint))
+    }
+
+    /// For how long a node has been not ready or unreachable, without a break.
+    pub(super) fn unready_age(&self, node: &str) -> Duration {
+        self.age(node, UNREADY)
+    }
+
+    fn age(&self, node: &str, name: &str) -> Duration {
         let known = self.0.lock();
         known
             .taints
             .get(node)
-            .and_then(|taints| taints.get(&name(taint)))
+            .and_then(|taints| taints.get(name))
             .map_or(Duration::ZERO, Instant::elapsed)
     }
 

@@ -27,6 +27,7 @@ fn plan(tolerations: Value, pod_age: u64, taint_age: u64) -> Plan {
         .remove(0);
     let view = View {
         taints: vec![(taint, Duration::from_secs(taint_age))],
+        unready: Duration::ZERO,
         pods: vec![(
             Arc::new(pod("p", tolerations)),
             Duration::from_secs(pod_age),
@@ -44,7 +45,7 @@ fn controller(pods: Vec<Pod>) -> TaintEviction {
 }
 
 #[test]
-fn the_shortest_matching_toleration_applies() {
+fn the_first_matching_toleration_applies() {
     let equal = |seconds: Value| json!({"key": "k", "value": "v", "effect": "NoExecute", "tolerationSeconds": seconds});
     let all = json!({"operator": "Exists"});
     for (tolerations, pod_age, taint_age, expected) in [
@@ -68,6 +69,7 @@ fn the_shortest_matching_toleration_applies() {
         (json!([equal(json!(10))]), 60, 3, Some(7)),
         (json!([equal(json!(10))]), 60, 60, Some(0)),
         (json!([equal(json!(10)), all]), 4, 60, Some(6)),
+        (json!([all, equal(json!(10))]), 4, 60, None),
         (json!([equal(json!(-1))]), 0, 0, Some(0)),
     ] {
         let plan = plan(tolerations.clone(), pod_age, taint_age);
@@ -147,4 +149,38 @@ async fn an_outage_does_not_count_towards_a_toleration() {
     controller.restart_timers();
     let view = controller.view(&ObjectName::new("", "n1"));
     assert_eq!(view.taints[0].1, Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_not_ready_and_unreachable_in_turn_keeps_its_timer() {
+    let taint = |key: &str| Taint {
+        key: format!("node.kubernetes.io/{key}"),
+        effect: "NoExecute".to_owned(),
+        ..Taint::default()
+    };
+    let seen = FirstSeen::default();
+    for key in ["not-ready", "unreachable"] {
+        seen.node("n1", [taint(key)].iter());
+        tokio::time::advance(Duration::from_secs(5)).await;
+    }
+    let taints = [(
+        taint("unreachable"),
+        seen.taint_age("n1", &taint("unreachable")),
+    )];
+    // No timer ran while the taint was tolerated for ever.
+    for (while_not_ready, left) in [(json!(60), 50), (Value::Null, 55)] {
+        let toleration = |key, seconds| json!({"key": taint(key).key, "operator": "Exists", "tolerationSeconds": seconds});
+        let pod = pod(
+            "p",
+            json!([
+                toleration("not-ready", while_not_ready),
+                toleration("unreachable", json!(60))
+            ]),
+        );
+        let found = tolerate::remaining_time(&pod, Duration::MAX, &taints, seen.unready_age("n1"));
+        assert_eq!(
+            found,
+            tolerate::TolerationTime::Left(Duration::from_secs(left))
+        );
+    }
 }

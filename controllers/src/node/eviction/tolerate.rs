@@ -5,6 +5,8 @@ use std::time::Duration;
 use corten_api::rules::taint::tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
 
+use crate::node::{NOT_READY, UNREACHABLE};
+
 /// The time left until eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TolerationTime {
@@ -17,31 +19,36 @@ pub(super) fn remaining_time(
     pod: &Pod,
     age: Duration,
     taints: &[(Taint, Duration)],
+    unready: Duration,
 ) -> TolerationTime {
     let tolerations: Vec<&Toleration> = pod
         .spec
         .iter()
         .flat_map(|spec| spec.tolerations.iter().flatten())
         .collect();
+    // As upstream, a timer that runs goes on when one of these taints replaces the other.
+    let pair = [NOT_READY, UNREACHABLE];
+    let has_timer = |key: &&str| {
+        let taint = Taint {
+            key: (*key).to_owned(),
+            effect: "NoExecute".to_owned(),
+            ..Taint::default()
+        };
+        let first = tolerations.iter().find(|it| tolerates(it, &taint));
+        first.is_some_and(|it| it.toleration_seconds.is_some())
+    };
     let mut shortest = TolerationTime::Forever;
     for (taint, taint_age) in taints {
-        let bearing: Vec<&&Toleration> = tolerations
-            .iter()
-            .filter(|toleration| tolerates(toleration, taint))
-            .collect();
-        if bearing.is_empty() {
+        // Of several tolerations the first counts, as upstream; one without seconds sets no limit.
+        let Some(toleration) = tolerations.iter().find(|it| tolerates(it, taint)) else {
             return TolerationTime::Left(Duration::ZERO);
-        }
-        // Of several tolerations the shortest counts; one without seconds sets no limit.
-        let Some(seconds) = bearing
-            .iter()
-            .filter_map(|toleration| toleration.toleration_seconds)
-            .min()
-        else {
+        };
+        let Some(seconds) = toleration.toleration_seconds else {
             continue;
         };
         let limit = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-        let left = limit.saturating_sub(age.min(*taint_age));
+        let goes_on = pair.contains(&taint.key.as_str()) && pair.iter().all(has_timer);
+        let left = limit.saturating_sub(age.min(if goes_on { unready } else { *taint_age }));
         shortest = match shortest {
             TolerationTime::Left(before) => TolerationTime::Left(before.min(left)),
             TolerationTime::Forever => TolerationTime::Left(left),

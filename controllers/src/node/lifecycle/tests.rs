@@ -46,7 +46,7 @@ fn plan(node: Node, silent: u64, all_silent: bool) -> Plan {
     let mut view = controller.view(&ObjectName::new("", "n1"));
     view.node_event = None;
     view.silent = Duration::from_secs(silent);
-    view.all_silent = all_silent;
+    (view.all_silent, view.none_ready) = (all_silent, all_silent);
     controller.plan(&view, NOW.parse().expect("time"))
 }
 
@@ -186,6 +186,30 @@ fn when_all_nodes_are_silent_nothing_is_evicted_and_pods_stay_ready() {
     let plan = plan(node("n1", "Unknown", json!({})), 41, true);
     assert_eq!(taints(&plan), ["unreachable:NoSchedule"]);
     assert_eq!(plan.actions.len(), 1, "{plan:?}");
+}
+
+#[test]
+fn nothing_is_evicted_while_no_node_is_ready() {
+    for (other, evicts) in [("False", false), ("Unknown", false), ("True", true)] {
+        let controller = controller(vec![
+            node("n1", "False", json!({})),
+            node("n2", other, json!({})),
+        ]);
+        let view = controller.view(&ObjectName::new("", "n1"));
+        let taints = taints(&controller.plan(&view, NOW.parse().expect("time")));
+        assert_eq!(
+            taints.contains(&"not-ready:NoExecute".to_owned()),
+            evicts,
+            "{other}"
+        );
+    }
+}
+
+#[test]
+fn a_terminating_node_is_monitored_like_any_other() {
+    let mut going = node("n1", "Unknown", json!({}));
+    going.metadata.deletion_timestamp = serde_json::from_value(json!(NOW)).expect("time");
+    assert_eq!(taints(&plan(going, 41, false)).len(), 2);
 }
 
 #[test]

@@ -22,9 +22,19 @@ fn a_nomination_is_dropped_when_waiting_cannot_help() {
         (evicts, still_waits(cluster, &big, &no_fit))
     };
     // The victim is terminating, so the pod waits.
-    let (victim, _) = pod("victim", &[("cpu", "1"), ("terminating", "")]);
-    cluster.add_pod(&victim, "n1");
+    let going = |reason| {
+        pod(
+            "victim",
+            &[("cpu", "1"), ("terminating", ""), ("disrupted", reason)],
+        )
+        .0
+    };
+    cluster.add_pod(&going("PreemptionByScheduler"), "n1");
     assert_eq!(waits(&mut cluster), (false, true));
+    // One that terminates for another reason may be stuck, and is no reason to wait.
+    cluster.remove_pod("victim");
+    cluster.add_pod(&going("EvictionByEvictionAPI"), "n1");
+    assert!(!waits(&mut cluster).1);
     // A higher-priority pod took the capacity, so waiting is pointless.
     cluster.remove_pod("victim");
     let (top, _) = pod("top", &[("cpu", "1"), ("priority", "9")]);
