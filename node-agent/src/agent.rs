@@ -86,6 +86,8 @@ impl Agent {
             TaskKind::Critical,
             evictor.run(shutdown.clone()),
         );
+        let reporting = report_to_new_nodes(context.clone(), node.clone());
+        crate::storage::spawn_until("node-volumes", &shutdown, reporting);
         tasks::spawn(
             "pod-network",
             TaskKind::Critical,
@@ -134,7 +136,7 @@ fn serve_admin(admin: AdminServer, address: SocketAddr, stop: Shutdown) {
     }
 }
 
-/// Starts a worker forevery pod directory, so probes continue without the API server. Restores each pod's allocation.
+/// Starts a worker for every pod directory, so probes continue without the API server. Restores each pod's allocation.
 fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
     let mut allocator = Allocator::new(context.clone(), workers.clone());
     for dir in worker::stored_pods(&context.data_dir) {
@@ -182,7 +184,8 @@ async fn follow_pods(
     for orphan in orphans {
         tracing::info!(pod = %orphan.pod_ref, "the pod was deleted while the agent was down");
         allocator.forget(&orphan.pod_ref.uid);
-        orphan.send(Event::Removed).await;
+        // As upstream, it gets no grace period: its replacement may be running already.
+        orphan.send(Event::Removed { grace: Some(0) }).await;
     }
     synced();
     for change in first {
@@ -217,12 +220,12 @@ async fn apply(
         Change::Added(pod) => update(gate, workers, allocator, pod).await,
         Change::Updated { old, new } => {
             if PodRef::of(&old).uid != PodRef::of(&new).uid {
-                remove(workers, allocator, &PodRef::of(&old).uid).await;
+                remove(workers, allocator, &old).await;
             }
             update(gate, workers, allocator, new).await;
         }
         Change::Deleted(pod) => {
-            remove(workers, allocator, &PodRef::of(&pod).uid).await;
+            remove(workers, allocator, &pod).await;
             allocator.settle().await;
         }
     }
@@ -299,11 +302,32 @@ async fn preempt_for(
     Ok(())
 }
 
-async fn remove(workers: &Workers, allocator: &mut Allocator, uid: &str) {
+async fn remove(workers: &Workers, allocator: &mut Allocator, pod: &Pod) {
+    let (uid, grace) = (
+        &PodRef::of(pod).uid,
+        pod.metadata.deletion_grace_period_seconds,
+    );
     allocator.forget(uid);
     let known = workers.read().get(uid).cloned();
     if let Some(worker) = known {
-        worker.send(Event::Removed).await;
+        worker.send(Event::Removed { grace }).await;
+    }
+}
+
+/// Tells the volumes each time that the Node has been registered anew.
+async fn report_to_new_nodes(
+    context: Arc<NodeContext>,
+    mut node: watch::Receiver<Option<Arc<Node>>>,
+) {
+    let mut known = None;
+    while node.changed().await.is_ok() {
+        let uid = node
+            .borrow_and_update()
+            .as_ref()
+            .and_then(|it| it.metadata.uid.clone());
+        if std::mem::replace(&mut known, uid) != known {
+            context.volumes.report_to_new_node().await;
+        }
     }
 }
 

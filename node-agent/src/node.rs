@@ -63,7 +63,7 @@ impl NodeReporter {
     pub async fn run(self, shutdown: Shutdown) {
         let mut pause = Duration::from_millis(200);
         let node = loop {
-            match self.register().await {
+            match self.register(object::node(&self)).await {
                 Ok(node) => break node,
                 Err(error) => tracing::warn!(%error, "the node could not be registered yet"),
             }
@@ -89,8 +89,7 @@ impl NodeReporter {
     }
 
     /// Creates the Node, or brings the labels of an existing one up to date. Foreign labels and taints stay.
-    async fn register(&self) -> Result<Node, Error> {
-        let wanted = object::node(self);
+    async fn register(&self, wanted: Node) -> Result<Node, Error> {
         match self.client.create(&wanted).await {
             Ok(node) => Ok(node),
             Err(error) if error.is_already_exists() => {
@@ -104,12 +103,14 @@ impl NodeReporter {
     }
 
     /// Node IPAM gives the node the CIDRs back that its pods use.
-    async fn register_again(&self) -> Result<Node, Error> {
+    async fn register_again(&self, deleted: Option<&Node>) -> Result<Node, Error> {
         tracing::warn!(
             node = self.name,
             "the Node was deleted; registering it again"
         );
-        self.register().await
+        let mut wanted = object::node(self);
+        deleted.inspect(|deleted| object::inherit(&mut wanted, deleted));
+        self.register(wanted).await
     }
 
     async fn keep_status(&self, shutdown: Shutdown) {
@@ -117,7 +118,7 @@ impl NodeReporter {
         let own = ListOptions::default().fields(&format!("metadata.name={}", self.name));
         let watched =
             Cache::<Node>::start(&self.client, CacheOptions::all().select(own), &shutdown);
-        let mut changes = watched.subscribe();
+        let (mut changes, mut last) = (watched.subscribe(), None);
         // The last status that was sent, what the API made of it, and when.
         let mut written: Option<(NodeStatus, NodeStatus, tokio::time::Instant)> = None;
         loop {
@@ -125,7 +126,12 @@ impl NodeReporter {
             let images = self.images.list().await.unwrap_or_default();
             // Others write to the object, too: operators give it resources, controllers a pod CIDR.
             let read = match self.client.get::<Node>("", &self.name).await {
-                Err(error) if error.is_not_found() => Box::pin(self.register_again()).await,
+                Err(error) if error.is_not_found() => {
+                    while let Some(change) = changes.try_next() {
+                        last = Some(Arc::clone(change.object()));
+                    }
+                    Box::pin(self.register_again(last.as_deref())).await
+                }
                 read => read,
             };
             match read {
@@ -166,7 +172,7 @@ impl NodeReporter {
                 () = shutdown.wait() => return,
                 // If the sender is dropped, only the timer remains.
                 Ok(()) = pressures.changed() => {}
-                () = deletion_or_new_cidrs(&mut changes) => {}
+                () = deletion_or_new_cidrs(&mut changes, &mut last) => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -180,9 +186,10 @@ impl NodeReporter {
     }
 }
 
-/// Returns when the Node is deleted, or gets pod CIDRs. Cancel-safe.
-async fn deletion_or_new_cidrs(changes: &mut Changes<Node>) {
+/// Returns when the Node is deleted, or gets pod CIDRs, and keeps its `last` state. Cancel-safe.
+async fn deletion_or_new_cidrs(changes: &mut Changes<Node>, last: &mut Option<Arc<Node>>) {
     while let Some(change) = changes.next().await {
+        *last = Some(Arc::clone(change.object()));
         let has_new_cidrs = |old: &Arc<Node>| pod_cidrs(old) != pod_cidrs(change.object());
         if change.is_removed() || change.old().is_some_and(has_new_cidrs) {
             return;

@@ -67,6 +67,19 @@ impl Storage {
         api: Arc<ClusterApi>,
         stop: &Shutdown,
     ) -> io::Result<Arc<Self>> {
+        let storage = Self::without_mounts(config, client, api, stop)?;
+        storage.layout.share()?;
+        local::start(config, &storage, stop)?;
+        Ok(storage)
+    }
+
+    /// The part of [`Storage::start`] that needs no privileges: only drivers that are registered later mount anything.
+    pub fn without_mounts(
+        config: &Config,
+        client: &Client,
+        api: Arc<ClusterApi>,
+        stop: &Shutdown,
+    ) -> io::Result<Arc<Self>> {
         let node = config.resolved_node_name();
         let storage = Arc::new(Self {
             client: client.clone(),
@@ -79,7 +92,6 @@ impl Storage {
             reporting: Mutex::default(),
             stats: stats::Stats::default(),
         });
-        local::start(config, &storage, stop)?;
         spawn_until("csi-node", stop, storage.drivers.clone().keep_published());
         spawn_until("volume-cleanup", stop, storage.clone().keep_clean());
         Ok(storage)
@@ -88,6 +100,13 @@ impl Storage {
     /// The handler for the registration of CSI drivers.
     pub fn plugin_handler(&self) -> Arc<dyn Handler> {
         self.drivers.clone()
+    }
+
+    pub(crate) async fn report_to_new_node(&self) {
+        self.drivers.publish_again();
+        if let Err(error) = self.report_in_use().await {
+            tracing::warn!(error, "the volumes in use are not reported yet");
+        }
     }
 
     /// Mounts a pod's volume. `None` if it is neither a claim nor an inline CSI volume.
@@ -249,7 +268,7 @@ pub(crate) fn spawn_until(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, String> {
-    tokio::task::spawn_blocking(work)
+    corten_base::tasks::blocking(work)
         .await
         .map_err(text)?
         .map_err(text)

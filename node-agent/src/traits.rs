@@ -284,6 +284,8 @@ pub trait VolumeService: Send + Sync + 'static {
     async fn refresh(&self, request: &VolumeRequest) -> Result<(), VolumeError>;
     /// Unmounts and deletes; absent is not an error. Called also for pods whose object is long gone.
     async fn teardown(&self, pod: &PodRef, pod_dir: &Path) -> Result<(), VolumeError>;
+    /// Reports at once what a deleted Node has taken along: the volumes in use, and the CSINode.
+    async fn report_to_new_node(&self) {}
     /// Adds the usage of volumes to the agent's metrics.
     fn register_metrics(&self, _registry: &mut prometheus_client::registry::Registry) {}
 }

@@ -127,7 +127,7 @@ impl Volumes {
 
     async fn write(&self, dir: &Path, pod: &Pod, payload: &Payload) -> Result<(), String> {
         let (dir, payload, group) = (dir.to_owned(), payload.clone(), fs_group(pod));
-        let work = tokio::task::spawn_blocking(move || {
+        let work = corten_base::tasks::blocking(move || {
             if payload.sensitive {
                 ensure_mounted(&dir, "tmpfs", None, Access::CONTENT)?
             } else {
@@ -205,6 +205,12 @@ impl VolumeService for Volumes {
         })
     }
 
+    async fn report_to_new_node(&self) {
+        if let Some(storage) = &self.storage {
+            storage.report_to_new_node().await;
+        }
+    }
+
     fn register_metrics(&self, registry: &mut prometheus_client::registry::Registry) {
         if let Some(storage) = &self.storage {
             storage.register_metrics(registry);
@@ -214,7 +220,7 @@ impl VolumeService for Volumes {
     async fn teardown(&self, pod: &PodRef, pod_dir: &Path) -> Result<(), VolumeError> {
         self.tokens.forget(&pod.uid);
         let root = pod_dir.join("volumes");
-        let work = tokio::task::spawn_blocking(move || {
+        let work = corten_base::tasks::blocking(move || {
             crate::mounts::remove_tree(&root)
                 .map_err(|error| format!("cannot remove {}: {error}", root.display()))
         });

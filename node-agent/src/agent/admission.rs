@@ -1,8 +1,9 @@
 //! Node admission: checks that a bound pod can run here, because the scheduler may have raced or been bypassed. Pure,
-//! except that [`Admission`] reads the Node from the API.
+//! except that [`Admission`] reads the Node and its pods from the API.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_api::rules::node_affinity::RequiredNodeAffinity;
 use corten_api::rules::qos::QosClass;
@@ -10,6 +11,7 @@ use corten_api::rules::resources::{Field, desired, is_extended_resource, pod_req
 use corten_api::rules::taint::is_tolerated;
 use corten_api::rules::{host_port, quantity};
 use corten_client::Client;
+use corten_client::client::ListOptions;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 
@@ -21,6 +23,9 @@ use crate::node::NodeReporter;
 use crate::pressure::Pressures;
 use crate::spec::apparmor;
 use crate::spec::sysctls::{self, Allowed};
+
+/// The pause before a rejection is checked again, while the API is away.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// Why a pod is rejected; becomes its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,8 +78,7 @@ impl Admission {
         pod: &Pod,
     ) -> Result<Vec<Shortfall>, Rejection> {
         let here = allocator.others(pod.metadata.uid.as_deref().unwrap_or_default());
-        let others: Vec<&Pod> = here.iter().map(|other| &**other).collect();
-        let evaluate = |node: &Node| {
+        let evaluate = |node: &Node, others: &[&Pod]| {
             let node_state = NodeState {
                 node,
                 allocatable: with_extended(&self.context.allocatable, node),
@@ -82,17 +86,36 @@ impl Admission {
                 sysctls: &self.context.sysctls,
                 apparmor: self.context.host.apparmor,
             };
-            node_state.evaluate(&others, pod)
+            node_state.evaluate(others, pod)
         };
         let known = self.node.borrow().clone().unwrap_or_default();
-        let verdict = evaluate(&known);
-        if verdict.is_ok() {
+        let mut others: Vec<&Pod> = here.iter().map(|other| &**other).collect();
+        let verdict = evaluate(&known, &others);
+        if verdict.as_ref().is_ok_and(Vec::is_empty) {
             return verdict;
         }
-        // A rejection is final, so recheck against the live Node: cached labels and taints may be ten seconds old.
-        match self.client.get::<Node>("", &self.context.node_name).await {
-            Ok(node) => evaluate(&node),
-            Err(_) => verdict,
+        // A rejection is final, so check again with live objects. The Node may be ten seconds old, and after a relist the
+        // cache reports the new pods before those that are gone.
+        let name = &self.context.node_name;
+        let bound = ListOptions::default().fields(&format!("spec.nodeName={name}"));
+        loop {
+            let node = self.client.get_opt::<Node>("", name);
+            match tokio::try_join!(node, self.client.list::<Pod>(&bound)) {
+                Ok((node, live)) => {
+                    others.retain(|other| {
+                        live.items
+                            .iter()
+                            .any(|it| it.metadata.uid == other.metadata.uid)
+                    });
+                    return evaluate(node.as_ref().unwrap_or(&known), &others);
+                }
+                // No change of another pod can arrive meanwhile either.
+                Err(error) if error.is_outage() => tokio::time::sleep(RETRY).await,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot confirm that a pod does not fit");
+                    return verdict;
+                }
+            }
         }
     }
 }

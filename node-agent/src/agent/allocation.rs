@@ -98,10 +98,8 @@ impl Allocator {
             .filter_map(|(other, worker)| Some((other, worker.counted()?)));
         counted
             .filter(|(_, pod)| !is_terminal(pod))
-            .map(|(other, pod)| match self.admitted.get(other) {
-                Some(admitted) => admitted.allocation.onto(&pod),
-                None => pod,
-            })
+            // A pod whose object is gone has been forgotten, though its worker may still be stopping it.
+            .filter_map(|(other, pod)| Some(self.admitted.get(other)?.allocation.onto(&pod)))
             .collect()
     }
 

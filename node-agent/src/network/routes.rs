@@ -89,6 +89,9 @@ impl RouteReconciler {
         self.nodes.wait_synced().await;
         let mut changes = self.nodes.subscribe();
         let mut applied = Applied::default();
+        // In a large cluster some Node changes all the time, which must not put this off.
+        let mut resync = tokio::time::interval_at(tokio::time::Instant::now() + RESYNC, RESYNC);
+        resync.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             if let Err(error) = self.sync(&mut applied).await {
                 tracing::warn!(%error, "cannot set routes to other nodes; trying again");
@@ -96,8 +99,8 @@ impl RouteReconciler {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
+                _ = resync.tick() => applied.routed.clear(),
                 change = changes.next() => if change.is_none() { return },
-                () = tokio::time::sleep(RESYNC) => applied.routed.clear(),
             }
             while changes.try_next().is_some() {}
         }

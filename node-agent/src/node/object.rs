@@ -78,6 +78,32 @@ pub(super) fn node(keeper: &NodeReporter) -> Node {
     }
 }
 
+/// Keeps what an administrator had done to keep pods off a deleted Node: a drained machine is about to be switched off.
+pub(super) fn inherit(node: &mut Node, deleted: &Node) {
+    let (spec, old) = (
+        node.spec.get_or_insert_default(),
+        deleted.spec.clone().unwrap_or_default(),
+    );
+    spec.unschedulable = old.unschedulable;
+    // Controllers set the others, from conditions that no longer hold.
+    let is_own =
+        |key: &str| !key.starts_with("node.kubernetes.io/") && !key.starts_with("node.corten.dev/");
+    for taint in old
+        .taints
+        .into_iter()
+        .flatten()
+        .filter(|it| is_own(&it.key))
+    {
+        let taints = spec.taints.get_or_insert_default();
+        if taints
+            .iter()
+            .all(|it| (&it.key, &it.effect) != (&taint.key, &taint.effect))
+        {
+            taints.push(taint);
+        }
+    }
+}
+
 fn quantities(capacity: &host::Capacity) -> BTreeMap<String, Quantity> {
     let text = |name: &str, value: i64| match name {
         "cpu" if value % 1000 == 0 => (value / 1000).to_string(),
@@ -294,6 +320,17 @@ pub(super) fn status_patch(shown: &NodeStatus, status: &NodeStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_registers_again_stays_cordoned_and_dedicated() {
+        let taint = |key: &str| json!({"key": key, "effect": "NoSchedule"});
+        let spec = |taints: &[Value]| json!({"unschedulable": true, "taints": taints});
+        let taints = [taint("dedicated"), taint("node.kubernetes.io/unreachable")];
+        let deleted = serde_json::from_value(json!({"spec": spec(&taints)})).unwrap();
+        let mut node = Node::default();
+        inherit(&mut node, &deleted);
+        assert_eq!(json!(node.spec), spec(&taints[..1]));
+    }
 
     #[test]
     fn only_changes_to_the_reporters_own_fields_contradict_it() {

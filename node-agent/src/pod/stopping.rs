@@ -30,12 +30,7 @@ impl PodMachine {
     pub(super) fn plan_stop(&mut self, now: Now) {
         if self.is_deleted() {
             let asked = self.pod.metadata.deletion_grace_period_seconds;
-            // The API object is already deleted, so wait only for the container to handle the signal.
-            let grace = if self.removed {
-                positive_seconds(1)
-            } else {
-                asked.map_or_else(|| self.grace(), positive_seconds)
-            };
+            let grace = asked.map_or_else(|| self.grace(), positive_seconds);
             let deadline = now.mono + grace;
             match &mut self.stop {
                 Some(stop) => {

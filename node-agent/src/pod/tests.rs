@@ -375,6 +375,18 @@ fn a_second_deletion_shortens_the_wait() {
 }
 
 #[test]
+fn a_pod_that_vanishes_without_a_deletion_keeps_its_grace_period() {
+    for (grace, seconds) in [(None, 30), (Some(0), 2)] {
+        let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
+        fixture.sandbox();
+        fixture.run("c", 0);
+        assert_eq!(fixture.send(Event::Removed { grace }), [terminate("c-0")]);
+        assert_eq!(fixture.later(seconds - 2), []);
+        assert_eq!(fixture.later(2), [kill("c-0")]);
+    }
+}
+
+#[test]
 fn a_pod_deleted_before_its_sandbox_is_up_leaves_nothing() {
     let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "image": "i"}]}));
     assert_eq!(fixture.delete(30), [Action::TeardownVolumes]);

@@ -44,7 +44,10 @@ pub enum Event {
     /// The object changed (or time passed: the machine always looks at the clock).
     Updated(Arc<Pod>),
     /// The object is gone from the API.
-    Removed,
+    Removed {
+        /// The seconds that its deletion has left it; `None` if it vanished without one, as in a restore.
+        grace: Option<i64>,
+    },
     /// This node cannot run it.
     Rejected {
         reason: String,

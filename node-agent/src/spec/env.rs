@@ -21,8 +21,8 @@ pub use fields::{field_value, resource_value};
 pub struct EnvSources {
     pub config_maps: BTreeMap<String, Arc<ConfigMap>>,
     pub secrets: BTreeMap<String, Arc<Secret>>,
-    /// Services whose variables are wanted: those of the pod's namespace and `default/kubernetes`.
-    pub services: Vec<Arc<Service>>,
+    /// The result of [`service_links`].
+    pub service_links: BTreeMap<String, String>,
 }
 
 /// Facts of the node and the pod's place on it.
@@ -58,6 +58,25 @@ pub fn references(container: &Container) -> (Vec<String>, Vec<String>) {
     (maps, secrets)
 }
 
+/// The variables that a pod gets for `default/kubernetes` and, unless it declines, for the Services of its namespace.
+pub fn service_links(pod: &Pod, services: &[Arc<Service>]) -> BTreeMap<String, String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
+    let links = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.enable_service_links)
+        .unwrap_or(true);
+    let mut variables = BTreeMap::new();
+    for service in services {
+        let place = service.metadata.namespace.as_deref().unwrap_or("");
+        let master = place == "default" && service.metadata.name.as_deref() == Some("kubernetes");
+        if master || links && place == namespace {
+            service_variables(service, &mut variables);
+        }
+    }
+    variables
+}
+
 /// The container's variables in order (without the image's). Later names replace earlier ones in place.
 pub fn resolve(
     pod: &Pod,
@@ -66,20 +85,7 @@ pub fn resolve(
     facts: &PodFacts,
 ) -> Result<Vec<(String, String)>, SpecError> {
     let mut env = Environment::default();
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
-    let links = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.enable_service_links)
-        .unwrap_or(true);
-    let mut services = BTreeMap::new();
-    for service in &sources.services {
-        let place = service.metadata.namespace.as_deref().unwrap_or("");
-        let master = place == "default" && service.metadata.name.as_deref() == Some("kubernetes");
-        if master || links && place == namespace {
-            service_variables(service, &mut services);
-        }
-    }
+    let mut services = sources.service_links.clone();
     let mut from_lists = Environment::default();
     add_env_from(container, sources, &mut from_lists)?;
     for (name, value) in from_lists.0 {

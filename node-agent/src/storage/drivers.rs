@@ -93,6 +93,10 @@ impl Drivers {
         });
     }
 
+    pub(super) fn publish_again(&self) {
+        self.state.send_modify(|_| {});
+    }
+
     pub(super) async fn keep_published(self: Arc<Self>) {
         let (mut changes, mut retry) = (self.state.subscribe(), RETRY_MIN);
         loop {

@@ -61,7 +61,6 @@ pub(super) struct Published {
 }
 
 impl Layout {
-    /// Creates the directory as a shared mount, so that the mounts of drivers in containers reach the host.
     pub(super) fn create(config: &Config) -> io::Result<Self> {
         let root = std::path::absolute(config.resolved_kubelet_dir())?;
         if std::os::unix::net::UnixStream::connect(root.join("pod-resources/kubelet.sock")).is_ok()
@@ -76,9 +75,6 @@ impl Layout {
                 .mode(0o750)
                 .create(root.join(name))?;
         }
-        if !mounts::propagation_of(&root)?.shared {
-            crate::sandbox::share_mounts_of(&root)?;
-        }
         // `corten down` and `corten reset` find the directories by these links.
         for (name, target) in [("kubelet-dir", &root), ("volume-dir", &config.volume_dir)] {
             let link = config.data_dir.join(name);
@@ -88,6 +84,14 @@ impl Layout {
             }
         }
         Ok(Self(root))
+    }
+
+    /// Makes the directory a shared mount, so that the mounts of drivers in containers reach the host.
+    pub(super) fn share(&self) -> io::Result<()> {
+        match mounts::propagation_of(&self.0)?.shared {
+            true => Ok(()),
+            false => crate::sandbox::share_mounts_of(&self.0),
+        }
     }
 
     /// The volume's directory for the whole node. It also identifies the volume.

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container as ContainerSpec, VolumeMount};
+use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, VolumeMount};
 use serde_json::Value;
 
 use super::start::{Request, cgroup_path, previous_run};
@@ -19,8 +19,12 @@ use crate::spec::expand::expand_strictly;
 use crate::spec::generate::{self, ContainerInputs, PidNamespace};
 use crate::spec::mounts::{BindMount, Propagation};
 use crate::spec::{ContainerKind, SpecError, user};
-use crate::supervisor::record::{boot_id, read_json};
+use crate::supervisor::record::{boot_id, read_json, write_json_durably};
 use crate::traits::SourceError;
+
+/// A new agent learns of its pods and of the Services at about the same time: it looks this often, at this interval.
+const SERVICES_POLLS: u32 = 40;
+const SERVICES_POLL: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// Everything that a container's OCI configuration is made of, and the configuration.
 pub(super) async fn configuration(
@@ -144,7 +148,7 @@ async fn environment(
     } else {
         request.ips.clone()
     };
-    let sources = env_sources(shared, &request.spec).await?;
+    let sources = env_sources(shared, &request.pod, &request.spec).await?;
     env::resolve(
         &request.pod,
         &request.spec,
@@ -169,12 +173,35 @@ fn previous_environment(shared: &Shared, request: &Request) -> Option<Vec<(Strin
     )
 }
 
-async fn env_sources(shared: &Shared, spec: &ContainerSpec) -> Result<EnvSources, SpecError> {
+/// The pod's variables for Services. They are recorded, for a host that boots while the API is away. Without a record the
+/// container must wait: it would lack the API server's address for its whole run.
+async fn service_links(shared: &Shared, pod: &Pod) -> Result<BTreeMap<String, String>, SpecError> {
+    let record = shared.pod_dir().join("service-links.json");
+    for _ in 0..SERVICES_POLLS {
+        if let Some(services) = shared.context.api.services(&shared.pod_ref.namespace) {
+            let links = env::service_links(pod, &services);
+            if read_json(&record).ok().as_ref() != Some(&links) {
+                // Without the record, a start after the next boot needs the API.
+                let _ = write_json_durably(&record, &links);
+            }
+            return Ok(links);
+        }
+        tokio::time::sleep(SERVICES_POLL).await;
+    }
+    let unknown = "services have not been read yet, so the environment is not known";
+    read_json(&record).map_err(|_| SpecError::Config(unknown.to_owned()))
+}
+
+async fn env_sources(
+    shared: &Shared,
+    pod: &Pod,
+    spec: &ContainerSpec,
+) -> Result<EnvSources, SpecError> {
     let (maps, secrets) = env::references(spec);
     let namespace = &shared.pod_ref.namespace;
     let objects = &shared.context.objects;
     let mut sources = EnvSources {
-        services: shared.context.api.services(namespace).unwrap_or_default(),
+        service_links: service_links(shared, pod).await?,
         ..EnvSources::default()
     };
     // Absent objects are left out: `env::resolve` knows whether they were optional.

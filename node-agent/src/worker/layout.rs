@@ -4,6 +4,7 @@
 //! <data>/pods/<uid>/pod.json                       the newest object seen
 //! <data>/pods/<uid>/allocation.json                allocated resources, once a resize was requested
 //! <data>/pods/<uid>/sandbox.json                   boot, addresses
+//! <data>/pods/<uid>/service-links.json             the variables for Services, as last seen
 //! <data>/pods/<uid>/waits.json                     back-offs: see `waits`
 //! <data>/pods/<uid>/volumes-ready                  the boot in which all volumes were set up
 //! <data>/pods/<uid>/containers/<name>/<attempt>/   one run: see supervisor::record

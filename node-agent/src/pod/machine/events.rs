@@ -26,7 +26,14 @@ impl PodMachine {
     pub(super) fn take(&mut self, event: Event, now: Now) {
         match event {
             Event::Updated(pod) => self.update(pod, now),
-            Event::Removed => self.removed = true,
+            Event::Removed { grace } => {
+                self.removed = true;
+                let metadata = &mut Arc::make_mut(&mut self.pod).metadata;
+                // A force-deleted container still gets a moment to handle the signal.
+                let grace = grace.map(|seconds| seconds.max(1));
+                metadata.deletion_grace_period_seconds =
+                    grace.or(metadata.deletion_grace_period_seconds);
+            }
             Event::Rejected { reason, message } => {
                 self.report(Severity::Warning, reason.clone(), message.clone(), None);
                 self.rejected = self.failed.is_none();

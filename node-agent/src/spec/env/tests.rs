@@ -30,7 +30,7 @@ fn env_of(
     let sources = EnvSources {
         config_maps: [("m".to_owned(), Arc::new(map))].into(),
         secrets: BTreeMap::new(),
-        services: vec![Arc::new(service)],
+        service_links: service_links(&pod(), &[Arc::new(service)]),
     };
     let facts = PodFacts {
         node_name: "n1".to_owned(),
