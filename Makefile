@@ -123,14 +123,16 @@ test: setup-test ## All tests: unit, component and e2e
 	@$(ENV); step "building the tests"; cargo test --workspace --locked --no-run; step "running the tests"; \
 	  cargo test --workspace --locked --no-fail-fast; times
 
-# The same features as every other step, so that nothing is built twice; only one crate has a test of each name.
-SIM = CORTEN_SIM_SEED="$(SEED)" CORTEN_SIM_SEEDS="$(SEEDS)" CORTEN_SIM_FROM="$(FROM)" cargo test --workspace --locked --lib -- --exact --ignored --nocapture
+SEEDS_ENV = CORTEN_SIM_SEED="$(SEED)" CORTEN_SIM_SEEDS="$(SEEDS)" CORTEN_SIM_FROM="$(FROM)"
 .PHONY: sim-store
+# An optimized build of its own, which pays off after about fifty seeds. PROFILE=dev takes the tests' build instead.
 sim: setup-build ## Simulate whole clusters under faults: SEEDS=n of them, or without end; SEED=n one again
-	@$(ENV); $(SIM) runs::more_seeds_hold
+	@$(ENV); $(SEEDS_ENV) cargo test $(if $(filter dev,$(PROFILE)),--workspace,--profile sim -p corten-sim) --locked --lib -- \
+	  --exact --ignored --nocapture runs::more_seeds_hold
 
+# The same features as every other step, so that nothing is built twice; only one crate has a test of this name.
 sim-store: setup-build ## Simulate the store alone, with faults of its disks; the same variables
-	@$(ENV); $(SIM) sim::runs::more_seeds_hold
+	@$(ENV); $(SEEDS_ENV) cargo test --workspace --locked --lib -- --exact --ignored --nocapture sim::runs::more_seeds_hold
 
 check: setup-build ## Format, lints, tidy: never writes
 	@$(ENV); step "format and lints"; cargo fmt --all --check; cargo clippy --workspace --all-targets --locked -- -D warnings; cargo run -q --locked -p xtask -- tidy; cargo run -q --locked -p xtask -- deps; times

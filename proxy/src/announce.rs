@@ -12,7 +12,7 @@ use std::time::Duration;
 use corten_client::leader::LeaderConfig;
 
 pub use holder::Announcer;
-pub use interface::Interface;
+pub use interface::{Addresses, HostAddresses, Interface};
 
 /// Other hosts take the Lease over after seeing no renewal for this long.
 pub const LEASE_DURATION: Duration = Duration::from_secs(5);
@@ -20,7 +20,7 @@ pub const LEASE_DURATION: Duration = Duration::from_secs(5);
 pub const ADDRESS_LIFETIME: Duration = Duration::from_secs(3);
 pub const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How late the kernel may remove an address: it checks at most once a second, and rounds its timer up.
-const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(1_500);
+pub const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(1_500);
 
 /// The election for the Lease `kube-system/<name>`.
 pub fn election(name: &str, identity: &str) -> LeaderConfig {
@@ -33,7 +33,7 @@ pub fn election(name: &str, identity: &str) -> LeaderConfig {
 
 /// The kernel lifetime, in whole seconds, of an address that is set `elapsed` after the renewal was sent; `None` when it
 /// is too late.
-fn lifetime_seconds(elapsed: Duration) -> Option<u32> {
+pub fn lifetime_seconds(elapsed: Duration) -> Option<u32> {
     let left = (LEASE_DURATION - EXPIRY_DELAY_MAX).checked_sub(elapsed)?;
     u32::try_from(left.as_secs()).ok().filter(|left| *left > 0)
 }

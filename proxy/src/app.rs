@@ -1,6 +1,7 @@
 //! The proxy as a whole: config, then build (checks, prepares the host, binds), then run until shutdown.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use corten_base::admin::AdminServer;
 use corten_base::config::ConfigError;
@@ -15,6 +16,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::watch;
 
+use crate::announce::{Announcer, HostAddresses};
 use crate::config::Config;
 use crate::dns::{
     self, BY_ADDRESS, BY_CLUSTER_IP, Upstreams, Zone, addresses_of, cluster_ip_of, system_resolvers,
@@ -184,7 +186,8 @@ impl Proxy {
         };
         crate::ingress::start(&self.config, shared, &self.admin, shutdown);
         let (nodes, synced) = (sync.nodes.clone(), sync.synced.subscribe());
-        crate::announce::Announcer::start(&self.client, &self.node, nodes, synced, shutdown);
+        let addresses = Arc::new(HostAddresses);
+        Announcer::start(&self.client, &self.node, nodes, addresses, synced, shutdown);
     }
 
     async fn start_dns(

@@ -10,12 +10,15 @@ use std::time::Duration;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_sim_platform::machine::{Machine, Process};
 use corten_sim_platform::net::{HostId, Net};
-use corten_store::simulated::{SimMember, Storage};
+use corten_store::simulated::{Backup, SimMember, Storage};
+use corten_store_core::Refounding;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use crate::history::Snapshot;
 use crate::log;
-use crate::roles::{self, ALL, API_SERVERS, Environment, MEMBERS, USERS};
+use crate::roles::{self, AGENTS, ALL, API_SERVERS, Environment, MEMBERS, USERS};
+use crate::users::Features;
 
 /// The shortest and the longest time between two turns of a process. Timers are late by up to the latter.
 const POLL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(128));
@@ -28,6 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) net: Net,
     pub(crate) environment: Environment,
     hosts: Vec<Host>,
+    backup: Option<(Backup, Snapshot)>,
     rng: StdRng,
 }
 
@@ -95,11 +99,13 @@ impl Cluster {
         let mut hosts: Vec<Host> = ALL.map(host).collect();
         // Certificates are issued by the simulated clock.
         hosts[0].enter();
-        let environment = Environment::new(dir).expect("the certificates are written");
+        let environment = Environment::new(dir, Features::choose(&mut rng))
+            .expect("the certificates are written");
         let mut cluster = Self {
             net,
             environment,
             hosts,
+            backup: None,
             rng,
         };
         ALL.for_each(|id| cluster.boot(id));
@@ -137,7 +143,7 @@ impl Cluster {
         });
     }
 
-    /// Kills the host's process. After a loss of `power` no peer is told, and a member loses its page cache.
+    /// Kills the host's process. After a loss of `power` no peer is told, and the host loses its page cache.
     pub(crate) fn kill(&mut self, id: HostId, power: bool) {
         let host = &mut self.hosts[id];
         if host.running.is_some() {
@@ -145,6 +151,50 @@ impl Cluster {
             host.kill();
             host.storage.restart(power, &mut self.rng);
         }
+        if power && AGENTS.contains(&id) {
+            let lost = self.environment.lose_power(id, &mut self.rng);
+            lost.expect("the node's files can be changed");
+        }
+    }
+
+    /// Takes a backup of a member that has all changes, unless there is a backup or no such member.
+    pub(crate) fn back_up(&mut self) {
+        let history = &self.environment.shared.lock().history;
+        let is_current = |host: &&Host| {
+            let member = host.running.as_ref().and_then(|it| it.member.as_ref());
+            member
+                .and_then(SimMember::state)
+                .is_some_and(|state| history.ends_with(&state))
+        };
+        if let Some(host) = self
+            .hosts
+            .iter()
+            .find(is_current)
+            .filter(|_| self.backup.is_none())
+        {
+            log::note("FAULT", "a backup is taken");
+            self.backup = Some((host.storage.back_up(), history.snapshot()));
+        }
+    }
+
+    /// Kills all members and restores the backup to them, as the runbook does it.
+    pub(crate) fn restore(&mut self) {
+        let Some((backup, snapshot)) = self.backup.take() else {
+            return;
+        };
+        let how = Refounding {
+            bump_revision: 1_000_000_000,
+            mark_compacted: true,
+        };
+        for id in MEMBERS {
+            self.kill(id, false);
+            let (seed, config) = (self.rng.random(), self.environment.member(id));
+            let restored = Storage::restored(seed, &backup, config, how);
+            self.hosts[id].storage = restored.expect("the backup is restored");
+        }
+        let history = &mut self.environment.shared.lock().history;
+        history.restore(snapshot, how.bump_revision);
+        crate::csi::after_restore(&self.environment.disks, history);
     }
 
     /// As SIGSTOP and SIGCONT.

@@ -35,6 +35,9 @@ enum Act {
     Hold(HostId, HostId, bool),
     /// One of the host's connections stops delivering to it.
     Stall(HostId),
+    BackUp,
+    /// Kills the members, and replaces their data by the backup.
+    Restore,
 }
 
 impl Act {
@@ -43,7 +46,7 @@ impl Act {
             Self::Kill(host) | Self::PowerOff(host) => Some(Self::Boot(host)),
             Self::Pause(host, _) => Some(Self::Pause(host, false)),
             Self::Hold(from, to, _) => Some(Self::Hold(from, to, false)),
-            Self::Boot(_) | Self::Stall(_) => None,
+            Self::Boot(_) | Self::Stall(_) | Self::BackUp | Self::Restore => None,
         }
     }
 
@@ -55,6 +58,8 @@ impl Act {
             Self::Pause(host, paused) => cluster.pause(host, paused),
             Self::Hold(from, to, held) => cluster.net.hold(from, to, held),
             Self::Stall(host) => cluster.net.stall_one(host),
+            Self::BackUp => cluster.back_up(),
+            Self::Restore => cluster.restore(),
         }
     }
 }
@@ -105,7 +110,28 @@ impl Faults {
                 false => lasts + Duration::from_millis(rng.random_range(0..20_000)),
             };
         }
+        if faults.rng.random_ratio(1, 8) {
+            faults.plan_a_restore(at);
+        }
         faults
+    }
+
+    /// The last fault: the store goes back to before one of the others.
+    fn plan_a_restore(&mut self, at: Duration) {
+        let earlier = self.rng.random_range(0..self.planned.len());
+        self.planned[earlier].acts.insert(0, Act::BackUp);
+        // The runbook stops whole hosts. The store of a hosted control plane is restored under running servers.
+        let stopped = [MEMBERS, MEMBERS.start..SCHEDULERS.end][self.rng.random_range(0..2)].clone();
+        let lasts = Duration::from_secs_f64(*SECONDS.choose(&mut self.rng).expect("not empty"));
+        let fault = Fault {
+            what: format!(
+                "the store is restored, with {} processes down for {lasts:?}",
+                stopped.len()
+            ),
+            during: at..at + lasts,
+            acts: stopped.map(Act::Kill).chain([Act::Restore]).collect(),
+        };
+        self.planned.insert(0, fault);
     }
 
     /// Whether all faults have ended.
@@ -128,7 +154,7 @@ impl Faults {
         }
     }
 
-    /// A container that is to crash now, about every 10 s: its pod's UID. Call it once a second.
+    /// Crashes a container about every 10 s, and returns its pod's UID. Call it once a second.
     pub(crate) fn crash_a_container(&mut self, cluster: &Cluster) -> Option<String> {
         let node = self.crashes.then(|| self.pick(AGENTS))?;
         let mut kernel = cluster.environment.kernels[&node].lock();
@@ -155,15 +181,12 @@ impl Faults {
         let anyone = self.pick(MEMBERS.start..PROXIES.end);
         let others = MEMBERS.filter(|other| *other != member);
         let name = roles::name;
-        match self.rng.random_range(0..18) {
+        match self.rng.random_range(0..20) {
             0 | 1 => (
                 "all API servers are down".into(),
                 API_SERVERS.map(Act::Kill).collect(),
             ),
-            2 | 3 => (
-                "the store is paused".into(),
-                MEMBERS.map(|it| Act::Pause(it, true)).collect(),
-            ),
+            2 | 3 => ("the store is paused".into(), pause(MEMBERS)),
             4 => (
                 "the store has no quorum".into(),
                 others.map(Act::PowerOff).collect(),
@@ -205,15 +228,20 @@ impl Faults {
                 format!("{} is paused", name(anyone)),
                 vec![Act::Pause(anyone, true)],
             ),
-            _ => {
-                let all = CONTROLLERS.chain(SCHEDULERS).map(|it| Act::Pause(it, true));
-                (
-                    "controllers and schedulers are paused".into(),
-                    all.collect(),
-                )
-            }
+            17 | 18 => (
+                format!("{} loses power", name(agent)),
+                vec![Act::PowerOff(agent), Act::PowerOff(agent + AGENTS.len())],
+            ),
+            _ => (
+                "the leaders are paused".into(),
+                pause(CONTROLLERS.start..SCHEDULERS.end),
+            ),
         }
     }
+}
+
+fn pause(hosts: Range<HostId>) -> Vec<Act> {
+    hosts.map(|host| Act::Pause(host, true)).collect()
 }
 
 /// Holds all packets between `hosts` and `others`.

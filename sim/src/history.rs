@@ -28,6 +28,14 @@ pub(crate) struct History {
     /// The current objects, with the revisions of their last changes.
     objects: BTreeMap<String, (u64, Arc<Value>)>,
     through: Revision,
+    /// The number of changes before the store was restored, if it was.
+    pub(crate) restored_at: Option<usize>,
+}
+
+/// The objects at one moment.
+pub(crate) struct Snapshot {
+    objects: BTreeMap<String, (u64, Arc<Value>)>,
+    revision: Revision,
 }
 
 impl History {
@@ -51,6 +59,36 @@ impl History {
                 self.record(key, kv.mod_revision.unsigned_abs(), new);
             }
         }
+    }
+
+    /// Whether the member has applied all known changes.
+    pub(crate) fn ends_with(&self, member: &Store) -> bool {
+        self.through == member.revision()
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            objects: self.objects.clone(),
+            revision: self.through,
+        }
+    }
+
+    /// The store has gone back to `snapshot`, with its revision raised by `bump`.
+    pub(crate) fn restore(&mut self, snapshot: Snapshot, bump: u64) {
+        let bump = i64::try_from(bump).expect("a revision");
+        self.through = Revision::new(snapshot.revision.get() + bump);
+        self.objects = snapshot.objects;
+        self.restored_at = Some(self.changes.len());
+    }
+
+    /// The current objects, as if each had just been created.
+    pub(crate) fn creations(&self) -> impl Iterator<Item = Change> {
+        self.objects.iter().map(|(key, (revision, object))| Change {
+            revision: *revision,
+            key: key.clone(),
+            old: None,
+            new: Some(Arc::clone(object)),
+        })
     }
 
     fn record(&mut self, key: String, revision: u64, new: Option<Arc<Value>>) {

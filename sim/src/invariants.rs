@@ -1,7 +1,10 @@
-//! What must hold at every step (`objects`, `writes`, `nodes`, `containers`) and after healing (`convergence`).
+//! What must hold at every step (`objects`, `writes`, `nodes`, `containers`, `exclusive`) and after healing (`convergence`,
+//! `caches`).
 
+pub(crate) mod caches;
 pub(crate) mod containers;
 pub(crate) mod convergence;
+pub(crate) mod exclusive;
 pub(crate) mod nodes;
 pub(crate) mod objects;
 pub(crate) mod writes;

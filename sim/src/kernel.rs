@@ -1,6 +1,7 @@
-//! What a node's kernel and runtime hold: containers, sandboxes and addresses. It outlives the agent.
+//! What a node's kernel and runtime hold: containers, sandboxes, mounts and addresses. It outlives the agent.
 //!
-//! A container whose arguments are `sleep N` exits with 0 after N seconds; any other runs until it is signalled or crashed.
+//! A container whose arguments are `sleep N` exits with 0 after N seconds; any other runs until it is signalled, crashed or
+//! fenced.
 //! Invariant: every operation is idempotent, as the agent's traits require.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use corten_node_agent::cgroup::ContainerStats;
@@ -18,10 +19,12 @@ use corten_node_agent::runtime::{
 use corten_node_agent::sandbox::Sandbox;
 use corten_node_agent::sandbox::owned::Owner;
 use corten_node_agent::spec::sysctls::Setting;
-use corten_node_agent::supervisor::record::{ContainerDir, ExitRecord, StartedRecord};
+use corten_node_agent::supervisor::fence;
+use corten_node_agent::supervisor::record::{ContainerDir, ExitRecord, StartedRecord, boot_id};
 use corten_node_agent::traits::{
     NetworkError, NetworkRequest, PodIps, PodNetwork, StreamRequest, StreamSession,
 };
+use corten_proxy::announce::{Addresses, EXPIRY_DELAY_MAX, lifetime_seconds};
 use ipnet::IpNet;
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
@@ -44,6 +47,12 @@ pub(crate) struct State {
     pub(crate) sandboxes: BTreeSet<PathBuf>,
     /// By pod UID.
     pub(crate) addresses: BTreeMap<String, IpAddr>,
+    /// The handle of the volume at each path that the CSI driver has mounted.
+    pub(crate) mounts: BTreeMap<String, String>,
+    /// Load balancer addresses, with the times at which they expire.
+    pub(crate) announced: BTreeMap<IpAddr, Duration>,
+    /// How often it has lost power.
+    pub(crate) boots: u32,
     cidr: Option<IpNet>,
     allocated: usize,
 }
@@ -53,6 +62,12 @@ pub(crate) struct Run {
     /// The pod's key in the store.
     pub(crate) pod: String,
     pub(crate) uid: String,
+    /// The handles of the volumes that it has mounted.
+    pub(crate) volumes: Vec<String>,
+    /// The file with its deadline, if the pod is fenced.
+    pub(crate) fence: Option<PathBuf>,
+    /// How many runs of the container came before it.
+    pub(crate) attempt: u32,
     dir: ContainerDir,
     started: StartedRecord,
     /// When it exits, and with which code.
@@ -82,25 +97,49 @@ impl Kernel {
         self.0.lock()
     }
 
-    /// Ends the containers that are due.
+    /// Loses all that is in memory. The allocations of pod addresses are files.
+    pub(crate) fn lose_power(&self) {
+        let mut state = self.lock();
+        *state = State {
+            boots: state.boots + 1,
+            allocated: state.allocated,
+            ..State::default()
+        };
+    }
+
+    /// Ends the containers and addresses that are due.
     pub(crate) fn step(&self) {
-        for run in self.lock().runs.values_mut() {
+        let mut state = self.lock();
+        state.announced.retain(|_, until| *until > log::now());
+        for run in state.runs.values_mut().filter(|run| run.is_running()) {
+            if run.fence.as_deref().is_some_and(has_expired) {
+                log::note("kernel", format_args!("{} is fenced", run.pod));
+                run.exit_in(Duration::ZERO, 137);
+            }
             let Some((_, exit_code)) = run.due.take_if(|(at, _)| *at <= log::now()) else {
                 continue;
             };
-            let record = ExitRecord {
-                exit_code,
-                signal: None,
-                oom_killed: false,
-                started_at: Some(run.started.started_at),
-                finished_at: Timestamp::now(),
-                start_error: None,
-                lost: false,
-            };
+            let record = exit_record(&run.started, exit_code);
             log::note("kernel", format_args!("{} exits with {exit_code}", run.pod));
             run.dir.write_exit(&record).expect("its directory exists");
             run.exit.send_replace(Some(record));
         }
+    }
+}
+
+fn has_expired(deadline: &Path) -> bool {
+    fence::read(deadline) <= fence::now()
+}
+
+fn exit_record(started: &StartedRecord, exit_code: i32) -> ExitRecord {
+    ExitRecord {
+        exit_code,
+        signal: None,
+        oom_killed: false,
+        started_at: Some(started.started_at),
+        finished_at: Timestamp::now(),
+        start_error: None,
+        lost: false,
     }
 }
 
@@ -142,31 +181,62 @@ impl ContainerRuntime for Kernel {
             pid: 0,
             pid_start_ticks: 0,
             supervisor_pid: 0,
-            boot_id: String::new(),
+            boot_id: boot_id(),
             started_at: Timestamp::now(),
         };
         let seconds = text(&request.config["process"]["args"][1]).parse().ok();
+        let mut env = request.config["process"]["env"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let has_address = env.any(|it| text(it).starts_with("KUBERNETES_SERVICE_HOST="));
+        assert!(has_address, "{name} starts without the API's address");
+        let mut state = self.lock();
+        let mounts = request.config["mounts"].as_array().into_iter().flatten();
+        let sources = mounts.map(|mount| text(&mount["source"]));
+        let volumes = sources
+            .filter(|source| source.contains("~csi"))
+            .map(|source| {
+                let handle = state.mounts.get(source);
+                handle.expect("a container's volume is mounted").clone()
+            });
+        let dir = request.container.dir;
+        let attempt = dir.0.file_name().and_then(|it| it.to_str()?.parse().ok());
+        dir.write_started(&started).expect("its directory exists");
         let run = Run {
             pod: format!("pods/{}", name.replace('_', "/")),
             uid: uid.to_owned(),
-            dir: request.container.dir,
+            volumes: volumes.collect(),
+            fence: request.deadline_file,
+            attempt: attempt.expect("a run's directory is its number"),
+            dir,
             started: started.clone(),
             due: seconds.map(|seconds| (log::now() + Duration::from_secs(seconds), 0)),
             exit: watch::Sender::default(),
         };
         log::note("kernel", format_args!("{} starts", run.pod));
-        let before = self.lock().runs.insert(request.container.id, run);
+        let before = state.runs.insert(request.container.id, run);
         assert!(before.is_none(), "a container is started twice");
         Ok(StartOutcome::Running(started))
     }
 
     async fn recover(&self, container: &Container) -> Result<Option<StartOutcome>, RuntimeError> {
-        Ok(self.lock().runs.get(&container.id).map(|run| {
-            let running = StartOutcome::Running(run.started.clone());
-            run.exit
-                .borrow()
-                .clone()
-                .map_or(running, StartOutcome::Ended)
+        if let Some(exit) = container.dir.exit() {
+            return Ok(Some(StartOutcome::Ended(exit)));
+        }
+        if let Some(run) = self.lock().runs.get(&container.id) {
+            return Ok(Some(StartOutcome::Running(run.started.clone())));
+        }
+        Ok(container.dir.started().map(|started| {
+            let lost = ExitRecord {
+                lost: true,
+                ..exit_record(&started, 137)
+            };
+            container
+                .dir
+                .write_exit(&lost)
+                .expect("its directory exists");
+            StartOutcome::Ended(lost)
         }))
     }
 
@@ -240,6 +310,29 @@ impl ContainerRuntime for Kernel {
     }
 }
 
+#[async_trait]
+impl Addresses for Kernel {
+    fn is_on_link(&self, _: IpAddr) -> bool {
+        true
+    }
+
+    async fn add(&self, ip: IpAddr, sent: Instant) -> io::Result<bool> {
+        let Some(seconds) = lifetime_seconds(sent.elapsed()) else {
+            return Addresses::remove(self, ip).await.map(|()| false);
+        };
+        let until = log::now() + Duration::from_secs(seconds.into()) + EXPIRY_DELAY_MAX;
+        if self.lock().announced.insert(ip, until).is_none() {
+            log::note("kernel", format_args!("{ip} is announced"));
+        }
+        Ok(true)
+    }
+
+    async fn remove(&self, ip: IpAddr) -> io::Result<()> {
+        self.lock().announced.remove(&ip);
+        Ok(())
+    }
+}
+
 fn no_network(cause: &str) -> NetworkError {
     let cause = cause.to_owned();
     NetworkError { cause }
@@ -258,17 +351,15 @@ impl PodNetwork for Kernel {
 
     async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
         let mut state = self.lock();
+        if let Some(address) = state.addresses.get(&request.sandbox_id) {
+            return Ok(vec![*address]);
+        }
+        let cidr = state.cidr.ok_or_else(|| no_network("no pod CIDR"))?;
         state.allocated += 1;
-        let next = state
-            .cidr
-            .and_then(|cidr| cidr.hosts().nth(state.allocated));
+        let next = cidr.hosts().nth(state.allocated);
         let next = next.ok_or_else(|| no_network("no free address"))?;
-        Ok(vec![
-            *state
-                .addresses
-                .entry(request.sandbox_id.clone())
-                .or_insert(next),
-        ])
+        state.addresses.insert(request.sandbox_id.clone(), next);
+        Ok(vec![next])
     }
 
     async fn check(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {

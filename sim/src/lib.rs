@@ -11,7 +11,8 @@
 //! cluster     the hosts: start, kill, pause, step; who can reach whom
 //! roles       the configuration and main function of each process
 //! users       clients that change workloads, write registers and watch
-//! kernel      a node's containers, sandboxes and addresses, modelled
+//! csi         a driver for network disks, modelled
+//! kernel      a node's containers, sandboxes, mounts and addresses, modelled
 //! history     the store's committed changes, and the objects that they lead to
 //! log         the run's log, with what the components trace
 //! ```
@@ -19,6 +20,7 @@
 #![cfg(test)]
 
 mod cluster;
+mod csi;
 mod faults;
 mod history;
 mod invariants;

@@ -3,10 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use corten_sim_platform::seeds::LOG;
 use tracing_subscriber::EnvFilter;
 
 thread_local! {
-    static LINES: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static SOURCE: RefCell<String> = const { RefCell::new(String::new()) };
 }
@@ -39,11 +39,12 @@ pub(crate) fn set_source(name: &str) {
 
 pub(crate) fn note(source: &str, what: impl std::fmt::Display) {
     let line = format!("{:>8.3} {source:<13} {what}", now().as_secs_f64());
-    LINES.with_borrow_mut(|lines| lines.push(line));
+    LOG.lock().push(line);
 }
 
-pub(crate) fn take() -> Vec<String> {
-    LINES.take()
+/// The number of lines so far.
+pub(crate) fn len() -> usize {
+    LOG.lock().len()
 }
 
 struct Writer;

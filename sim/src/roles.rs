@@ -13,18 +13,30 @@ use corten_api::rules::ip::Family;
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions};
+use corten_client::client::ListOptions;
+use corten_client::events::Recorder;
 use corten_client::{Client, ClientConfig};
+use corten_node_agent::api::ClusterApi;
 use corten_node_agent::cgroup::Cgroups;
-use corten_node_agent::testing::{DirectoryImage, PlainVolumes};
+use corten_node_agent::storage::Storage;
+use corten_node_agent::testing::DirectoryImage;
+use corten_node_agent::volumes::Volumes;
 use corten_node_agent::{Agent, Services};
+use corten_proxy::announce::Announcer;
 use corten_proxy::sync::{BY_SERVICE, service_of};
+use corten_sim_platform::files;
 use corten_sim_platform::net::HostId;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use tokio::sync::watch;
 
+use crate::csi::node::NodePlugin;
+use crate::csi::{self, Disks};
 use crate::kernel::Kernel;
-use crate::users::{self, Handle};
+use crate::users::{self, Features, Handle, Shared};
 
 pub(crate) const MEMBERS: Range<HostId> = 0..3;
 pub(crate) const API_SERVERS: Range<HostId> = 3..6;
@@ -33,7 +45,8 @@ pub(crate) const SCHEDULERS: Range<HostId> = 8..10;
 pub(crate) const AGENTS: Range<HostId> = 10..13;
 pub(crate) const PROXIES: Range<HostId> = 13..16;
 pub(crate) const USERS: Range<HostId> = 16..18;
-pub(crate) const ALL: Range<HostId> = 0..18;
+pub(crate) const SIDECARS: Range<HostId> = 18..19;
+pub(crate) const ALL: Range<HostId> = 0..19;
 
 /// A host's name in the log, and the Node's name for an agent's.
 pub(crate) fn name(host: HostId) -> String {
@@ -45,6 +58,7 @@ pub(crate) fn name(host: HostId) -> String {
         ("node", AGENTS),
         ("proxy", PROXIES),
         ("user", USERS),
+        ("sidecars", SIDECARS),
     ];
     let found = roles.into_iter().find(|(_, hosts)| hosts.contains(&host));
     let (role, hosts) = found.expect("every host has a role");
@@ -63,6 +77,9 @@ pub(crate) struct Environment {
     pub(crate) kernels: BTreeMap<HostId, Kernel>,
     /// By the proxy's host.
     pub(crate) proxies: Arc<Mutex<BTreeMap<HostId, ProxyCaches>>>,
+    /// The client of each host's latest process, with its caches.
+    pub(crate) clients: Arc<Mutex<BTreeMap<HostId, Client>>>,
+    pub(crate) disks: Disks,
     pub(crate) shared: Handle,
 }
 
@@ -89,7 +106,7 @@ impl ProxyCaches {
 
 impl Environment {
     /// Writes a CA and every host's certificate into `dir`.
-    pub(crate) fn new(dir: &Path) -> Result<Self> {
+    pub(crate) fn new(dir: &Path, features: Features) -> Result<Self> {
         let authority = Authority::create("simulation")?;
         authority.write(dir, "ca")?;
         for host in API_SERVERS.start..ALL.end {
@@ -98,7 +115,7 @@ impl Environment {
                     ("system:kube-controller-manager".to_owned(), None)
                 }
                 _ if SCHEDULERS.contains(&host) => ("system:kube-scheduler".to_owned(), None),
-                _ if USERS.contains(&host) => (name(host), Some("system:masters")),
+                _ if host >= USERS.start => (name(host), Some("system:masters")),
                 _ if API_SERVERS.contains(&host) => (name(host), None),
                 _ => (
                     format!("system:node:{}", name(node_of(host))),
@@ -119,7 +136,12 @@ impl Environment {
             dir: dir.to_owned(),
             kernels: AGENTS.map(|host| (host, Kernel::default())).collect(),
             proxies: Arc::default(),
-            shared: Handle::default(),
+            clients: Arc::default(),
+            disks: Disks::default(),
+            shared: Arc::new(Mutex::new(Shared {
+                features,
+                ..Shared::default()
+            })),
         })
     }
 
@@ -130,6 +152,15 @@ impl Environment {
     /// Where an agent keeps a directory for each pod.
     pub(crate) fn pods_dir(&self, agent: HostId) -> PathBuf {
         self.file(agent, "data").join("pods")
+    }
+
+    /// What a node's loss of power does to its kernel and files.
+    pub(crate) fn lose_power(&self, agent: HostId, rng: &mut StdRng) -> std::io::Result<()> {
+        self.kernels[&agent].lose_power();
+        std::fs::remove_dir_all(self.file(agent, "run"))?;
+        std::fs::create_dir(self.file(agent, "run"))?;
+        let loss = *[0.0, 0.2, 1.0].choose(rng).expect("not empty");
+        files::lose_power(&self.file(agent, "data"), loss, rng)
     }
 
     pub(crate) fn member(&self, host: HostId) -> corten_store::Config {
@@ -171,6 +202,7 @@ impl Environment {
             return Ok(Box::pin(server.run(never)).await?);
         }
         let client = Client::connect(&self.client(host))?;
+        self.clients.lock().insert(host, client.clone());
         if CONTROLLERS.contains(&host) {
             let config = corten_controllers::Config {
                 cluster_cidr: Some("10.244.0.0/16".parse().map_err(anyhow::Error::msg)?),
@@ -187,20 +219,13 @@ impl Environment {
             };
             Box::pin(corten_scheduler::Scheduler::build(config, Some(client))?.run(never)).await?;
         } else if AGENTS.contains(&host) {
-            let building = Agent::build_with(self.agent(host), client, Some(self.services(host)));
+            let services = self.services(host, &client, &never).await?;
+            let building = Agent::build_with(self.agent(host), client, Some(services));
             Box::pin(Box::pin(building).await?.run(never)).await;
         } else if PROXIES.contains(&host) {
-            let caches = ProxyCaches {
-                services: Cache::start(&client, CacheOptions::all(), &never),
-                slices: Cache::start(
-                    &client,
-                    CacheOptions::all().index(BY_SERVICE, service_of),
-                    &never,
-                ),
-            };
-            self.proxies.lock().insert(host, caches);
-            corten_client::servers::follow(client, self.file(node_of(host), "servers"), never)
-                .await;
+            Box::pin(self.proxy(host, client, never)).await;
+        } else if SIDECARS.contains(&host) {
+            Box::pin(csi::run(client, self.disks, &never)).await;
         } else {
             let shared = || Arc::clone(&self.shared);
             let deploys = async {
@@ -216,6 +241,25 @@ impl Environment {
             );
         }
         Ok(())
+    }
+
+    /// A proxy without its rules for the kernel.
+    async fn proxy(&self, host: HostId, client: Client, never: Shutdown) {
+        let slices = CacheOptions::all().index(BY_SERVICE, service_of);
+        let caches = ProxyCaches {
+            services: Cache::start(&client, CacheOptions::all(), &never),
+            slices: Cache::start(&client, slices, &never),
+        };
+        self.proxies.lock().insert(host, caches);
+        let (agent, node) = (node_of(host), name(node_of(host)));
+        let own = ListOptions::default().fields(&format!("metadata.name={node}"));
+        let nodes = Cache::start(&client, CacheOptions::all().select(own), &never);
+        let (kernel, synced) = (
+            Arc::new(self.kernels[&agent].clone()),
+            watch::channel(true).1,
+        );
+        Announcer::start(&client, &node, nodes, kernel, synced, &never);
+        corten_client::servers::follow(client, self.file(agent, "servers"), never).await;
     }
 
     fn api_server(&self, host: HostId) -> corten_apiserver::Config {
@@ -252,11 +296,22 @@ impl Environment {
         }
     }
 
-    fn services(&self, host: HostId) -> Services {
-        let kernel = Arc::new(self.kernels[&host].clone());
-        Services {
+    async fn services(&self, host: HostId, client: &Client, never: &Shutdown) -> Result<Services> {
+        let (node, kernel) = (name(host), self.kernels[&host].clone());
+        let recorder = Recorder::start(client, "kubelet", &node, never);
+        let objects = Arc::new(ClusterApi::new(client.clone(), recorder, never));
+        let storage = Storage::without_mounts(&self.agent(host), client, objects.clone(), never)?;
+        let plugin = NodePlugin {
+            node,
+            kernel: kernel.clone(),
+            disks: Arc::clone(&self.disks),
+        };
+        let registered = storage.plugin_handler().register(&plugin.serve()).await;
+        registered.map_err(anyhow::Error::msg)?;
+        let kernel = Arc::new(kernel);
+        Ok(Services {
             images: Arc::new(DirectoryImage(self.file(host, "image"))),
-            volumes: Arc::new(PlainVolumes),
+            volumes: Arc::new(Volumes::new(objects).with_storage(storage)),
             devices: None,
             network: kernel.clone(),
             runtime: kernel,
@@ -266,7 +321,7 @@ impl Environment {
                 unified: None,
             },
             supervisor: PathBuf::new(),
-        }
+        })
     }
 }
 

@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use corten_client::{Client, Target};
 use parking_lot::Mutex;
+use rand::Rng;
 use serde_json::Value;
 
 use crate::history::History;
+use crate::log;
 
 /// What the run expects of its users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,9 +30,30 @@ pub(crate) enum Phase {
     Teardown,
 }
 
+/// What a run's workloads use. Each feature costs time, and can hide the faults of the others.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Features {
+    pub(crate) claims: bool,
+    pub(crate) fencing: bool,
+    pub(crate) load_balancer: bool,
+}
+
+impl Features {
+    pub(crate) fn choose(rng: &mut impl Rng) -> Self {
+        let features = Self {
+            claims: rng.random_ratio(1, 2),
+            fencing: rng.random_ratio(1, 3),
+            load_balancer: rng.random_ratio(1, 3),
+        };
+        log::note("PHASE", format_args!("{features:?}"));
+        features
+    }
+}
+
 /// What the users share with the run.
 #[derive(Default)]
 pub(crate) struct Shared {
+    pub(crate) features: Features,
     pub(crate) phase: Phase,
     pub(crate) history: History,
     pub(crate) writes: Vec<registers::Write>,

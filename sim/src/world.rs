@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::history::History;
 use crate::invariants::containers::Containers;
+use crate::invariants::exclusive::Exclusive;
 use crate::invariants::nodes::Nodes;
 use crate::invariants::objects::Objects;
 use crate::invariants::{Verdict, convergence, writes};
@@ -36,7 +37,10 @@ pub(crate) fn run(seed: u64, dir: &Path) -> Outcome {
         objects: Objects::default(),
         nodes: Nodes::default(),
         containers: Containers::default(),
+        exclusive: Some(Exclusive::default()),
+        restored: false,
         checked: 0,
+        logged: 0,
         next_second: SECOND,
     };
     let verdict = world.run(seed);
@@ -48,7 +52,6 @@ pub(crate) fn run(seed: u64, dir: &Path) -> Outcome {
     let seconds = log::now().as_secs();
     Outcome {
         verdict,
-        log: log::take(),
         summary: format!("{seconds} s simulated, {changes} changes, {writes} writes of clients"),
     }
 }
@@ -58,6 +61,11 @@ struct World {
     objects: Objects,
     nodes: Nodes,
     containers: Containers,
+    /// `None` from a restore until the cluster has settled: it has forgotten which pods run, and where.
+    exclusive: Option<Exclusive>,
+    restored: bool,
+    /// The length of the log at the last step. Whatever starts or is attached is logged.
+    logged: usize,
     /// How many changes of the history have been checked.
     checked: usize,
     next_second: Duration,
@@ -81,6 +89,7 @@ impl World {
         self.until(CONSISTENT_WITHIN, convergence::is_consistent)?;
         self.wait(QUIET.0)?;
         self.until(SETTLED_WITHIN, convergence::has_settled)?;
+        self.exclusive.get_or_insert_default();
         self.wait(QUIET.0)?;
         let settled = self.checked;
         self.wait(QUIET.1)?;
@@ -127,11 +136,24 @@ impl World {
         self.cluster.step()?;
         let mut shared = self.cluster.environment.shared.lock();
         shared.violations.pop().map_or(Ok(()), Err)?;
-        for change in &shared.history.changes[self.checked..] {
+        let history = &shared.history;
+        if history.restored_at.is_some() && !std::mem::replace(&mut self.restored, true) {
+            (self.objects, self.exclusive) = (Objects::restored(history)?, None);
+            self.containers = Containers::default();
+        }
+        for change in &history.changes[self.checked..] {
             self.objects.see(change)?;
             self.nodes.see(change)?;
+            self.exclusive
+                .iter_mut()
+                .for_each(|it| it.see(change, history));
         }
-        self.checked = shared.history.changes.len();
+        self.checked = history.changes.len();
+        if let Some(exclusive) = &self.exclusive
+            && std::mem::replace(&mut self.logged, log::len()) != self.logged
+        {
+            exclusive.check(&self.cluster, history)?;
+        }
         if log::now() < self.next_second {
             return Ok(false);
         }

@@ -26,10 +26,18 @@ struct Args {
     #[arg(long, value_name = "BACKUP")]
     restore: Option<PathBuf>,
     /// With --restore: add this to the revision, so that clients do not take new changes for ones that they have seen.
-    #[arg(long, default_value_t = 0, requires = "restore")]
+    #[arg(long, default_value_t = 1_000_000_000, requires = "restore")]
     bump_revision: u64,
-    /// With --restore: mark all history as compacted, so that clients restart their watches.
+    /// With --restore: keep the backup's history. Watching clients would then miss what the restore has undone.
     #[arg(long, requires = "restore")]
+    keep_history: bool,
+    /// The default; etcdutl's spelling is accepted.
+    #[arg(
+        long,
+        hide = true,
+        requires = "restore",
+        conflicts_with = "keep_history"
+    )]
     mark_compacted: bool,
     #[command(flatten)]
     store: Config,
@@ -73,7 +81,7 @@ fn run() -> anyhow::Result<()> {
     if let Some(backup) = &args.restore {
         let how = Refounding {
             bump_revision: args.bump_revision,
-            mark_compacted: args.mark_compacted,
+            mark_compacted: args.mark_compacted || !args.keep_history,
         };
         let restored = corten_store::restore(&config, backup, &Secret::None, how)?;
         #[expect(clippy::print_stdout, reason = "asked for on the command line")]

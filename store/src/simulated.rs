@@ -15,6 +15,7 @@ use corten_base::admin::AdminServer;
 use corten_base::net::{Accept, Listener};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_store_core::Refounding;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -30,8 +31,10 @@ use crate::raft::log_store::LogStore;
 use crate::raft::member::Member;
 use crate::raft::replica::RaftReplica;
 use crate::raft::state_machine::{Applier, Job};
+use crate::raft::tables::Tables as _;
 use crate::raft::transport::dial::HostNetwork;
 use crate::raft::wal::{Flusher, Wal, WalOptions};
+use crate::recovery::restore;
 use crate::server::listen::{self, Protocol};
 use crate::server::peers::{Opened, PeerService};
 use crate::server::start::{self, Handles, State};
@@ -51,6 +54,9 @@ pub struct Storage {
     tables: Arc<Mutex<StoredTables>>,
 }
 
+/// The tables of a member at one moment.
+pub struct Backup(StoredTables);
+
 impl Storage {
     /// Empty storage, whose faults follow from `seed`.
     pub fn new(seed: u64) -> Self {
@@ -64,6 +70,30 @@ impl Storage {
     pub fn restart(&self, power: bool, rng: &mut StdRng) {
         self.disk.restart(!power);
         self.tables.lock().crash(rng);
+    }
+
+    /// A copy of all that the member has applied.
+    pub fn back_up(&self) -> Backup {
+        Backup(self.tables.lock().clone())
+    }
+
+    /// The storage of a member of a new cluster, as `corten restore` makes it. Fails if `config` is invalid.
+    pub fn restored(
+        seed: u64,
+        backup: &Backup,
+        config: Config,
+        how: Refounding,
+    ) -> Result<Self, Box<dyn std::error::Error>> {
+        let storage = Self::new(seed);
+        *storage.tables.lock() = backup.0.clone();
+        let tables = SimTables::open(Arc::clone(&storage.tables), storage.disk.clone())?;
+        corten_store_core::refound(&tables, restore::membership(&config.check()?)?, how)?;
+        tables.flush()?;
+        let (wal, mut flusher) = Wal::prepare(storage.wal_options())?;
+        wal.purge(restore::founding_entry())?;
+        wal.append([], Box::new(drop))?;
+        flusher.turn();
+        Ok(storage)
     }
 
     pub(crate) fn wal_options(&self) -> WalOptions {

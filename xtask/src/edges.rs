@@ -148,6 +148,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-client",
             "corten-controllers",
             "corten-node-agent",
+            "corten-proto",
             "corten-proxy",
             "corten-scheduler",
             "corten-sim-platform",

@@ -203,7 +203,6 @@ impl StorePod {
         std::fs::write(file, config.to_toml()?)?;
         let status = tokio::process::Command::new(std::env::current_exe()?)
             .args(["restore", backup, "--config", file])
-            // Nodes remember revisions from after the backup and must list again.
             .args(
                 self.s3_endpoint
                     .iter()

@@ -20,7 +20,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
 
-use super::{ADDRESS_LIFETIME, Interface, LEASE_DURATION, RENEW_INTERVAL, election};
+use super::{ADDRESS_LIFETIME, Addresses, LEASE_DURATION, RENEW_INTERVAL, election};
 
 /// How often a task looks at the cache. A failover takes up to two of these longer than the Lease's duration.
 const POLL: Duration = Duration::from_millis(100);
@@ -32,6 +32,7 @@ pub struct Announcer {
     node: String,
     nodes: Cache<Node>,
     leases: Cache<Lease>,
+    addresses: Arc<dyn Addresses>,
     shutdown: Shutdown,
 }
 
@@ -50,6 +51,7 @@ impl Announcer {
         client: &Client,
         node: &str,
         nodes: Cache<Node>,
+        addresses: Arc<dyn Addresses>,
         mut synced: watch::Receiver<bool>,
         shutdown: &Shutdown,
     ) {
@@ -60,6 +62,7 @@ impl Announcer {
                 .with_timeout(ADDRESS_LIFETIME - RENEW_INTERVAL),
             node: node.to_owned(),
             nodes,
+            addresses,
             leases: Cache::start(client, CacheOptions::all().select(select), shutdown),
             shutdown: shutdown.clone(),
         };
@@ -114,7 +117,7 @@ impl Announcer {
                     }
                 }
                 _ => {
-                    withdraw(ip).await;
+                    self.withdraw(ip).await;
                     return;
                 }
             }
@@ -151,10 +154,9 @@ impl Announcer {
         config: &LeaderConfig,
         lease: &Lease,
     ) -> Result<Lease, corten_client::Error> {
-        // A node on another segment cannot attract the traffic.
-        let Ok(Some(interface)) = Interface::on_link(ip) else {
+        if !self.addresses.is_on_link(ip) {
             return Ok(lease.clone());
-        };
+        }
         let sent = Instant::now();
         let renewed = self
             .client
@@ -163,7 +165,7 @@ impl Announcer {
         if holder(lease) != self.node {
             tracing::info!(%ip, "holding a load balancer address");
         }
-        if let Err(error) = interface.add(ip, sent).await {
+        if let Err(error) = self.addresses.add(ip, sent).await {
             tracing::error!(%ip, %error, "cannot announce a load balancer address");
             return self.release(ip, &renewed).await;
         }
@@ -172,12 +174,21 @@ impl Announcer {
 
     async fn release(&self, ip: IpAddr, lease: &Lease) -> Result<Lease, corten_client::Error> {
         // The address goes first: the next holder acts as soon as the Lease is free.
-        if !withdraw(ip).await {
+        if !self.withdraw(ip).await {
             return Ok(lease.clone());
         }
         let mut lease = lease.clone();
         lease.spec.get_or_insert_default().holder_identity = None;
         self.client.update(&lease).await
+    }
+
+    /// Returns whether the address is known to be gone.
+    async fn withdraw(&self, ip: IpAddr) -> bool {
+        let removed = self.addresses.remove(ip).await;
+        if let Err(error) = &removed {
+            tracing::warn!(%ip, %error, "cannot remove a load balancer address; it will expire");
+        }
+        removed.is_ok()
     }
 
     fn is_excluded(&self) -> bool {
@@ -200,18 +211,6 @@ fn step(config: &LeaderConfig, lease: &Lease, unchanged: Duration, excluded: boo
         false if holder(lease) == config.identity => Step::Release,
         _ => Step::Wait,
     }
-}
-
-/// Returns whether the address is known to be gone.
-async fn withdraw(ip: IpAddr) -> bool {
-    let removed = match Interface::with_address(ip) {
-        Ok(Some(interface)) => interface.remove(ip).await,
-        other => other.map(drop),
-    };
-    if let Err(error) = &removed {
-        tracing::warn!(%ip, %error, "cannot remove a load balancer address; it will expire");
-    }
-    removed.is_ok()
 }
 
 /// The addresses that another node held when their Lease was deleted, with the time until which it may still have them.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{
@@ -13,6 +14,39 @@ use nix::sys::socket::{
 };
 
 use super::{lifetime_seconds, netlink};
+
+/// The announced addresses of a host, on whichever interface.
+#[async_trait]
+pub trait Addresses: Send + Sync + 'static {
+    /// Whether the host is on the address's segment. From another it cannot attract the traffic.
+    fn is_on_link(&self, ip: IpAddr) -> bool;
+    /// As [`Interface::add`].
+    async fn add(&self, ip: IpAddr, sent: Instant) -> io::Result<bool>;
+    /// Removes the address, unless the host does not have it.
+    async fn remove(&self, ip: IpAddr) -> io::Result<()>;
+}
+
+/// Those in this host's kernel.
+pub struct HostAddresses;
+
+#[async_trait]
+impl Addresses for HostAddresses {
+    fn is_on_link(&self, ip: IpAddr) -> bool {
+        matches!(Interface::on_link(ip), Ok(Some(_)))
+    }
+
+    async fn add(&self, ip: IpAddr, sent: Instant) -> io::Result<bool> {
+        let interface = Interface::on_link(ip)?.ok_or(io::ErrorKind::NetworkUnreachable)?;
+        interface.add(ip, sent).await
+    }
+
+    async fn remove(&self, ip: IpAddr) -> io::Result<()> {
+        match Interface::with_address(ip)? {
+            Some(interface) => interface.remove(ip).await,
+            None => Ok(()),
+        }
+    }
+}
 
 /// An Ethernet interface of this host.
 #[derive(Clone)]

@@ -18,6 +18,10 @@ pub(super) fn enter(seed: u64) {
     NOW.set(Some(Duration::ZERO));
 }
 
+pub(super) fn is_simulated() -> bool {
+    NOW.try_with(Cell::get).is_ok_and(|now| now.is_some())
+}
+
 /// Sets this thread's monotonic and wall clocks.
 pub(super) fn set_time(now: Duration, wall: Duration) {
     NOW.set(Some(now));

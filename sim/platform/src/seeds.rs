@@ -9,23 +9,27 @@
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::os;
 
 /// A run takes less than a CPU minute. One that exceeds this limit spins without letting the clock advance.
-const LIMIT: Duration = Duration::from_secs(900);
+const LIMIT: Duration = Duration::from_secs(600);
 /// Lines of the log that are shown of a run that failed.
 const SHOWN: usize = 60;
 /// The futures of a debug build are large.
 const STACK_BYTES: usize = 64 << 20;
 
+/// What has happened in this process's run, in order. It follows from the seed alone, and is kept if the run panics or spins.
+pub static LOG: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
 /// How a run ended.
 pub struct Outcome {
     /// The first violation of an invariant.
     pub verdict: Result<(), String>,
-    /// What happened, in order. It follows from the seed alone.
-    pub log: Vec<String>,
     /// Figures of the run, for one line.
     pub summary: String,
 }
@@ -41,24 +45,26 @@ pub struct Simulation {
 /// Runs the seed in `CORTEN_SIM_SEED` on a simulation thread, with a directory of its own. Panics on a violation.
 pub fn run_here(run: fn(u64, &Path) -> Outcome) {
     let seed = number("CORTEN_SIM_SEED").expect("which one");
-    std::thread::spawn(move || {
-        std::thread::sleep(LIMIT);
-        eprintln!("seed {seed} does not end");
-        std::process::exit(71);
-    });
     // In memory if possible: a real fsync only costs time here.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let dir = dir.expect("a temporary directory");
     let (path, began) = (dir.path().to_owned(), std::time::Instant::now());
     let thread = std::thread::Builder::new().name(format!("seed {seed}"));
+    let (sender, ended) = mpsc::sync_channel(1);
     let running = thread.stack_size(STACK_BYTES).spawn(move || {
         os::enter(seed);
-        run(seed, &path)
+        sender.send(run(seed, &path))
     });
-    let joined = running.expect("a thread").join();
-    let outcome = joined.unwrap_or_else(|_| panic!("seed {seed} panicked"));
+    running.expect("a thread");
+    let outcome = ended.recv_timeout(LIMIT).unwrap_or_else(|error| Outcome {
+        verdict: Err(match error {
+            RecvTimeoutError::Timeout => "the run does not end".to_owned(),
+            RecvTimeoutError::Disconnected => "the run has panicked".to_owned(),
+        }),
+        summary: "aborted".to_owned(),
+    });
     if let Some(file) = std::env::var_os("CORTEN_SIM_LOG") {
-        let log = outcome.log.join("\n");
+        let log = LOG.lock().join("\n");
         let log = log.replace(&*dir.path().to_string_lossy(), "");
         std::fs::write(file, log).expect("the log is written");
     }

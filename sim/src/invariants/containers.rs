@@ -1,7 +1,6 @@
-//! Rules over the nodes' kernels:
+//! Rules over the nodes' containers:
 //!
-//! - A pod's name, such as a StatefulSet's ordinal, runs in at most one place, and an address has at most one holder.
-//! - A container stops only if it has crashed, has finished, or its pod is being deleted.
+//! - A container stops only if it has crashed, has finished, is fenced, or its pod is being deleted.
 //! - A crashed container restarts after its back-off, with or without the API.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,25 +11,23 @@ use corten_sim_platform::net::HostId;
 use super::{Verdict, require};
 use crate::cluster::Cluster;
 use crate::history::{History, is_terminating};
-use crate::{log, roles};
+use crate::log;
 
-/// The first back-off; it doubles with each crash.
+/// The first back-off; it doubles with each restart.
 const BACK_OFF: Duration = Duration::from_secs(10);
+const DOUBLINGS_MAX: u32 = 5;
 /// Time for the start itself, with calls to an API that does not answer.
 const SLACK: Duration = Duration::from_secs(10);
 
+/// The pods whose containers have served, by UID.
 #[derive(Default)]
-pub(crate) struct Containers {
-    /// Pods whose containers have served, by UID.
-    served: BTreeMap<String, Served>,
-    /// Nodes whose object was deleted. The user has then vouched that their pods are gone.
-    deleted: BTreeSet<HostId>,
-}
+pub(crate) struct Containers(BTreeMap<String, Served>);
 
 struct Served {
     pod: String,
     node: HostId,
-    crashes: u32,
+    boot: u32,
+    attempt: u32,
     /// When it last started, and since when it is down after a crash.
     started: Duration,
     down: Option<Duration>,
@@ -39,24 +36,20 @@ struct Served {
 impl Containers {
     /// The container of this pod has been made to crash.
     pub(crate) fn crashed(&mut self, uid: &str) {
-        if let Some(served) = self.served.get_mut(uid) {
-            served.crashes += 1;
+        if let Some(served) = self.0.get_mut(uid) {
             served.down = Some(log::now());
         }
     }
 
     /// Call it once a second, before a container is crashed.
     pub(crate) fn check(&mut self, cluster: &Cluster, history: &History) -> Verdict {
-        let serving = self.sample(cluster, history)?;
-        self.served.retain(|uid, served| {
+        let serving = self.sample(cluster);
+        self.0.retain(|uid, served| {
             let pod = history.get(&served.pod);
             pod.is_some_and(|pod| pod["metadata"]["uid"] == **uid && !is_terminating(pod))
+                && cluster.environment.kernels[&served.node].lock().boots == served.boot
         });
-        for (_, served) in self
-            .served
-            .iter_mut()
-            .filter(|(uid, _)| !serving.contains(*uid))
-        {
+        for (_, served) in self.0.iter_mut().filter(|(uid, _)| !serving.contains(*uid)) {
             let pod = &served.pod;
             let down = served
                 .down
@@ -73,7 +66,7 @@ impl Containers {
             if agent.is_none_or(|since| since > served.started && !reaches()) {
                 *down = log::now();
             }
-            let limit = BACK_OFF * (1 << (served.crashes - 1)) + SLACK;
+            let limit = BACK_OFF * (1 << served.attempt.min(DOUBLINGS_MAX)) + SLACK;
             require(log::now() <= *down + limit, || {
                 format!("{pod} has not restarted within {limit:?}")
             })?;
@@ -81,48 +74,29 @@ impl Containers {
         Ok(())
     }
 
-    /// Returns the UIDs of the pods that serve now.
-    fn sample(&mut self, cluster: &Cluster, history: &History) -> Result<BTreeSet<String>, String> {
-        let (mut names, mut addresses, mut serving) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    /// Returns the UIDs of the pods that serve now. Fenced ones run only while the API does, and are left out.
+    fn sample(&mut self, cluster: &Cluster) -> BTreeSet<String> {
+        let mut serving = BTreeSet::new();
         for (node, kernel) in &cluster.environment.kernels {
             let kernel = kernel.lock();
-            if history
-                .get(&format!("minions/{}", roles::name(*node)))
-                .is_none()
-                && !kernel.runs.is_empty()
-            {
-                self.deleted.insert(*node);
-            }
-            for address in kernel.addresses.values() {
-                require(addresses.insert(*address), || {
-                    format!("two pods have {address}")
-                })?;
-            }
-            for run in kernel.runs.values().filter(|run| run.is_running()) {
-                require(
-                    self.deleted.contains(node) || names.insert(run.pod.clone()),
-                    || format!("{} runs twice", run.pod),
-                )?;
-                if !run.is_serving() {
+            let runs = kernel.runs.values();
+            for run in runs.filter(|run| run.is_serving() && run.fence.is_none()) {
+                serving.insert(run.uid.clone());
+                let known = self.0.get(&run.uid);
+                if known.is_some_and(|it| it.down.is_none() && it.boot == kernel.boots) {
                     continue;
                 }
-                serving.insert(run.uid.clone());
-                let served = self
-                    .served
-                    .entry(run.uid.clone())
-                    .or_insert_with(|| Served {
-                        pod: run.pod.clone(),
-                        node: *node,
-                        crashes: 0,
-                        started: log::now(),
-                        down: None,
-                    });
-                if served.down.take().is_some() {
-                    served.started = log::now();
-                }
+                let served = Served {
+                    pod: run.pod.clone(),
+                    node: *node,
+                    boot: kernel.boots,
+                    attempt: run.attempt,
+                    started: log::now(),
+                    down: None,
+                };
+                self.0.insert(run.uid.clone(), served);
             }
         }
-        Ok(serving)
+        serving
     }
 }

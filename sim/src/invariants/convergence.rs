@@ -9,7 +9,7 @@ use super::{Verdict, require};
 use crate::cluster::Cluster;
 use crate::history::{Change, History, condition, is_terminating, text};
 use crate::roles::{self, AGENTS, PROXIES};
-use crate::users::workloads::LABEL;
+use crate::users::workloads::{ADDRESS, LABEL};
 
 /// The API shows what the nodes run, and each proxy sends traffic to exactly the pods that serve.
 pub(crate) fn is_consistent(cluster: &Cluster, history: &History) -> Verdict {
@@ -42,6 +42,24 @@ pub(crate) fn is_consistent(cluster: &Cluster, history: &History) -> Verdict {
             format!("{key} is ready at {shown:?}, but runs at {actual:?}")
         })?;
     }
+    super::caches::equal_the_store(cluster, history)?;
+    proxies_are_right(cluster, history, &running)
+}
+
+/// `running` has the address of each pod that runs, by its key.
+fn proxies_are_right(
+    cluster: &Cluster,
+    history: &History,
+    running: &BTreeMap<String, IpAddr>,
+) -> Verdict {
+    let is_balanced = history
+        .get("services/specs/app/web")
+        .is_some_and(|it| it["spec"]["type"] == "LoadBalancer");
+    let mut kernels = cluster.environment.kernels.values();
+    let is_announced = kernels.any(|kernel| kernel.lock().announced.contains_key(&ADDRESS));
+    require(is_balanced == is_announced, || {
+        format!("{ADDRESS}: announced={is_announced}")
+    })?;
     let proxies = cluster.environment.proxies.lock();
     for proxy in PROXIES {
         let known = proxies
@@ -73,11 +91,16 @@ pub(crate) fn has_settled(cluster: &Cluster, history: &History) -> Verdict {
             format!("{key} is still terminating")
         })?;
     }
-    for key in [
+    let always = [
         "deployments/app/web",
         "statefulsets/app/db",
         "daemonsets/app/logs",
-    ] {
+    ];
+    let files = history.get("persistentvolumeclaims/app/files");
+    for key in always
+        .into_iter()
+        .chain(files.map(|_| "deployments/app/files"))
+    {
         let object = history
             .get(key)
             .ok_or_else(|| format!("there is no {key}"))?;
@@ -122,6 +145,7 @@ pub(crate) fn is_heartbeat(change: &Change) -> Verdict {
         "masterleases/",
         "minions/",
         "events/",
+        "corten/compaction",
         "configmaps/default/register-",
     ];
     require(
@@ -137,9 +161,12 @@ pub(crate) fn is_empty(cluster: &Cluster, history: &History) -> Verdict {
         let is_orphan =
             !namespace.is_empty() && history.get(&format!("namespaces/{namespace}")).is_none();
         require(!is_orphan, || format!("{key} has outlived its namespace"))?;
-        require(object["metadata"]["labels"][LABEL].is_null(), || {
-            format!("{key} still exists")
-        })?;
+        let is_storage =
+            key.starts_with("persistentvolumes/") || key.starts_with("volumeattachments/");
+        require(
+            object["metadata"]["labels"][LABEL].is_null() && !is_storage,
+            || format!("{key} still exists"),
+        )?;
     }
     for (node, kernel) in &cluster.environment.kernels {
         let kernel = kernel.lock();
@@ -148,12 +175,13 @@ pub(crate) fn is_empty(cluster: &Cluster, history: &History) -> Verdict {
         let left = [
             kernel.runs.len(),
             kernel.sandboxes.len(),
-            kernel.addresses.len(),
+            kernel.addresses.len() + kernel.announced.len(),
+            kernel.mounts.len(),
             dirs,
         ];
-        require(left == [0; 4], || {
+        require(left == [0; 5], || {
             format!(
-                "{} still has {left:?} containers, sandboxes, addresses and directories",
+                "{} still has {left:?} containers, sandboxes, addresses, mounts and directories",
                 roles::name(*node)
             )
         })?;

@@ -2,6 +2,7 @@
 //!
 //! - A deleted object never comes back, and a finished Job index never gets another pod.
 //! - A ReplicaSet or ControllerRevision is not collected while its owner lives.
+//! - No node rejects a pod, since all of them fit.
 //! - Pod CIDRs and cluster IPs are unique.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{Verdict, require};
-use crate::history::{Change, is_terminating, text};
+use crate::history::{Change, History, is_terminating, text};
 
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
@@ -44,6 +45,17 @@ fn address(object: &Value) -> Option<String> {
 }
 
 impl Objects {
+    /// Starts again from what a restore has brought back.
+    pub(crate) fn restored(history: &History) -> Result<Self, String> {
+        let mut objects = Self::default();
+        for change in history.creations() {
+            objects.see(&change)?;
+            // The order of the keys is not that in which pods were created.
+            objects.finished_indexes.clear();
+        }
+        Ok(objects)
+    }
+
     pub(crate) fn see(&mut self, change: &Change) -> Verdict {
         let key = &change.key;
         if let Some(old) = &change.old {
@@ -63,6 +75,15 @@ impl Objects {
         require(!self.deleted.contains(&uid(new)), || {
             format!("{key} came back after its deletion")
         })?;
+        require(
+            !text(&new["status"]["message"]).starts_with("Pod was rejected"),
+            || {
+                format!(
+                    "{key} was rejected by its node: {}",
+                    new["status"]["message"]
+                )
+            },
+        )?;
         if let Some(address) = address(new)
             && let Some(other) = self.holders.insert(address.clone(), key.clone())
         {

@@ -19,9 +19,10 @@ pub(crate) fn verify(writes: &[Write], history: &History) -> Verdict {
     }
     for write in writes {
         if write.outcome.is_ok() && write.base.is_some() {
-            require(bases.insert((write.name, write.base)), || {
-                format!("two writes from one resourceVersion succeeded: {write:?}")
-            })?;
+            require(
+                bases.insert((write.name, write.base, write.after_restore)),
+                || format!("two writes from one resourceVersion succeeded: {write:?}"),
+            )?;
         }
         if write.name != "register-unique" {
             continue;

@@ -28,6 +28,8 @@ pub(crate) struct Write {
     /// The resourceVersion that it was conditional on.
     pub(crate) base: Option<Revision>,
     pub(crate) outcome: Result<(), Error>,
+    /// Whether the store had been restored when it was sent.
+    pub(crate) after_restore: bool,
 }
 
 /// Reads and writes while faults are injected. `user` tells the clients apart.
@@ -70,6 +72,10 @@ pub(crate) async fn write(client: Client, user: usize, shared: Handle) {
     }
 }
 
+fn is_restored(shared: &Handle) -> bool {
+    shared.lock().history.restored_at.is_some()
+}
+
 fn value_of(register: &ConfigMap) -> &str {
     &register.data.as_ref().expect("data")["value"]
 }
@@ -77,9 +83,10 @@ fn value_of(register: &ConfigMap) -> &str {
 async fn read(client: &Client, name: &str, shared: &Handle) -> Option<ConfigMap> {
     let key = format!("configmaps/{NAMESPACE}/{name}");
     let committed = shared.lock().history.revision_of(&key);
+    let was_restored = is_restored(shared);
     let register: ConfigMap = client.get(NAMESPACE, name).await.ok()?;
     let Revision(read) = Revision::of(&register.metadata);
-    if read < committed {
+    if read < committed && is_restored(shared) == was_restored {
         let stale =
             format!("a GET of {name} returned revision {read} after {committed} was committed");
         shared.lock().violations.push(stale);
@@ -96,6 +103,7 @@ async fn set(
     shared: &Handle,
 ) {
     let revision = base.as_ref().map(|base| Revision::of(&base.metadata));
+    let after_restore = is_restored(shared);
     let outcome = match base {
         Some(mut register) => {
             register.data = Some([("value".to_owned(), value.clone())].into());
@@ -112,9 +120,13 @@ async fn set(
         value,
         base: revision,
         outcome: outcome.map(drop),
+        after_restore,
     };
     tracing::info!("{write:?}");
-    shared.lock().writes.push(write);
+    // A write that spans the restore may take effect on both sides of it.
+    if is_restored(shared) == after_restore {
+        shared.lock().writes.push(write);
+    }
 }
 
 /// Watches the registers, and resumes on whichever server answers. Each event must be the next change in the history.
@@ -166,7 +178,12 @@ fn check(shared: &Handle, seen: Revision, next: Revision, is_event: bool) -> Rev
     let later = &changes[changes.partition_point(|change| change.revision <= seen.0)..];
     let due = later.iter().find(|change| change.key.starts_with(PREFIX));
     let due = due.map(|change| Revision(change.revision));
+    // A watch from before a restore must end with 410, since nothing tells it what was undone.
+    let restored_at = shared.history.restored_at;
+    let first = restored_at.and_then(|at| changes.get(at));
+    let spans = first.is_some_and(|first| seen.0 + 1 < first.revision && first.revision <= next.0);
     let holds = match is_event {
+        _ if spans => false,
         true => due == Some(next),
         false => next >= seen && due.is_none_or(|due| next < due),
     };

@@ -2,20 +2,28 @@
 //!
 //! A change that fails is not tried again: the invariants judge by what the store holds.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use corten_api::rules::fence;
+use corten_api::rules::load_balancer::LEASE_PREFIX;
 use corten_client::client::{DeleteOptions, ListOptions, Patch, Propagation};
 use corten_client::{Client, Error, PartialObject, Target};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{Handle, Phase, core, ensure, phase, wait_for_phase};
+use super::{Features, Handle, Phase, core, ensure, phase, wait_for_phase};
+use crate::csi::DRIVER;
 
 /// The label of the namespaces that this user has made.
 pub(crate) const LABEL: &str = "simulated";
 const APP: &str = "app";
+/// The one address in the load balancers' pool.
+pub(crate) const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 9));
 
 fn apps(resource: &str) -> Target {
     Target::resource("apps", "v1", resource).in_namespace(APP)
@@ -30,12 +38,13 @@ fn namespace(name: &str) -> Value {
 }
 
 fn template(name: &str, command: &[&str]) -> Value {
-    json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [
+    json!({"metadata": {"labels": {"app": name}}, "spec": {
+        "automountServiceAccountToken": false, "containers": [
         {"name": "main", "image": "example.test/app:1", "command": command}]}})
 }
 
 fn workload(name: &str, replicas: Option<u32>) -> Value {
-    let mut object = json!({"metadata": {"name": name}, "spec": {
+    let mut object = json!({"metadata": {"name": name}, "spec": {"revisionHistoryLimit": 1000,
         "selector": {"matchLabels": {"app": name}}, "template": template(name, &["serve"])}});
     if let Some(replicas) = replicas {
         object["spec"]["replicas"] = json!(replicas);
@@ -48,14 +57,15 @@ fn service(name: &str) -> Value {
 }
 
 pub(crate) async fn run(client: Client, shared: Handle) {
-    deploy(&client).await;
+    let features = shared.lock().features;
+    deploy(&client, features).await;
     wait_for_phase(&shared, Phase::Faults).await;
     for step in 0.. {
         sleep(Duration::from_millis(rand::random_range(1_000..20_000))).await;
         if phase(&shared) != Phase::Faults {
             break;
         }
-        if let Err(error) = change(&client, step).await {
+        if let Err(error) = change(&client, features, step).await {
             tracing::info!(%error, "a change failed");
         }
     }
@@ -74,7 +84,23 @@ pub(crate) async fn run(client: Client, shared: Handle) {
     }
 }
 
-async fn deploy(client: &Client) {
+/// Gives the pods a volume: the claim that `source` names, or else one from a StatefulSet's template.
+fn with_volume(mut workload: Value, source: &Value) -> Value {
+    let pod = &mut workload["spec"]["template"]["spec"];
+    pod["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    match source {
+        Value::Null => workload["spec"]["volumeClaimTemplates"] = json!([claim("data")]),
+        _ => pod["volumes"] = json!([{"name": "data", "persistentVolumeClaim": source}]),
+    }
+    workload
+}
+
+fn claim(name: &str) -> Value {
+    json!({"metadata": {"name": name}, "spec": {"storageClassName": "disks",
+        "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
+}
+
+async fn deploy(client: &Client, features: Features) {
     ensure(client, &core("namespaces", ""), namespace(APP)).await;
     let secret = json!({"metadata": {"name": "web"}, "stringData": {"KEY": "value"}});
     ensure(client, &core("secrets", APP), secret).await;
@@ -82,14 +108,39 @@ async fn deploy(client: &Client) {
     web["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
         json!([{"secretRef": {"name": "web"}}]);
     ensure(client, &apps("deployments"), web).await;
-    ensure(client, &apps("statefulsets"), workload("db", Some(2))).await;
-    ensure(client, &apps("daemonsets"), workload("logs", None)).await;
-    for name in ["web", "db"] {
-        ensure(client, &core("services", APP), service(name)).await;
+    let (mut db, mut logs) = (workload("db", Some(2)), workload("logs", None));
+    let ports = json!([{"containerPort": 514, "hostPort": 514}]);
+    logs["spec"]["template"]["spec"]["containers"][0]["ports"] = ports;
+    if features.claims {
+        let class = json!({"metadata": {"name": "disks"}, "provisioner": DRIVER});
+        ensure(client, &Target::of::<StorageClass>(), class).await;
+        db = with_volume(db, &Value::Null);
+        // Its old and its new pod want the one volume at the same time.
+        ensure(client, &core("persistentvolumeclaims", APP), claim("files")).await;
+        let mut files = with_volume(workload("files", Some(1)), &json!({"claimName": "files"}));
+        files["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 1}});
+        ensure(client, &apps("deployments"), files).await;
+    }
+    if features.fencing {
+        for workload in [&mut db, &mut logs] {
+            workload["spec"]["template"]["metadata"]["annotations"][fence::ANNOTATION] =
+                json!("fenced");
+        }
+    }
+    ensure(client, &apps("statefulsets"), db).await;
+    ensure(client, &apps("daemonsets"), logs).await;
+    let mut web = service("web");
+    if features.load_balancer {
+        let pools = json!({"metadata": {"name": "load-balancer-pools"}, "data": {"default": ADDRESS.to_string()}});
+        ensure(client, &core("configmaps", "kube-system"), pools).await;
+        web["spec"]["type"] = json!("LoadBalancer");
+    }
+    for service in [web, service("db")] {
+        ensure(client, &core("services", APP), service).await;
     }
 }
 
-async fn change(client: &Client, step: u32) -> Result<(), Error> {
+async fn change(client: &Client, features: Features, step: u32) -> Result<(), Error> {
     let (web, db) = (
         apps("deployments").named("web"),
         apps("statefulsets").named("db"),
@@ -97,7 +148,7 @@ async fn change(client: &Client, step: u32) -> Result<(), Error> {
     let scale = Patch::Merge(json!({"spec": {"replicas": rand::random_range(1..=4)}}));
     let annotations = json!({"metadata": {"annotations": {"step": step.to_string()}}});
     let roll = Patch::Merge(json!({"spec": {"template": annotations}}));
-    match rand::random_range(0..9) {
+    match rand::random_range(0..11) {
         0 => client.patch_raw(&web, &scale).await.map(drop),
         1 => client.patch_raw(&db, &scale).await.map(drop),
         2 => client.patch_raw(&web, &roll).await.map(drop),
@@ -109,7 +160,22 @@ async fn change(client: &Client, step: u32) -> Result<(), Error> {
             .await
             .map(drop),
         5 | 6 => replace_the_job(client).await,
-        _ => use_a_namespace(client, &format!("temporary-{step}")).await,
+        8 if features.claims => {
+            let files = apps("deployments").named("files");
+            client.patch_raw(&files, &roll).await.map(drop)
+        }
+        9 if features.load_balancer => {
+            let (name, options) = (format!("{LEASE_PREFIX}{ADDRESS}"), DeleteOptions::default());
+            client
+                .delete::<Lease>("kube-system", &name, &options)
+                .await
+                .map(drop)
+        }
+        8 | 9 => {
+            let logs = apps("daemonsets").named("logs");
+            client.patch_raw(&logs, &roll).await.map(drop)
+        }
+        _ => use_a_namespace(client, features, &format!("temporary-{step}")).await,
     }
 }
 
@@ -143,16 +209,21 @@ async fn replace_the_job(client: &Client) -> Result<(), Error> {
 }
 
 /// Fills a new namespace, and deletes it a moment later.
-async fn use_a_namespace(client: &Client, name: &str) -> Result<(), Error> {
+async fn use_a_namespace(client: &Client, features: Features, name: &str) -> Result<(), Error> {
     client
         .create_raw(&core("namespaces", ""), namespace(name).to_string())
         .await?;
     client
         .create_raw(&core("services", name), service("web").to_string())
         .await?;
-    let web = workload("web", Some(1)).to_string();
+    let mut web = workload("web", Some(1));
+    if features.claims {
+        let claims = core("persistentvolumeclaims", name);
+        client.create_raw(&claims, claim("web").to_string()).await?;
+        web = with_volume(web, &json!({"claimName": "web"}));
+    }
     client
-        .create_raw(&apps("deployments").in_namespace(name), web)
+        .create_raw(&apps("deployments").in_namespace(name), web.to_string())
         .await?;
     sleep(Duration::from_millis(rand::random_range(0..3_000))).await;
     let target = core("namespaces", "").named(name);

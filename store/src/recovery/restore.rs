@@ -211,7 +211,7 @@ fn complete(
 }
 
 /// The encoded membership of the new cluster, as if it were the first log entry.
-fn membership(settings: &Settings) -> Result<Bytes, RestoreError> {
+pub(crate) fn membership(settings: &Settings) -> Result<Bytes, RestoreError> {
     let members = identity::founding_members(settings);
     let voters = members.keys().copied().collect();
     let membership = Membership::new(vec![voters], members)
@@ -222,7 +222,7 @@ fn membership(settings: &Settings) -> Result<Bytes, RestoreError> {
         .into())
 }
 
-fn founding_entry() -> LogId {
+pub(crate) fn founding_entry() -> LogId {
     LogId::new_term_index(FOUNDING.term, FOUNDING.index)
 }
 

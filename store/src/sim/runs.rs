@@ -34,9 +34,9 @@ fn one_seed_holds() {
             "{} of {} answered, {} revisions, {} terms, {} leases",
             report.answered, report.asked, report.revisions, report.terms, report.leases
         );
+        *seeds::LOG.lock() = report.log;
         Outcome {
             verdict: report.verdict,
-            log: report.log,
             summary,
         }
     });

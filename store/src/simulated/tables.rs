@@ -26,7 +26,7 @@ const ROWS: &str = "rows";
 type Rows = BTreeMap<(Keyspace, Bytes), Bytes>;
 
 /// The flushed rows, and the batches written since.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct StoredTables {
     flushed: Rows,
     written: Vec<Batch>,

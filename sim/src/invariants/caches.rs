@@ -1,0 +1,57 @@
+//! Every cache of every process holds exactly the objects that the store has, in their latest versions.
+
+use std::collections::BTreeMap;
+
+use corten_api::selector::{FieldSelector, LabelSelector};
+use corten_client::cache::Contents;
+use corten_client::{ObjectName, Revision};
+
+use super::Verdict;
+use crate::cluster::Cluster;
+use crate::history::{History, text};
+use crate::roles;
+
+pub(crate) fn equal_the_store(cluster: &Cluster, history: &History) -> Verdict {
+    for (host, client) in cluster.environment.clients.lock().iter() {
+        for cache in client.cached() {
+            let (has, wanted) = (&cache.objects, selected(&cache, history));
+            let mut names = has.keys().chain(wanted.keys());
+            if let Some(name) = names.find(|name| has.get(name) != wanted.get(name)) {
+                return Err(format!(
+                    "{} has {name} of {} at {:?} instead of {:?}",
+                    roles::name(*host),
+                    cache.target,
+                    has.get(name),
+                    wanted.get(name)
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What the store has for a cache. No run defines custom resources.
+fn selected(cache: &Contents, history: &History) -> BTreeMap<ObjectName, Revision> {
+    let (target, select) = (&cache.target, &cache.select);
+    let Some(resource) = corten_api::kinds::registry().preferred(&target.group, &target.resource)
+    else {
+        return BTreeMap::new();
+    };
+    let labels = LabelSelector::parse(&select.label_selector).expect("a selector");
+    let fields = FieldSelector::parse(&select.field_selector).expect("a selector");
+    let prefix = format!("{}/", resource.storage_prefix);
+    let objects = history.under(&prefix).filter_map(|(key, object)| {
+        let field = |path: &str| Some(text(path.split('.').fold(object, |it, name| &it[name])));
+        let [namespace, name] = ["namespace", "name"].map(|it| text(&object["metadata"][it]));
+        let is_selected = ["", namespace].contains(&&*select.namespace)
+            && labels.matches_object(object)
+            && fields.matches(field);
+        is_selected.then(|| {
+            (
+                ObjectName::new(namespace, name),
+                Revision(history.revision_of(key)),
+            )
+        })
+    });
+    objects.collect()
+}
