@@ -6,8 +6,8 @@ use k8s_openapi::api::batch::v1::JobCondition;
 
 use super::conditions::holding;
 use super::failure_policy::Verdict;
-use super::success_policy;
 use super::sync::Run;
+use super::{has_finalizer, success_policy};
 
 /// A Job's outcome. An interim condition reports it at once; the terminal condition follows when all pods have
 /// terminated and are counted.
@@ -75,7 +75,9 @@ pub(super) fn decided(run: &Run<'_>) -> Option<JobOutcome> {
 
 fn failed_by_policy(run: &Run<'_>) -> Option<JobOutcome> {
     run.spec.pod_failure_policy.as_ref()?;
-    let failed = run.pods.iter().filter(|mine| run.has_failed(&mine.pod));
+    // A pod is judged once. Evicting one that failed long ago gives it a condition that a rule may name.
+    let uncounted = run.pods.iter().filter(|mine| has_finalizer(&mine.pod));
+    let failed = uncounted.filter(|mine| run.has_failed(&mine.pod));
     let mut verdicts = failed.map(|mine| run.verdict(&mine.pod));
     verdicts.find_map(|verdict| match verdict {
         Verdict::FailsJob(message) => Some(JobOutcome::new(false, "PodFailurePolicy", message)),
@@ -139,14 +141,17 @@ fn indexes_failed(run: &Run<'_>) -> Option<JobOutcome> {
 
 /// Success by numbers: enough pods succeeded, and none is left.
 pub(super) fn completed(run: &Run<'_>) -> Option<JobOutcome> {
-    let enough = match run.spec.completions {
-        // In a work queue Job one success means that the work is done; the other pods exit on their own.
-        None => run.succeeded > 0,
-        Some(completions) => run.succeeded >= completions,
-    };
-    let done = enough && run.active().next().is_none();
+    let done = has_enough_successes(run) && run.active().next().is_none();
     done.then(|| {
         let message = "Reached expected number of succeeded pods";
         JobOutcome::new(true, "CompletionsReached", message)
     })
+}
+
+pub(super) fn has_enough_successes(run: &Run<'_>) -> bool {
+    match run.spec.completions {
+        // In a work queue Job one success means that the work is done; the other pods exit on their own.
+        None => run.succeeded > 0,
+        Some(completions) => run.succeeded >= completions,
+    }
 }

@@ -237,7 +237,14 @@ pub(super) fn plan(seen: &Inputs, now: Timestamp) -> Plan {
     let managed = (decided.is_none() && job.metadata.deletion_timestamp.is_none())
         .then(|| manage::decide(&run, &mut plan));
     let finish = decided.or_else(|| outcome::completed(&run));
-    let untracked = track::update(&run, finish.as_ref(), managed.is_some(), &mut plan);
+    // Stopping its last pods completes such a Job, so it never counts as suspended.
+    let completes = run.is_suspended() && outcome::has_enough_successes(&run);
+    let untracked = track::update(
+        &run,
+        finish.as_ref(),
+        managed.is_some() && !completes,
+        &mut plan,
+    );
     // From here on, a failed write for one pod must not block the others.
     for mine in &run.pods {
         let goes = finish.is_some() && rules::pod::is_active(&mine.pod);

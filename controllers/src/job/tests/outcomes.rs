@@ -192,6 +192,27 @@ fn the_failure_policy_decides() {
         status(&failed)["uncountedTerminatedPods"],
         json!({"failed": ["a"]})
     );
+    let mut counted = exited();
+    counted[0].metadata.finalizers = None;
+    let again = plan(job(rule("FailJob"), json!({"failed": 1})), counted);
+    assert_eq!(
+        conditions(&again),
+        ["FailureTarget=True BackoffLimitExceeded"],
+        "a rule judges a pod only once"
+    );
+}
+
+#[test]
+fn a_job_that_its_suspension_completes_is_not_marked_suspended() {
+    let (conditions, words) = reported(
+        json!({"suspend": true, "completions": null}),
+        json!({"succeeded": 1}),
+        vec![pod("a", "Running", json!({}))],
+    );
+    assert!(
+        conditions.is_empty() && words.contains(&"delete a".to_owned()),
+        "{conditions:?} {words:?}"
+    );
 }
 
 #[test]
