@@ -93,21 +93,22 @@ fn writers_and_watchers() {
 }
 
 /// A client for each server.
-async fn clients() -> Result<Vec<Client>> {
+async fn clients(connect_timeout: Duration) -> Result<Vec<Client>> {
     let servers = std::env::var(SERVERS).context("which servers?")?;
     let mut clients = Vec::new();
     for server in servers.split(',') {
         let mut config = Config::from_kubeconfig(&KubeConfigOptions::default()).await?;
         config.cluster_url = server.parse()?;
-        config.connect_timeout = Some(Duration::from_secs(1));
+        config.connect_timeout = Some(connect_timeout);
         clients.push(Client::try_from(config)?);
     }
     Ok(clients)
 }
 
 async fn load() -> Result<()> {
-    let clients = Arc::new(clients().await?);
-    let maps = api(&clients, 0);
+    // The setup has no retries, so it waits for a busy machine. It uses the server that is killed last.
+    let maps = api(&clients(CATCH_UP).await?, 2);
+    let clients = Arc::new(clients(Duration::from_secs(1)).await?);
     for writer in 0..WRITERS {
         maps.create(&PostParams::default(), &counter(writer))
             .await?;

@@ -38,6 +38,8 @@ const HOLD: &str = "example.com/hold";
 struct Generator {
     random: StdRng,
     steps: Vec<Step>,
+    /// Whether the Service and all nodes have a finalizer, as cloud controllers give them.
+    holds: bool,
     /// Whether the namespace has a quota.
     has_quota: bool,
     /// Whether the StatefulSet is `Parallel`.
@@ -53,6 +55,7 @@ pub(super) fn history(seed: u64) -> History {
     let mut generator = Generator {
         random: StdRng::seed_from_u64(seed),
         steps: Vec::new(),
+        holds: false,
         has_quota: false,
         is_parallel: false,
         has_claims: false,

@@ -117,7 +117,7 @@ pub(super) fn arrange(objects: &mut [Rc<Object>]) {
         );
         nodes.insert(
             node.name().to_owned(),
-            format!("Node {pool} {taints} {pods:?}"),
+            format!("Node {pool} {taints} {} {pods:?}", node.is_terminating()),
         );
     }
     for node in objects.iter_mut().filter(|object| object.kind == "Node") {
@@ -157,7 +157,8 @@ fn simplify(kind: &str, object: &mut Value) {
                 *observed = json!(Some(&*observed) == generation.as_ref());
             }
         }
-        "StatefulSet" => {
+        // Upstream creates the revision of a terminating set again, and may then take it for the current one.
+        "StatefulSet" if object["metadata"]["deletionTimestamp"].is_null() => {
             let status = &mut object["status"];
             status["isUpdated"] = json!(status["currentRevision"] == status["updateRevision"]);
         }

@@ -303,7 +303,8 @@ impl Run<'_> {
                 return Ok(());
             }
             if retried.replace(changed) != Some(changed) {
-                // Upstream's stale status is no difference: it misses some events, such as a node's new taint.
+                // Upstream's stale status is no difference: it misses some events, such as a node's new taint, or the
+                // failure of an endpoint's pod that was not ready.
                 self.retry(&clusters[0]).await?;
                 // No event tells an owner of free quota, and its back-off grows to minutes.
                 if any(|it| it.kind == "ResourceQuota") {
@@ -314,15 +315,17 @@ impl Run<'_> {
         }
     }
 
-    /// Makes the owners of pods reconcile.
+    /// Makes Services, budgets and the owners of pods reconcile.
     async fn retry(&self, cluster: &Cluster) -> Result<()> {
         let serial = self.runner.next_serial().to_string();
         let patch = body(&json!({"metadata": {"annotations": {RETRY: serial}}}));
         let kinds = [
             "DaemonSet",
             "Job",
+            "PodDisruptionBudget",
             "ReplicaSet",
             "ReplicationController",
+            "Service",
             "StatefulSet",
         ];
         for owner in cluster.objects(&self.namespace) {

@@ -63,11 +63,14 @@ pub(crate) fn normalize(value: &mut Value) {
 }
 
 fn normalize_string(text: &str) -> String {
-    // `7s` or `2m7s`: the objects are at most a few minutes old.
+    // `7s`, `2m7s` or `5m`: the objects are at most some minutes old.
     let is_age = |text: &str| {
-        let text = text.strip_suffix('s').unwrap_or_default();
-        let seconds = text.split_once('m').map_or(text, |(_, seconds)| seconds);
-        seconds.parse::<u8>().is_ok()
+        let mut parts = text.split_inclusive('m');
+        let is_part = |part: &str| {
+            part.strip_suffix(['m', 's'])
+                .is_some_and(|it| it.parse::<u8>().is_ok())
+        };
+        parts.next().is_some_and(is_part) && parts.all(is_part)
     };
     if is_age(text) {
         return "an age".to_owned();

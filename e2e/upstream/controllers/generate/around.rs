@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Generator, named};
+use super::{Generator, HOLD, named};
 use crate::controllers::history::{NAMESPACE, Request};
 use crate::controllers::stand_in;
 
@@ -12,6 +12,7 @@ impl Generator {
     /// Creates some of them, and returns the ways to change those.
     pub(super) fn surroundings(&mut self, kind: &str) -> Vec<Change> {
         let mut changes: Vec<Change> = Vec::new();
+        self.holds = self.percent(30);
         if kind == "DaemonSet" || self.percent(15) {
             for _ in 0..2 + self.below(2) {
                 self.create_node();
@@ -21,10 +22,8 @@ impl Generator {
         if self.percent(30) {
             let mut spec = self.service_spec();
             spec["clusterIP"] = self.one_of(json!([null, null, "None"]));
-            self.create(
-                "Service",
-                json!({"metadata": {"name": "web", "labels": {"tier": "a"}}, "spec": spec}),
-            );
+            let metadata = json!({"name": "web", "labels": {"tier": "a"}, "finalizers": self.holds.then_some([HOLD])});
+            self.create("Service", json!({"metadata": metadata, "spec": spec}));
             changes.push(Self::change_service);
         }
         if self.percent(30) {
@@ -52,7 +51,9 @@ impl Generator {
     fn create_node(&mut self) {
         let name = format!("{NAMESPACE}-{}", "b".repeat(5 + self.steps.len()));
         let labels = json!({"pool": NAMESPACE, "topology.kubernetes.io/zone": "a"});
-        self.create("Node", stand_in::node(&name, labels));
+        let mut node = stand_in::node(&name, labels);
+        node["metadata"]["finalizers"] = json!(self.holds.then_some([HOLD]));
+        self.create("Node", node);
     }
 
     pub(super) fn change_node(&mut self) {
