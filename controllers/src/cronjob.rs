@@ -90,7 +90,7 @@ impl CronJobs {
         vec![ObjectName::of(&**new)]
     }
 
-    /// Keys to enqueue for a changed Job: its CronJob before and after.
+    /// Keys to enqueue for a changed Job: its CronJob before and after, and the one that may wait for its name.
     pub fn of_job(&self, change: &Change<Job>) -> Vec<ObjectName> {
         let mut keys: Vec<ObjectName> = std::iter::once(change.object())
             .chain(change.old())
@@ -100,6 +100,13 @@ impl CronJobs {
                 Some(ObjectName::new(namespace, owner.name.clone()))
             })
             .collect();
+        let ObjectName { namespace, name } = ObjectName::of(&**change.object());
+        if change.is_removed()
+            && let Some((prefix, _)) = name.rsplit_once('-')
+            && let Some(waiting) = self.cron_jobs.get(&namespace, prefix)
+        {
+            keys.push(ObjectName::of(&*waiting));
+        }
         keys.dedup();
         keys
     }

@@ -28,7 +28,9 @@ impl Run<'_> {
                 None if !known => self.find(job),
                 None => {}
             }
-            self.record_schedule(job);
+            if !known {
+                self.record_schedule(job);
+            }
         }
         self.drop_missing_jobs();
     }

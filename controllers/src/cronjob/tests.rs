@@ -16,7 +16,7 @@ fn merge(object: &mut Value, more: &Value) {
     }
 }
 
-/// A CronJob `c` forevery full hour, made at 09:30.
+/// A CronJob `c` for every full hour, made at 09:30.
 fn cron_job(spec: Value, status: Value) -> CronJob {
     let template = json!({"metadata": {"labels": {"a": "b"}, "annotations": {"x": "y"}},
                           "spec": {"template": {"spec": {"containers": []}}}});
@@ -133,6 +133,27 @@ fn a_job_is_created_and_then_added_to_the_status() {
     );
     assert!(third.actions.is_empty(), "{third:?}");
     assert_eq!(third.requeue_after, plan.requeue_after);
+}
+
+#[test]
+fn an_active_job_does_not_overwrite_the_last_schedule_time() {
+    let rewound = json!({"active": active(&[10]), "lastScheduleTime": "2026-01-01T09:00:00Z"});
+    let running = vec![job(10, "", json!({}))];
+    let plan = plan_at(NOW, cron_job(json!({}), rewound), running);
+    assert!(plan.actions.is_empty(), "{plan:?}");
+}
+
+#[test]
+fn a_deleted_job_wakes_the_cron_job_whose_name_it_held() {
+    let controller = CronJobs {
+        cron_jobs: Cache::fixed([cron_job(json!({}), json!({}))], CacheOptions::all()),
+        jobs: Cache::fixed([], CacheOptions::all()),
+        rescheduled: Mutex::default(),
+    };
+    let orphan = Arc::new(job(10, "", json!({"ownerReferences": []})));
+    assert_eq!(controller.of_job(&Change::Added(Arc::clone(&orphan))), []);
+    let woken = controller.of_job(&Change::Deleted(orphan));
+    assert_eq!(woken, [ObjectName::new("d", "c")]);
 }
 
 #[test]

@@ -158,7 +158,12 @@ fn conditions(
             .extend(paused.or_else(|| progressing(deployment, sets, counts, &old, now, plan)));
         conditions.extend(failure(sets, &old, now));
     } else {
-        conditions.extend(paused.or_else(|| kept("Progressing")));
+        // The first status is the only one that can tell adopted pods as progress.
+        let first = || {
+            sets.new.as_ref()?;
+            progressing(deployment, sets, counts, &old, now, plan)
+        };
+        conditions.extend(paused.or_else(|| kept("Progressing")).or_else(first));
         conditions.extend(kept("ReplicaFailure"));
     }
     let foreign = |c: &&DeploymentCondition| !OURS.contains(&c.type_.as_str());

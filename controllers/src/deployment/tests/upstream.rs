@@ -36,6 +36,16 @@ fn an_adopted_set_without_pods_is_reported_as_found() {
 }
 
 #[test]
+fn adopted_pods_are_progress_also_while_their_set_is_scaled() {
+    let web = deployment("a", 3, json!({}));
+    let sets = vec![set("a", 1, 0, 0, (1, 1)), set("b", 2, 1, 1, (1, 1))];
+    assert_eq!(
+        condition(&status(&plan(web, sets)), "Progressing"),
+        "True ReplicaSetUpdated"
+    );
+}
+
+#[test]
 fn a_paused_deployment_keeps_its_failure() {
     let failure = json!([{"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate"}]);
     let reported = |paused: bool| {
