@@ -30,7 +30,7 @@ const CONCURRENT_SENDERS: usize = 8;
 /// Sides that are the same have settled after this much silence. Upstream's Job controller collects changes for a
 /// second, and objects that are created in different rounds must differ in their timestamps.
 const SILENCE: Duration = Duration::from_millis(1200);
-/// Sides that differ get this long. Upstream binds claims every 15 s, and a Job's second back-off is 20 s.
+/// Sides that differ get this long, besides a Job's back-off. Upstream binds claims every 15 s.
 const SILENCE_MAX: Duration = Duration::from_secs(25);
 /// The pods of a deleted node go after up to 80 s. A pass over a deleted namespace takes a request for every kind.
 const SLOW_SILENCE_MAX: Duration = Duration::from_secs(100);
@@ -295,7 +295,7 @@ impl Run<'_> {
             let limit = if collects || empties {
                 SLOW_SILENCE_MAX
             } else {
-                SILENCE_MAX
+                SILENCE_MAX + job_backoff(&ours)
             };
             if is_same || loops || silence > limit {
                 self.runner.compared.set(self.runner.compared.get() + 1);
@@ -358,4 +358,13 @@ impl Run<'_> {
             }
         }
     }
+}
+
+/// The longest that a Job may wait before it replaces a pod. Upstream cannot write its status meanwhile: see
+/// `findings/job-status-freezes-during-back-off.sh`.
+fn job_backoff(objects: &[Rc<Object>]) -> Duration {
+    let jobs = objects.iter().filter(|it| it.kind == "Job");
+    let failures = jobs.filter_map(|job| job.raw["status"]["failed"].as_u64());
+    let seconds = failures.max().map_or(0, |failed| 5 << failed.min(7));
+    Duration::from_secs(seconds)
 }

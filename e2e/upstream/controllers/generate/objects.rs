@@ -9,16 +9,20 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 impl Generator {
     pub(super) fn garbage(&mut self) {
+        // Whether the object that breaks a cycle is deleted in the foreground is a race, which a finalizer would show.
+        let has_cycles = self.percent(40);
         for (index, name) in NAMES.into_iter().enumerate() {
-            let finalizers = self.one_of(json!([null, null, [HOLD]]));
+            let finalizers = (!has_cycles && self.percent(40)).then_some([HOLD]);
             let meta = json!({"name": name, "ownerReferences": self.owners(&NAMES[..index]), "finalizers": finalizers});
             self.create("ConfigMap", json!({"metadata": meta}));
         }
         for _ in 0..5 {
-            let name = self.pick(&NAMES);
+            let index = self.below(NAMES.len());
+            let name = NAMES[index];
             let meta = match self.below(6) {
+                0 | 1 if has_cycles => json!({"ownerReferences": self.owners(&NAMES)}),
                 0 => json!({"finalizers": null}),
-                1 => json!({"ownerReferences": self.owners(&NAMES)}),
+                1 => json!({"ownerReferences": self.owners(&NAMES[..index])}),
                 _ => {
                     self.delete_with_any_policy("ConfigMap", named(name));
                     continue;
