@@ -194,14 +194,10 @@ impl Queue {
         }
     }
 
-    /// When the next back-off ends.
-    pub fn next_due(&self) -> Option<Instant> {
-        self.backoff.first_key_value().map(|((at, _), _)| *at)
-    }
-
-    /// Whether a pod could be taken at `now`.
-    pub fn has_ready(&self, now: Instant) -> bool {
-        !self.ready.is_empty() || self.next_due().is_some_and(|due| due <= now)
+    /// When the first back-off ends that is not over at `now`. The others wait for a caller that can take them.
+    pub fn next_due(&self, now: Instant) -> Option<Instant> {
+        let ((at, _), _) = self.backoff.range((now, u64::MAX)..).next()?;
+        Some(*at)
     }
 
     /// A pod in the queue.

@@ -223,6 +223,7 @@ impl Shell {
             "caches are synced, scheduling"
         );
         loop {
+            let began = Instant::now();
             let busy = self.drain_events() | self.place_some();
             self.tick();
             if busy {
@@ -232,7 +233,7 @@ impl Shell {
                 }
                 continue;
             }
-            match self.wait(shutdown).await {
+            match self.wait(began, shutdown).await {
                 Event::Stop => return,
                 event => self.apply(event),
             }
@@ -304,11 +305,13 @@ impl Shell {
     }
 
     /// The next event. Every arm is cancel-safe: channels keep what was not taken.
-    async fn wait(&mut self, shutdown: &Shutdown) -> Event {
+    ///
+    /// A pod that was due at `since` and is still queued waits for leadership or for a binding's result, not for time.
+    async fn wait(&mut self, since: Instant, shutdown: &Shutdown) -> Event {
         let due = self
             .state
             .queue
-            .next_due()
+            .next_due(since)
             .unwrap_or(self.next_tick)
             .min(self.next_tick);
         let leadership = self.leadership.clone();

@@ -52,7 +52,7 @@ fn an_event_that_helps_wakes_after_the_back_off() {
             ..Depths::default()
         }
     );
-    assert_eq!(queue.next_due(), Some(now + BACKOFF_MIN));
+    assert_eq!(queue.next_due(now), Some(now + BACKOFF_MIN));
     assert!(queue.take(now).is_none());
     assert_eq!(queue.take(now + BACKOFF_MIN).expect("turn").attempt, 2);
     queue.wait_for("a", waits::ROOM, now + BACKOFF_MIN);
@@ -62,13 +62,27 @@ fn an_event_that_helps_wakes_after_the_back_off() {
 }
 
 #[test]
+fn a_back_off_that_is_over_sets_no_timer() {
+    let (mut queue, now) = (Queue::default(), Instant::now());
+    let later = now + BACKOFF_MIN;
+    for (name, failed) in [("a", now), ("b", later)] {
+        queue.add(pod(name, 0), false, now);
+        queue.take(now).expect("turn");
+        queue.retry(name, failed);
+    }
+    assert_eq!(queue.next_due(later), Some(later + BACKOFF_MIN));
+    assert_eq!(queue.next_due(later + BACKOFF_MIN), None);
+    assert_eq!(order(&mut queue, later + BACKOFF_MIN), ["a", "b"]);
+}
+
+#[test]
 fn back_off_doubles_to_ten_seconds() {
     let (mut queue, mut now) = (Queue::default(), Instant::now());
     queue.add(pod("a", 0), false, now);
     for seconds in [1, 2, 4, 8, 10, 10] {
         queue.take(now).expect("turn");
         queue.retry("a", now);
-        let due = queue.next_due().expect("back-off");
+        let due = queue.next_due(now).expect("back-off");
         assert_eq!(due - now, Duration::from_secs(seconds));
         now = due;
     }
