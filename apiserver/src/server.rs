@@ -12,6 +12,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use corten_base::net::{Listener, Stream};
@@ -266,6 +267,10 @@ impl Connections {
                 () = drain.goaway_due() => {}
                 () = wait_until(goaway_before(expires)) => {}
                 closed = &mut connection => return closed,
+            }
+            // A request that has arrived meanwhile is read first, or its connection would be closed as idle.
+            if let Poll::Ready(closed) = futures::poll!(&mut connection) {
+                return closed;
             }
             connection.as_mut().graceful_shutdown();
             goaway.trigger();

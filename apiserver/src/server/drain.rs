@@ -130,15 +130,17 @@ impl Drain {
         version: Version,
         goaway: &Shutdown,
     ) -> Response<Body> {
-        // HTTP/1.1 has no GOAWAY, and closing a connection between two requests would race with the second.
+        let watch = response.extensions().get::<WatchResponse>().copied();
+        // HTTP/1.1 has no GOAWAY, and closing a connection between two requests would race with the second. A watch
+        // may be ended by a stop long after its headers were sent.
         if version < Version::HTTP_2
             && response.status() != StatusCode::SWITCHING_PROTOCOLS
-            && self.stopping.is_triggered()
+            && (watch.is_some() || self.stopping.is_triggered())
         {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }
-        let Some(&WatchResponse { grpc }) = response.extensions().get() else {
+        let Some(WatchResponse { grpc }) = watch else {
             return response;
         };
         if response.body().is_end_stream() || response.status() != StatusCode::OK {

@@ -34,6 +34,8 @@ async fn a_stop_closes_watches_without_an_error_and_then_the_port() {
         h1.send_request(watch()).await.unwrap(),
         h2.send_request(watch()).await.unwrap(),
     ];
+    // Otherwise a pool would send its next request on a connection that is being closed.
+    assert_eq!(watches[0].headers()["connection"], "close");
     api.shutdown.trigger();
     for watch in watches {
         assert_eq!(watch.status(), 200);
