@@ -7,7 +7,7 @@ mod allocation;
 mod build;
 pub(crate) mod preemption;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,6 +162,9 @@ fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
     allocator
 }
 
+/// Deleted pods that a restore of the store has brought back, by uid. Each starts anew once its old worker has ended.
+type Returned = BTreeMap<String, Arc<Pod>>;
+
 /// Forwards pod changes from the API to the workers.
 async fn follow_pods(
     gate: &Admission,
@@ -188,8 +191,9 @@ async fn follow_pods(
         orphan.send(Event::Removed { grace: Some(0) }).await;
     }
     synced();
+    let mut returned = Returned::new();
     for change in first {
-        apply(gate, workers, &mut allocator, change).await;
+        apply(gate, workers, &mut allocator, &mut returned, change).await;
     }
     let mut retry = tokio::time::interval(allocation::RETRY);
     retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -201,12 +205,15 @@ async fn follow_pods(
                 Some(change) => change,
                 None => return,
             },
-            _ = retry.tick(), if allocator.has_waiting() => {
+            _ = retry.tick(), if allocator.has_waiting() || !returned.is_empty() => {
                 allocator.settle().await;
+                for pod in std::mem::take(&mut returned).into_values() {
+                    update(gate, workers, &mut allocator, &mut returned, pod).await;
+                }
                 continue;
             }
         };
-        apply(gate, workers, &mut allocator, change).await;
+        apply(gate, workers, &mut allocator, &mut returned, change).await;
     }
 }
 
@@ -214,15 +221,19 @@ async fn apply(
     gate: &Admission,
     workers: &Workers,
     allocator: &mut Allocator,
+    returned: &mut Returned,
     change: Change<Pod>,
 ) {
+    for pod in std::iter::once(change.object()).chain(change.old()) {
+        returned.remove(&PodRef::of(pod).uid);
+    }
     match change {
-        Change::Added(pod) => update(gate, workers, allocator, pod).await,
+        Change::Added(pod) => update(gate, workers, allocator, returned, pod).await,
         Change::Updated { old, new } => {
             if PodRef::of(&old).uid != PodRef::of(&new).uid {
                 remove(workers, allocator, &old).await;
             }
-            update(gate, workers, allocator, new).await;
+            update(gate, workers, allocator, returned, new).await;
         }
         Change::Deleted(pod) => {
             remove(workers, allocator, &pod).await;
@@ -231,19 +242,31 @@ async fn apply(
     }
 }
 
-async fn update(gate: &Admission, workers: &Workers, allocator: &mut Allocator, pod: Arc<Pod>) {
+async fn update(
+    gate: &Admission,
+    workers: &Workers,
+    allocator: &mut Allocator,
+    returned: &mut Returned,
+    pod: Arc<Pod>,
+) {
     let reference = PodRef::of(&pod);
+    let known = workers.read().get(&reference.uid).cloned();
+    if known.as_ref().is_some_and(WorkerHandle::is_removing) {
+        returned.insert(reference.uid, pod);
+        return;
+    }
     // A worker must receive its allocation before the pod spec that requests it.
     allocator.note(&pod);
     allocator.settle().await;
-    let known = workers.read().get(&reference.uid).cloned();
     if let Some(worker) = known
         && worker.send(Event::Updated(pod.clone())).await
     {
         return;
     }
     // Finished workers no longer hold resources.
-    workers.write().retain(|_, worker| !worker.is_over());
+    workers
+        .write()
+        .retain(|_, worker| !worker.is_over() || worker.is_removing());
     let refusal = if !is_active(&pod) {
         None
     } else {

@@ -17,6 +17,7 @@ mod waits;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_base::tasks::{self, TaskKind};
@@ -44,6 +45,8 @@ pub struct WorkerHandle {
     /// The pod as it was when the worker began; counts until there is a view.
     first: Arc<Pod>,
     rejected: bool,
+    /// Whether the worker was told that its pod is deleted.
+    removed: Arc<AtomicBool>,
     sender: mpsc::Sender<Event>,
     view: watch::Receiver<Option<Arc<PodView>>>,
 }
@@ -51,7 +54,15 @@ pub struct WorkerHandle {
 impl WorkerHandle {
     /// Sends an event to the worker; returns false if it has exited.
     pub async fn send(&self, event: Event) -> bool {
+        if matches!(event, Event::Removed { .. }) {
+            self.removed.store(true, Ordering::Relaxed);
+        }
         self.sender.send(event).await.is_ok()
+    }
+
+    /// Whether the worker is still removing a deleted pod, its files included. That cannot be called off.
+    pub fn is_removing(&self) -> bool {
+        self.removed.load(Ordering::Relaxed) && self.view.has_changed().is_ok()
     }
 
     /// The pod as it is now.
@@ -114,6 +125,7 @@ pub fn start(
         pod_ref: pod_ref.clone(),
         first: pod.clone(),
         rejected: refusal.is_some(),
+        removed: Arc::default(),
         sender: sender.clone(),
         view,
     };
@@ -288,6 +300,7 @@ mod tests {
             pod_ref: PodRef::of(&Pod::default()),
             first: Arc::default(),
             rejected: false,
+            removed: Arc::default(),
             sender,
             view,
         };
