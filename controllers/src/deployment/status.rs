@@ -14,7 +14,7 @@ use super::sets::{Set, Sets, max_unavailable, replicas};
 const OURS: [&str; 3] = ["Available", "Progressing", "ReplicaFailure"];
 
 /// Plans a status update if needed. `rolls` is false while the Deployment is paused, scaled or deleted: progress and
-/// failures are then not judged.
+/// failures are then not judged, except for the first Progressing condition.
 pub(super) fn update(
     deployment: &Deployment,
     sets: &Sets,
