@@ -102,8 +102,8 @@ impl CronJobs {
             .collect();
         let ObjectName { namespace, name } = ObjectName::of(&**change.object());
         if change.is_removed()
-            && let Some((prefix, _)) = name.rsplit_once('-')
-            && let Some(waiting) = self.cron_jobs.get(&namespace, prefix)
+            && let Some(cron_job) = job::cron_job_name(&name)
+            && let Some(waiting) = self.cron_jobs.get(&namespace, cron_job)
         {
             keys.push(ObjectName::of(&*waiting));
         }

@@ -15,6 +15,11 @@ pub(super) fn name(cron_job: &CronJob, time: Timestamp) -> String {
     format!("{name}-{}", time.as_second().div_euclid(60))
 }
 
+/// The name of the CronJob that would give a Job this [`name`].
+pub(super) fn cron_job_name(job: &str) -> Option<&str> {
+    job.rsplit_once('-').map(|(cron_job, _)| cron_job)
+}
+
 /// The time that a Job of this CronJob is for, unless somebody else made it.
 pub(super) fn scheduled(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
     let annotations = job.metadata.annotations.as_ref()?;
