@@ -6,14 +6,16 @@
 
 mod assign;
 mod pool;
+mod recent;
 mod request;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::rules::host_port;
-use corten_api::rules::load_balancer::{LEASE_LABEL, LEASE_NAMESPACE};
+use corten_api::rules::load_balancer::{ADDRESS, LEASE_LABEL, LEASE_NAMESPACE};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::client::ListOptions;
@@ -22,10 +24,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::app::Starter;
 use crate::endpointslice::SERVICE_LABEL;
 use assign::NodeInfo;
+use recent::Recent;
 use request::{Port, Request};
 
 /// The ConfigMap in `kube-system` that has a key for each pool.
@@ -42,6 +47,7 @@ struct LoadBalancers {
     pods: Cache<Pod>,
     pools: Cache<ConfigMap>,
     leases: Cache<Lease>,
+    recent: Mutex<Recent>,
 }
 
 /// The inputs of one plan.
@@ -55,6 +61,8 @@ struct View {
     /// The text of each pool.
     pools: BTreeMap<String, String>,
     leases: Vec<Arc<Lease>>,
+    /// The addresses that have just come into use, and that no node can still have from before.
+    fresh: BTreeSet<IpAddr>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -69,6 +77,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         pods: caches.of().with_index(RELEVANT, pod_keys),
         pools: pools.clone(),
         leases: leases.clone(),
+        recent: Mutex::new(Recent::new(Instant::now())),
     };
     let runner = starter
         .runner(controller)
@@ -125,6 +134,10 @@ impl Controller for LoadBalancers {
         "load-balancer-controller"
     }
 
+    fn restart_timers(&self) {
+        *self.recent.lock() = Recent::new(Instant::now());
+    }
+
     fn view(&self, (): &()) -> View {
         let services = self.services.by_index(RELEVANT, "");
         let ours = services
@@ -142,8 +155,13 @@ impl Controller for LoadBalancers {
             host_ports
                 .extend(ports.map(|port| ((port.port, port.protocol), ObjectName::of(&*pod))));
         }
+        let requests: Vec<Request> = ours.map(request).collect();
+        let leases = self.leases.list();
+        let published = requests.iter().flat_map(|it| it.current.iter().copied());
+        let used = published.chain(leases.iter().filter_map(|lease| address(lease)));
         View {
-            requests: ours.map(request).collect(),
+            fresh: self.recent.lock().observe(used.collect(), Instant::now()),
+            requests,
             services,
             nodes: self
                 .nodes
@@ -157,14 +175,14 @@ impl Controller for LoadBalancers {
                 .get("kube-system", POOLS)
                 .and_then(|pools| pools.data.clone())
                 .unwrap_or_default(),
-            leases: self.leases.list(),
+            leases,
         }
     }
 
     fn plan(&self, view: &View, now: Timestamp) -> Plan {
         let mut plan = Plan::nothing();
         let outcomes = assign::assign(view);
-        write::leases(&mut plan, &outcomes, &view.leases);
+        write::leases(&mut plan, &outcomes, view);
         for (request, outcome) in &outcomes {
             write::status(&mut plan, request, outcome, now);
         }
@@ -175,6 +193,16 @@ impl Controller for LoadBalancers {
         }
         plan
     }
+}
+
+fn address(lease: &Lease) -> Option<IpAddr> {
+    lease
+        .metadata
+        .annotations
+        .as_ref()?
+        .get(ADDRESS)?
+        .parse()
+        .ok()
 }
 
 fn service_name(slice: &EndpointSlice) -> Option<&String> {

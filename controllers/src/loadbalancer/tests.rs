@@ -1,5 +1,8 @@
 //! Plans of the LoadBalancer controller, applied to fixed caches until nothing is left to write.
 
+use std::cell::Cell;
+use std::time::Duration;
+
 use corten_client::cache::CacheOptions;
 use corten_client::object::Object;
 use corten_client::runner::Action;
@@ -18,6 +21,8 @@ struct Cluster {
     leases: Vec<Value>,
     ingress_ports: &'static str,
     require_class: bool,
+    /// The controller's memory, which is kept between plans.
+    recent: Cell<Option<Recent>>,
 }
 
 fn cache<K: Object>(objects: &[Value]) -> Cache<K> {
@@ -55,6 +60,7 @@ impl Cluster {
         };
         let excluded = corten_api::rules::load_balancer::EXCLUDED_NODE;
         let pod = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": {"containers": [{"ports": [{"hostPort": 9100}]}]}});
+        let recent = self.recent.take();
         let controller = LoadBalancers {
             require_class: self.require_class,
             services: cache(&self.services).with_index(RELEVANT, service_keys),
@@ -70,8 +76,11 @@ impl Cluster {
                 json!({"metadata": {"namespace": "kube-system", "name": POOLS}, "data": self.pools}),
             ]),
             leases: cache(&self.leases),
+            recent: Mutex::new(recent.unwrap_or_else(|| Recent::new(Instant::now()))),
         };
-        controller.plan(&controller.view(&()), Timestamp::UNIX_EPOCH)
+        let plan = controller.plan(&controller.view(&()), Timestamp::UNIX_EPOCH);
+        self.recent.set(Some(controller.recent.into_inner()));
+        plan
     }
 
     /// Returns whether anything was written.
@@ -251,5 +260,30 @@ fn with_the_local_policy_only_nodes_with_endpoints_attract_traffic() {
             candidates
         );
         cluster.slices[0]["endpoints"].as_array_mut().unwrap().pop();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_lease_waits_for_whoever_may_still_have_its_address() {
+    let mut cluster = Cluster {
+        pools: json!({"default": "192.0.2.10"}),
+        ..Cluster::default()
+    };
+    let starts_held = |cluster: &mut Cluster| {
+        cluster.expect(&["192.0.2.10"]);
+        cluster.leases[0]["spec"]["holderIdentity"].is_string()
+    };
+    cluster.expect(&[]);
+    tokio::time::advance(Duration::from_secs(60)).await;
+    cluster.add(1);
+    assert!(!starts_held(&mut cluster), "the first use");
+    cluster.leases.clear();
+    assert!(starts_held(&mut cluster), "a deleted Lease");
+    for (seconds, expected) in [(1, true), (60, false)] {
+        cluster.services.clear();
+        cluster.expect(&[]);
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        cluster.add(1);
+        assert_eq!(starts_held(&mut cluster), expected, "{seconds} s later");
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use corten_api::rules::load_balancer::{
     ADDRESS, CANDIDATES, LEASE_LABEL, LEASE_NAMESPACE, LEASE_PREFIX,
@@ -15,12 +14,15 @@ use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use serde_json::json;
 
+use super::View;
 use super::assign::Outcome;
 use super::request::{self, CONDITION, Request};
 
 /// Upstream's reasons for the events of load balancers.
 const ENSURED: &str = "EnsuredLoadBalancer";
 const FAILED: &str = "SyncLoadBalancerFailed";
+/// Stands for a node that may still have the address from a deleted Lease. The nodes wait for it as for any silent holder.
+const UNKNOWN_HOLDER: &str = "<unknown>";
 
 pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now: Timestamp) {
     let service = &*request.service;
@@ -106,7 +108,7 @@ fn update(
 }
 
 /// Keeps a Lease for each pool address that is in a status: only then do the nodes have rules that guard it.
-pub(super) fn leases(plan: &mut Plan, outcomes: &[(&Request, Outcome)], existing: &[Arc<Lease>]) {
+pub(super) fn leases(plan: &mut Plan, outcomes: &[(&Request, Outcome)], view: &View) {
     let mut wanted = BTreeMap::new();
     for (request, outcome) in outcomes {
         let ips = match outcome {
@@ -117,7 +119,7 @@ pub(super) fn leases(plan: &mut Plan, outcomes: &[(&Request, Outcome)], existing
         let published = ips.iter().filter(|ip| request.current.contains(ip));
         wanted.extend(
             published
-                .map(|ip| lease(*ip, request))
+                .map(|ip| lease(*ip, request, view.fresh.contains(ip)))
                 .map(|lease| (lease.metadata.name.clone(), lease)),
         );
     }
@@ -125,7 +127,7 @@ pub(super) fn leases(plan: &mut Plan, outcomes: &[(&Request, Outcome)], existing
         let value = |key: &str| lease.metadata.annotations.as_ref()?.get(key).cloned();
         json!({"metadata": {"annotations": {ADDRESS: value(ADDRESS), CANDIDATES: value(CANDIDATES)}}})
     };
-    for lease in existing {
+    for lease in &view.leases {
         let action = match wanted.remove(&lease.metadata.name) {
             None => Action::delete(&**lease),
             Some(new) if ours(&new) != ours(lease) => Action::merge(&**lease, ours(&new)),
@@ -140,7 +142,7 @@ pub(super) fn leases(plan: &mut Plan, outcomes: &[(&Request, Outcome)], existing
     }
 }
 
-fn lease(ip: IpAddr, request: &Request) -> Lease {
+fn lease(ip: IpAddr, request: &Request, is_fresh: bool) -> Lease {
     let name = match ip {
         IpAddr::V4(ip) => ip.to_string(),
         IpAddr::V6(ip) => ip
@@ -164,5 +166,8 @@ fn lease(ip: IpAddr, request: &Request) -> Lease {
             .chain([(ADDRESS.to_owned(), ip.to_string())])
             .collect(),
     );
+    if !is_fresh {
+        lease.spec.get_or_insert_default().holder_identity = Some(UNKNOWN_HOLDER.to_owned());
+    }
     lease
 }

@@ -92,7 +92,12 @@ fn failures(cluster: &Cluster, ip: &str) -> Result<()> {
         fail_over(cluster, ip, "hung", |host| signal(host, "STOP"))?,
         "CONT",
     )?;
-    lab.heal(fail_over(cluster, ip, "cut off", |host| lab.cut(host))?)
+    lab.heal(fail_over(cluster, ip, "cut off", |host| lab.cut(host))?)?;
+    let delete = format!("-n kube-system delete lease load-balancer-{ip}");
+    lab.heal(fail_over(cluster, ip, "cut off, Lease deleted", |host| {
+        lab.cut(host)?;
+        kubectl(cluster, &delete).map(drop)
+    })?)
 }
 
 /// Applies `fault` to the holder and waits until the other worker serves the address alone. Returns the old holder.

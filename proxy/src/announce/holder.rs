@@ -1,7 +1,6 @@
 //! Competes for the Leases of load balancer addresses, one task each, and announces those that this node holds.
 //! Nodes elect the holder themselves, so a failover does not wait for the controllers, whose leader may be lost too.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +19,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
 
-use super::{ADDRESS_LIFETIME, Addresses, LEASE_DURATION, RENEW_INTERVAL, election};
+use super::{ADDRESS_LIFETIME, Addresses, RENEW_INTERVAL, election};
 
 /// How often a task looks at the cache. A failover takes up to two of these longer than the Lease's duration.
 const POLL: Duration = Duration::from_millis(100);
@@ -72,42 +71,32 @@ impl Announcer {
             }
             announcer.nodes.wait_synced().await;
             let mut changes = announcer.leases.subscribe();
-            let mut lingering = Lingering::default();
             while let Some(change) = changes.next().await {
                 let lease = Arc::clone(change.object());
                 let is_new = !change.is_removed()
                     && change
                         .old()
                         .is_none_or(|old| old.metadata.uid != lease.metadata.uid);
-                let now = Instant::now();
-                match change.old() {
-                    Some(old) if is_new => lingering.note(old, &announcer.node, now),
-                    None if change.is_removed() => lingering.note(&lease, &announcer.node, now),
-                    _ => {}
-                }
                 if is_new && let Some(Ok(ip)) = annotation(&lease, ADDRESS).map(str::parse) {
                     spawn(
                         "announce",
                         TaskKind::Critical,
-                        Box::pin(
-                            announcer
-                                .clone()
-                                .compete(ip, lease, lingering.free_at(ip, now)),
-                        ),
+                        Box::pin(announcer.clone().compete(ip, lease)),
                     );
                 }
             }
         });
     }
 
-    /// Runs until the Lease is deleted, and does not write it before `next_write`.
-    async fn compete(self, ip: IpAddr, mut lease: Arc<Lease>, mut next_write: Instant) {
+    /// Runs until the Lease is deleted. One that is created again has a task of its own.
+    async fn compete(self, ip: IpAddr, mut lease: Arc<Lease>) {
         let config = election(
             lease.metadata.name.as_deref().unwrap_or_default(),
             &self.node,
         );
         let mut cached = Arc::clone(&lease);
         let (mut observed, mut since) = (lease.spec.clone(), Instant::now());
+        let mut next_write = since;
         while !self.shutdown.is_triggered() {
             match self.leases.get(LEASE_NAMESPACE, &config.name) {
                 // Otherwise the response to our last write is the newest version.
@@ -136,11 +125,12 @@ impl Announcer {
                     Err(error) => {
                         tracing::debug!(%ip, %error, "cannot write the Lease of a load balancer address");
                         // The watch may be stalled.
-                        lease = self
-                            .client
-                            .get(LEASE_NAMESPACE, &config.name)
-                            .await
-                            .map_or(lease, Arc::new);
+                        let read = self.client.get::<Lease>(LEASE_NAMESPACE, &config.name);
+                        if let Ok(new) = read.await
+                            && new.metadata.uid == lease.metadata.uid
+                        {
+                            lease = Arc::new(new);
+                        }
                     }
                 }
             }
@@ -213,26 +203,6 @@ fn step(config: &LeaderConfig, lease: &Lease, unchanged: Duration, excluded: boo
     }
 }
 
-/// The addresses that another node held when their Lease was deleted, with the time until which it may still have them.
-#[derive(Default)]
-struct Lingering(BTreeMap<IpAddr, Instant>);
-
-impl Lingering {
-    fn note(&mut self, deleted: &Lease, node: &str, now: Instant) {
-        self.0.retain(|_, until| *until > now);
-        if !["", node].contains(&holder(deleted))
-            && let Some(Ok(ip)) = annotation(deleted, ADDRESS).map(str::parse)
-        {
-            self.0.insert(ip, now + LEASE_DURATION);
-        }
-    }
-
-    /// When this node may first acquire a new Lease for the address.
-    fn free_at(&self, ip: IpAddr, now: Instant) -> Instant {
-        self.0.get(&ip).map_or(now, |until| now.max(*until))
-    }
-}
-
 fn holder(lease: &Lease) -> &str {
     let spec = lease.spec.as_ref();
     spec.and_then(|spec| spec.holder_identity.as_deref())
@@ -251,27 +221,6 @@ fn annotation<'a>(lease: &'a Lease, key: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_new_lease_waits_for_the_holder_of_the_deleted_one() {
-        let (now, ip) = (Instant::now(), IpAddr::from([192, 0, 2, 9]));
-        for (holder, seconds) in [("", 0), ("n1", 0), ("n2", 5)] {
-            let mut lease = claim(
-                &election("a", holder),
-                Lease::default(),
-                Timestamp::UNIX_EPOCH,
-            );
-            lease.metadata.annotations = Some([(ADDRESS.to_owned(), ip.to_string())].into());
-            let mut lingering = Lingering::default();
-            lingering.note(&lease, "n1", now);
-            assert_eq!(
-                (lingering.free_at(ip, now) - now).as_secs(),
-                seconds,
-                "{holder}"
-            );
-            assert_eq!(lingering.free_at([192, 0, 2, 8].into(), now), now);
-        }
-    }
 
     #[test]
     fn an_address_moves_only_when_its_holder_is_silent_or_no_candidate() {

@@ -1,0 +1,67 @@
+//! Which addresses no node can be announcing. A node keeps an address for some seconds after its Lease was deleted, and
+//! a node with a stale cache cannot know of that. The controller creates every Lease, so it can.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// For how long an address counts as in use after it was. Well above the duration of its Lease.
+const COOL_DOWN: Duration = Duration::from_secs(15);
+
+/// The addresses that were recently in a Service's status or had a Lease.
+#[derive(Debug)]
+pub(super) struct Recent {
+    /// What happened before this time is unknown.
+    since: Instant,
+    used: BTreeSet<IpAddr>,
+    released: BTreeMap<IpAddr, Instant>,
+}
+
+impl Recent {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            since: now,
+            used: BTreeSet::new(),
+            released: BTreeMap::new(),
+        }
+    }
+
+    /// Records the addresses that are in use, and returns those that have just come into use after a cool-down.
+    pub(super) fn observe(&mut self, used: BTreeSet<IpAddr>, now: Instant) -> BTreeSet<IpAddr> {
+        let before = std::mem::replace(&mut self.used, used);
+        self.released.retain(|_, at| now < *at + COOL_DOWN);
+        self.released
+            .extend(before.difference(&self.used).map(|ip| (*ip, now)));
+        let added = self.used.difference(&before).copied();
+        added
+            .filter(|ip| now >= self.since + COOL_DOWN && !self.released.contains_key(ip))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_fresh_once_and_only_after_it_was_seen_unused() {
+        let start = Instant::now();
+        let mut recent = Recent::new(start);
+        let ips = |hosts: &[u8]| BTreeSet::from_iter(hosts.iter().map(|n| [192, 0, 2, *n].into()));
+        for (second, used, fresh) in [
+            (0, &[1][..], &[][..]),
+            (14, &[1, 2], &[]),
+            (15, &[1, 2, 3], &[3]),
+            (16, &[1, 2, 3], &[]),
+            // The cool-down counts from the release, however long ago the address was last observed.
+            (100, &[], &[]),
+            (114, &[1, 4], &[4]),
+            (115, &[1, 2], &[2]),
+        ] {
+            let found = recent.observe(ips(used), start + Duration::from_secs(second));
+            assert_eq!(found, ips(fresh), "{second}");
+        }
+    }
+}
