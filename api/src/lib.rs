@@ -24,3 +24,4 @@ pub mod status;
 pub mod validation_rules;
 
 pub use corten_cel::syntax::{names, quantity, quote};
+pub use corten_codec as codec;

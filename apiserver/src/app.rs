@@ -20,6 +20,7 @@ use corten_base::jwt::{KeyError, Keys};
 use corten_base::net::{Accept, Listener};
 use corten_base::shutdown::Shutdown;
 use corten_base::tls::TlsError;
+use futures::future::BoxFuture;
 use tonic::transport::Channel;
 
 use crate::access::authn::Authenticator;
@@ -88,19 +89,24 @@ pub struct Server {
 
 impl Server {
     /// Builds a server on the store's endpoints from the settings.
-    pub async fn build(config: &Config) -> Result<Self, BuildError> {
-        let checked = config.check()?;
-        let endpoints = Endpoints::connect(&config.store_endpoints, checked.store_tls.as_ref())?;
-        if config.store_discovery == Some(true) {
-            endpoints.discover(checked.store_tls.clone());
-        }
-        Self::assemble(config, checked, endpoints).await
+    pub fn build(config: &Config) -> BoxFuture<'_, Result<Self, BuildError>> {
+        Box::pin(async move {
+            let checked = config.check()?;
+            let endpoints =
+                Endpoints::connect(&config.store_endpoints, checked.store_tls.as_ref())?;
+            if config.store_discovery == Some(true) {
+                endpoints.discover(checked.store_tls.clone());
+            }
+            Self::assemble(config, checked, endpoints).await
+        })
     }
 
     /// Builds a server on a store within this process.
-    pub async fn build_on(config: &Config, store: Channel) -> Result<Self, BuildError> {
-        let checked = config.check()?;
-        Self::assemble(config, checked, Endpoints::in_process(store)).await
+    pub fn build_on(config: &Config, store: Channel) -> BoxFuture<'_, Result<Self, BuildError>> {
+        Box::pin(async move {
+            let checked = config.check()?;
+            Self::assemble(config, checked, Endpoints::in_process(store)).await
+        })
     }
 
     async fn assemble(
@@ -191,24 +197,27 @@ impl Server {
     }
 
     /// Serves until shutdown, then drains.
-    pub async fn run(self, shutdown: Shutdown) -> std::io::Result<()> {
-        let (store_lost, lost) = tokio::sync::watch::channel(false);
-        let advertising = tasks::start(&self, &shutdown, store_lost);
-        let (wait, delay) = (self.startup_wait, self.shutdown_delay);
-        let served =
-            match startup::listen_when_ready(self.listener, &self.admin, wait, &shutdown).await {
-                Ok(listener) => {
-                    server::serve(self.chain, listener, self.tls, shutdown, delay, lost).await
-                }
-                Err(error) => Err(error),
-            };
-        // If the store is unreachable, the address expires with its lease instead.
-        drop(tokio::time::timeout(Duration::from_secs(1), advertising).await);
-        // Only now: requests that were draining needed the caches.
-        self.inner.trigger();
-        let flushed = futures::future::join_all(self.audit_backends);
-        drop(tokio::time::timeout(Duration::from_secs(3), flushed).await);
-        served
+    pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, std::io::Result<()>> {
+        Box::pin(async move {
+            let (store_lost, lost) = tokio::sync::watch::channel(false);
+            let advertising = tasks::start(&self, &shutdown, store_lost);
+            let (wait, delay) = (self.startup_wait, self.shutdown_delay);
+            let served =
+                match startup::listen_when_ready(self.listener, &self.admin, wait, &shutdown).await
+                {
+                    Ok(listener) => {
+                        server::serve(self.chain, listener, self.tls, shutdown, delay, lost).await
+                    }
+                    Err(error) => Err(error),
+                };
+            // If the store is unreachable, the address expires with its lease instead.
+            drop(tokio::time::timeout(Duration::from_secs(1), advertising).await);
+            // Only now: requests that were draining needed the caches.
+            self.inner.trigger();
+            let flushed = futures::future::join_all(self.audit_backends);
+            drop(tokio::time::timeout(Duration::from_secs(3), flushed).await);
+            served
+        })
     }
 }
 

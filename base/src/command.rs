@@ -4,6 +4,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
@@ -40,46 +41,52 @@ pub enum CommandError {
 }
 
 /// Runs a program with arguments and input; returns its standard output. Dropping the future kills the program.
-pub async fn run(program: &str, args: &[&str], input: &str) -> Result<String, CommandError> {
-    let failed = |source| CommandError::Run {
-        program: program.to_owned(),
-        source,
-    };
-    let mut child = Command::new(program)
-        .args(args)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(failed)?;
-    let stdin = child.stdin.take();
-    let work = async {
-        if let Some(mut stdin) = stdin {
-            // A program that exits without reading stdin reports the reason on stderr.
-            let _ = stdin.write_all(input.as_bytes()).await;
-        }
-        child.wait_with_output().await
-    };
-    let output = tokio::time::timeout(TIMEOUT, work)
-        .await
-        .map_err(|_| CommandError::Timeout {
+pub fn run<'a>(
+    program: &'a str,
+    args: &'a [&'a str],
+    input: &'a str,
+) -> BoxFuture<'a, Result<String, CommandError>> {
+    Box::pin(async move {
+        let failed = |source| CommandError::Run {
             program: program.to_owned(),
-        })?
-        .map_err(failed)?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let mut message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if message.len() > MESSAGE_BYTES_MAX {
-        let cut = (0..=MESSAGE_BYTES_MAX)
-            .rev()
-            .find(|i| message.is_char_boundary(*i));
-        message.truncate(cut.unwrap_or(0));
-    }
-    Err(CommandError::Failed {
-        program: program.to_owned(),
-        message,
+            source,
+        };
+        let mut child = Command::new(program)
+            .args(args)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(failed)?;
+        let stdin = child.stdin.take();
+        let work = async {
+            if let Some(mut stdin) = stdin {
+                // A program that exits without reading stdin reports the reason on stderr.
+                let _ = stdin.write_all(input.as_bytes()).await;
+            }
+            child.wait_with_output().await
+        };
+        let output = tokio::time::timeout(TIMEOUT, work)
+            .await
+            .map_err(|_| CommandError::Timeout {
+                program: program.to_owned(),
+            })?
+            .map_err(failed)?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        let mut message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        if message.len() > MESSAGE_BYTES_MAX {
+            let cut = (0..=MESSAGE_BYTES_MAX)
+                .rev()
+                .find(|i| message.is_char_boundary(*i));
+            message.truncate(cut.unwrap_or(0));
+        }
+        Err(CommandError::Failed {
+            program: program.to_owned(),
+            message,
+        })
     })
 }
 

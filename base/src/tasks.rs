@@ -4,6 +4,7 @@
 use std::future::Future;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::task::{JoinError, JoinHandle};
 use tracing::Instrument;
 
@@ -24,6 +25,16 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    spawn_boxed(name, kind, Box::pin(future))
+}
+
+/// Tokio's task machinery is compiled for each type of future, which is 25 KiB of code. Boxing makes that once for each
+/// type of output.
+fn spawn_boxed<T: Send + 'static>(
+    name: &'static str,
+    kind: TaskKind,
+    future: BoxFuture<'static, T>,
+) -> JoinHandle<T> {
     let span = match kind {
         TaskKind::Connection => tracing::Span::none(),
         TaskKind::Critical | TaskKind::Background => tracing::info_span!("task", task = name),
@@ -53,7 +64,7 @@ pub async fn blocking<T: Send + 'static>(
 ) -> Result<T, JoinError> {
     match crate::net::is_simulated() {
         true => Ok(work()),
-        false => tokio::task::spawn_blocking(work).await,
+        false => tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> T + Send>).await,
     }
 }
 

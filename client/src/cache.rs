@@ -12,40 +12,38 @@ mod caches;
 mod changes;
 mod progress;
 mod reflector;
+mod started;
 mod store;
+mod untyped;
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
-use corten_base::tasks::{TaskKind, spawn};
 
 pub use caches::Caches;
+pub(crate) use changes::AnyChange;
 pub use changes::{Change, Changes};
-pub use progress::Contents;
-use progress::{AnyCache, Progress};
-pub(crate) use progress::{Started, Tracker};
-use store::Store;
+pub use started::Contents;
+pub(crate) use started::Started;
+pub(crate) use untyped::AnyCache;
+use untyped::{AnyObject, Decoded, IndexFn, Options, downcast, downcast_mut, downcast_ref};
 
 use crate::client::{Client, ListOptions};
 use crate::object::{Cached, Object, ObjectName, PartialObject, Revision, Target};
 
-/// Computes the index keys of an object.
-pub type IndexFn<T> = Arc<dyn Fn(&T) -> Vec<String> + Send + Sync>;
-
 /// Which objects to cache and how to index them.
 pub struct CacheOptions<T> {
-    select: ListOptions,
-    indexes: Vec<(&'static str, IndexFn<T>)>,
-    strip: Option<fn(&mut T)>,
+    untyped: Options,
+    objects: PhantomData<fn(&T)>,
 }
 
 impl<T> Default for CacheOptions<T> {
     fn default() -> Self {
         Self {
-            select: ListOptions::default(),
-            indexes: Vec::new(),
-            strip: None,
+            untyped: Options::default(),
+            objects: PhantomData,
         }
     }
 }
@@ -59,7 +57,7 @@ impl<T: Cached> CacheOptions<T> {
     /// Only what these options select.
     #[must_use]
     pub fn select(mut self, select: ListOptions) -> Self {
-        self.select = select;
+        self.untyped.select = select;
         self
     }
 
@@ -70,14 +68,14 @@ impl<T: Cached> CacheOptions<T> {
         name: &'static str,
         keys: impl Fn(&T) -> Vec<String> + Send + Sync + 'static,
     ) -> Self {
-        self.indexes.push((name, Arc::new(keys)));
+        self.untyped.indexes.push((name, index_fn(keys)));
         self
     }
 
     /// Drops unused fields from each object before it is cached. `managedFields` is always dropped.
     #[must_use]
     pub fn strip(mut self, strip: fn(&mut T)) -> Self {
-        self.strip = Some(strip);
+        self.untyped.strip = Some(Box::new(move |object| strip(downcast_mut(object))));
         self
     }
 }
@@ -92,37 +90,10 @@ impl CacheOptions<PartialObject> {
     }
 }
 
-struct Shared<T> {
-    store: parking_lot::RwLock<Store<T>>,
-    tracker: Arc<Tracker>,
-    select: ListOptions,
-}
-
-impl<T: Cached> AnyCache for Shared<T> {
-    fn tracker(&self) -> &Tracker {
-        &self.tracker
-    }
-
-    fn contents(&self) -> Contents {
-        let version = |it: &Arc<T>| (ObjectName::of(&**it), Revision::of(it.meta()));
-        Contents {
-            target: self.tracker.target.clone(),
-            select: self.select.clone(),
-            objects: self.store.read().iter().map(version).collect(),
-        }
-    }
-}
-
-impl Client {
-    /// What the running caches of this client and its clones hold now. It copies the name of every object.
-    pub fn cached(&self) -> Vec<Contents> {
-        self.caches.contents()
-    }
-}
-
 /// A cheap handle; clones share the copy.
 pub struct Cache<T: Cached> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<AnyCache>,
+    objects: PhantomData<fn() -> T>,
 }
 
 /// A cache of metadata of any kind.
@@ -130,9 +101,7 @@ pub type MetaCache = Cache<PartialObject>;
 
 impl<T: Cached> Clone for Cache<T> {
     fn clone(&self) -> Self {
-        Self {
-            shared: Arc::clone(&self.shared),
-        }
+        Self::over(Arc::clone(&self.shared))
     }
 }
 
@@ -183,13 +152,10 @@ impl<T: Cached> Cache<T> {
         options: CacheOptions<T>,
         shutdown: &Shutdown,
     ) -> Self {
-        let cache = Self::detached(target, options);
-        client
-            .caches
-            .add(Arc::<Shared<T>>::downgrade(&cache.shared));
-        let reflector = reflector::Reflector::new(client.clone(), cache.clone(), shutdown.clone());
-        spawn("cache", TaskKind::Critical, reflector.run());
-        cache
+        let cache = AnyCache::new(target, options.untyped);
+        let decode = |json: &[u8]| T::from_json(json).map(Decoded::new);
+        reflector::start(client, &cache, decode, shutdown);
+        Self::over(cache)
     }
 
     fn fixed_target(
@@ -197,27 +163,14 @@ impl<T: Cached> Cache<T> {
         objects: impl IntoIterator<Item = T>,
         options: CacheOptions<T>,
     ) -> Self {
-        let cache = Self::detached(target, options);
-        for object in objects {
-            // Nobody can have subscribed yet.
-            drop(cache.shared.store.write().put(object));
-        }
-        cache.advance(true);
-        // There is no server that it could lag behind.
-        let progress = &cache.shared.tracker.progress;
-        progress.send_modify(|progress| progress.refreshed = u64::MAX);
-        cache
+        let objects = objects.into_iter().map(Decoded::new).collect();
+        Self::over(AnyCache::fixed(target, objects, options.untyped))
     }
 
-    fn detached(target: Target, options: CacheOptions<T>) -> Self {
-        let store = Store::new(options.indexes, options.strip);
-        let shared = Shared {
-            store: parking_lot::RwLock::new(store),
-            tracker: Tracker::new(target),
-            select: options.select,
-        };
+    fn over(shared: Arc<AnyCache>) -> Self {
         Self {
-            shared: Arc::new(shared),
+            shared,
+            objects: PhantomData,
         }
     }
 
@@ -225,18 +178,18 @@ impl<T: Cached> Cache<T> {
     /// nothing if `name` exists, so one name must always go with the same function.
     #[must_use]
     pub fn with_index(self, name: &'static str, keys: fn(&T) -> Vec<String>) -> Self {
-        self.shared.store.write().add_index(name, Arc::new(keys));
+        self.shared.store.write().add_index(name, index_fn(keys));
         self
     }
 
     /// The collection that this is a copy of.
     pub fn target(&self) -> &Target {
-        &self.shared.tracker.target
+        self.shared.target()
     }
 
     /// One object; the namespace is "" for cluster scope.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<T>> {
-        self.shared.store.read().get(namespace, name).cloned()
+        self.shared.get(namespace, name).map(downcast)
     }
 
     /// One object by its name.
@@ -246,27 +199,24 @@ impl<T: Cached> Cache<T> {
 
     /// All objects, in order of namespace and name.
     pub fn list(&self) -> Vec<Arc<T>> {
-        self.shared.store.read().iter().cloned().collect()
+        downcast_all(self.shared.list())
     }
 
     /// All objects of a namespace, in order of name.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<T>> {
-        self.shared
-            .store
-            .read()
-            .namespace(namespace)
-            .cloned()
-            .collect()
+        downcast_all(self.shared.list_namespace(namespace))
     }
 
     /// All objects that `index` maps to `key`, sorted by namespace and name. Panics if the index is not registered.
     pub fn by_index(&self, index: &'static str, key: &str) -> Vec<Arc<T>> {
-        self.shared.store.read().by_index(index, key)
+        let objects = self.shared.store.read().by_index(index, key);
+        downcast_all(objects)
     }
 
     /// Visits all objects under one lock, without copying the list; `visit` must be short.
-    pub fn for_each(&self, mut visit: impl FnMut(&Arc<T>)) {
-        self.shared.store.read().iter().for_each(&mut visit);
+    pub fn for_each(&self, mut visit: impl FnMut(&T)) {
+        self.shared
+            .for_each(&mut |object| visit(downcast_ref(&**object)));
     }
 
     /// How many objects are held.
@@ -281,73 +231,70 @@ impl<T: Cached> Cache<T> {
 
     /// Whether the initial state has arrived.
     pub fn is_synced(&self) -> bool {
-        self.shared.tracker.progress.borrow().synced
+        self.shared.is_synced()
     }
 
     /// The newest revision seen, by event or bookmark.
     pub fn revision(&self) -> Revision {
-        self.shared.tracker.progress.borrow().revision
+        self.shared.revision()
     }
 
     /// Returns when the initial state has arrived. Cancel-safe.
     pub async fn wait_synced(&self) {
-        let mut progress = self.shared.tracker.progress.subscribe();
-        // The sender lives in `self.shared`, so the channel cannot close.
-        let _ = progress.wait_for(|progress| progress.synced).await;
+        self.shared.wait_synced().await;
     }
 
     /// Waits until the cache reaches `revision`. Returns false if `limit` elapses first.
     pub async fn wait_revision(&self, revision: Revision, limit: Duration) -> bool {
-        let mut progress = self.shared.tracker.progress.subscribe();
-        let reached = progress.wait_for(|progress| progress.revision >= revision);
-        tokio::time::timeout(limit, reached).await.is_ok()
+        self.shared.wait_revision(revision, limit).await
     }
 
     /// Waits until `holds` is true, checking after every change. Returns false if `limit` elapses first.
-    pub async fn wait_until(&self, limit: Duration, holds: impl Fn(&Self) -> bool) -> bool {
-        let mut progress = self.shared.tracker.progress.subscribe();
-        let reached = progress.wait_for(|_| holds(self));
-        tokio::time::timeout(limit, reached).await.is_ok()
+    pub async fn wait_until(&self, limit: Duration, holds: impl Fn(&Self) -> bool + Sync) -> bool {
+        self.shared.wait_until(limit, &|| holds(self)).await
     }
 
     /// Waits until the cache holds every write that was acknowledged before the call, as a live LIST would. Returns false
     /// if `limit` elapses or the cache stops first.
     pub async fn refresh(&self, limit: Duration) -> bool {
-        let served = tokio::time::timeout(limit, self.tracker().refresh());
-        served.await.unwrap_or(false)
+        self.shared.refresh(limit).await
     }
 
-    pub(crate) fn tracker(&self) -> &Arc<Tracker> {
-        &self.shared.tracker
+    pub(crate) fn untyped(&self) -> &Arc<AnyCache> {
+        &self.shared
     }
 
     /// The current objects as `Added`, then every change.
     pub fn subscribe(&self) -> Changes<T> {
-        self.shared.store.write().subscribe()
+        Changes::new(self.shared.subscribe())
     }
 
     /// Puts an object as if the watch had brought it: for tests on a fixed cache.
     pub async fn put_for_test(&self, object: T) {
-        let sent = self.shared.store.write().put(object);
-        self.advance(true);
+        let sent = self.shared.store.write().put(Decoded::new(object));
+        self.shared.advance(true);
         sent.deliver().await;
     }
 
     /// Removes an object as if the watch had said so: for tests on a fixed cache.
     pub async fn remove_for_test(&self, namespace: &str, name: &str) {
         let sent = self.shared.store.write().remove(namespace, name, None);
-        self.advance(true);
+        self.shared.advance(true);
         sent.deliver().await;
     }
+}
 
-    /// Publishes the store's revision to waiters, and that the initial state is complete.
-    fn advance(&self, synced: bool) {
-        let revision = self.shared.store.read().revision();
-        self.shared.tracker.progress.send_modify(|progress| {
-            progress.synced |= synced;
-            progress.revision = revision;
-        });
+fn index_fn<T: Cached>(keys: impl Fn(&T) -> Vec<String> + Send + Sync + 'static) -> IndexFn {
+    Box::new(move |object| keys(downcast_ref(object)))
+}
+
+fn downcast_all<T: Cached>(objects: Vec<Arc<dyn AnyObject>>) -> Vec<Arc<T>> {
+    // A loop, because the in-place `collect` of the standard library is much more code for each type.
+    let mut typed = Vec::with_capacity(objects.len());
+    for object in objects {
+        typed.push(downcast(object));
     }
+    typed
 }
 
 #[cfg(test)]

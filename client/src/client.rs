@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_proto::corten::api::v1::resources_client::ResourcesClient;
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Binding;
 use prometheus_client::registry::Registry;
 use serde::Serialize;
@@ -19,7 +20,7 @@ use crate::connect::{Connected, Link};
 use crate::error::{Error, Result};
 use crate::metrics::CallMetrics;
 use crate::object::{Object, Revision, Target};
-use crate::raw::{Deleted, decode};
+use crate::raw::{Deleted, decode, encode_value};
 use crate::watch::WatchStream;
 
 /// The default timeout of one call, similar to upstream's.
@@ -284,7 +285,9 @@ impl Client {
         let meta = object.metadata();
         let target = Target::of::<K>().in_namespace(meta.namespace.as_deref().unwrap_or_default());
         decode_object(
-            &self.create_raw(&target, encode(object, &target)?).await?,
+            &self
+                .create_raw(&target, encode_value(&object.to_value()))
+                .await?,
             &target,
         )
     }
@@ -293,7 +296,9 @@ impl Client {
     pub async fn update<K: Object>(&self, object: &K) -> Result<K> {
         let target = target_of(object)?;
         decode_object(
-            &self.update_raw(&target, encode(object, &target)?).await?,
+            &self
+                .update_raw(&target, encode_value(&object.to_value()))
+                .await?,
             &target,
         )
     }
@@ -302,7 +307,9 @@ impl Client {
     pub async fn update_status<K: Object>(&self, object: &K) -> Result<K> {
         let target = target_of(object)?.sub("status");
         decode_object(
-            &self.update_raw(&target, encode(object, &target)?).await?,
+            &self
+                .update_raw(&target, encode_value(&object.to_value()))
+                .await?,
             &target,
         )
     }
@@ -348,17 +355,19 @@ impl Client {
     }
 
     /// Binds a pod to a node.
-    pub async fn bind(&self, binding: &Binding) -> Result<()> {
-        let meta = &binding.metadata;
-        let namespace = meta.namespace.as_deref().unwrap_or_default();
-        let target = one::<k8s_openapi::api::core::v1::Pod>(
-            namespace,
-            meta.name.as_deref().unwrap_or_default(),
-        )?
-        .sub("binding");
-        self.create_raw(&target, encode(binding, &target)?)
-            .await
-            .map(drop)
+    pub fn bind<'a>(&'a self, binding: &'a Binding) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let meta = &binding.metadata;
+            let namespace = meta.namespace.as_deref().unwrap_or_default();
+            let target = one::<k8s_openapi::api::core::v1::Pod>(
+                namespace,
+                meta.name.as_deref().unwrap_or_default(),
+            )?
+            .sub("binding");
+            self.create_raw(&target, encode(binding, &target)?)
+                .await
+                .map(drop)
+        })
     }
 
     /// Starts a watch: the current state first when `from` is `None`, else only what follows that revision.
@@ -405,6 +414,9 @@ fn encode<T: Serialize>(object: &T, target: &Target) -> Result<Bytes> {
         })
 }
 
-fn decode_object<T: DeserializeOwned>(json: &[u8], target: &Target) -> Result<T> {
-    decode(json, || target.to_string())
+fn decode_object<K: Object>(json: &[u8], target: &Target) -> Result<K> {
+    K::from_json(json).map_err(|error| Error::Decode {
+        what: target.to_string(),
+        reason: error.to_string(),
+    })
 }

@@ -8,6 +8,7 @@ mod leadership;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -97,18 +98,20 @@ impl LeaderElector {
     }
 
     /// Campaigns and renews until shutdown, then releases the lease.
-    pub async fn run(mut self, shutdown: Shutdown) {
-        let mut number = 0;
-        while let Some(renewed) = self.campaign(&shutdown).await {
-            number += 1;
-            let lost = self.lead(number, renewed, &shutdown).await;
-            self.term.send_replace(None);
-            if !lost {
-                break;
+    pub fn run(mut self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut number = 0;
+            while let Some(renewed) = self.campaign(&shutdown).await {
+                number += 1;
+                let lost = self.lead(number, renewed, &shutdown).await;
+                self.term.send_replace(None);
+                if !lost {
+                    break;
+                }
+                tracing::warn!(lease = %self.config.name, "lost the lease");
             }
-            tracing::warn!(lease = %self.config.name, "lost the lease");
-        }
-        self.release().await;
+            self.release().await;
+        })
     }
 
     /// Retries until the lease is acquired. Returns the start of the successful attempt, or `None` at shutdown.

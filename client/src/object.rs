@@ -2,18 +2,18 @@
 
 use std::fmt;
 
+use corten_api::codec::{Decode, Encode};
 use corten_proto::corten::api::v1 as wire;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// Any typed kind of the API that has metadata.
 pub trait Object:
     k8s_openapi::Resource
     + k8s_openapi::Metadata<Ty = ObjectMeta>
-    + Serialize
-    + DeserializeOwned
+    + Decode
+    + Encode
     + Clone
     + fmt::Debug
     + Send
@@ -25,8 +25,8 @@ pub trait Object:
 impl<K> Object for K where
     K: k8s_openapi::Resource
         + k8s_openapi::Metadata<Ty = ObjectMeta>
-        + Serialize
-        + DeserializeOwned
+        + Decode
+        + Encode
         + Clone
         + fmt::Debug
         + Send
@@ -36,7 +36,7 @@ impl<K> Object for K where
 }
 
 /// What a cache can hold: something with metadata that is read from JSON.
-pub trait Cached: DeserializeOwned + Clone + fmt::Debug + Send + Sync + 'static {
+pub trait Cached: Decode + Clone + fmt::Debug + Send + Sync + 'static {
     /// The object's metadata.
     fn meta(&self) -> &ObjectMeta;
     /// The object's metadata, to strip what caches need not keep.
@@ -66,6 +66,13 @@ pub struct PartialObject {
     /// The metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
+}
+
+impl Decode for PartialObject {
+    // Written out, so that it is compiled here and not in each crate that calls it.
+    fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
 }
 
 impl Cached for PartialObject {

@@ -1,4 +1,5 @@
 //! Calls on JSON bytes with an explicit target: for users that work on any kind. The typed calls are built on these.
+//! They return boxed futures, so that callers do not compile the gRPC client again.
 //! Invariant: each call ends within the client's timeout.
 
 use std::future::Future;
@@ -6,6 +7,7 @@ use std::future::Future;
 use bytes::Bytes;
 use corten_base::trace;
 use corten_proto::corten::api::v1 as wire;
+use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -38,125 +40,177 @@ pub enum Deleted {
 
 impl Client {
     /// Reads one object.
-    pub async fn get_raw(&self, target: &Target) -> Result<Bytes> {
-        let request = wire::GetRequest {
-            target: Some(target.wire()),
-            resource_version: String::new(),
-        };
-        let call = |mut stub: Stub| async move { stub.get(self.request(request)).await };
-        let reply = self.bounded("get", target, call).await?;
-        Ok(reply.object)
+    pub fn get_raw<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let request = wire::GetRequest {
+                target: Some(target.wire()),
+                resource_version: String::new(),
+            };
+            let call = |mut stub: Stub| async move { stub.get(self.request(request)).await };
+            let reply = self.bounded("get", target, call).await?;
+            Ok(reply.object)
+        })
     }
 
     /// Reads a whole collection, page by page.
-    pub async fn list_raw(&self, target: &Target, options: &ListOptions) -> Result<RawList> {
-        let mut list = RawList::default();
-        let mut continue_token = String::new();
-        loop {
-            let request = wire::ListRequest {
-                target: Some(target.wire()),
-                label_selector: options.label_selector.clone(),
-                field_selector: options.field_selector.clone(),
-                limit: PAGE_LIMIT,
-                continue_token,
-                resource_version: String::new(),
-                resource_version_match: String::new(),
-            };
-            let call = |mut stub: Stub| async move { stub.list(self.request(request)).await };
-            let reply = self.bounded("list", target, call).await?;
-            list.revision = Revision::parse(&reply.resource_version);
-            list.items.extend(reply.items);
-            if reply.continue_token.is_empty() {
-                return Ok(list);
+    pub fn list_raw<'a>(
+        &'a self,
+        target: &'a Target,
+        options: &'a ListOptions,
+    ) -> BoxFuture<'a, Result<RawList>> {
+        Box::pin(async move {
+            let mut list = RawList::default();
+            let mut continue_token = String::new();
+            loop {
+                let request = wire::ListRequest {
+                    target: Some(target.wire()),
+                    label_selector: options.label_selector.clone(),
+                    field_selector: options.field_selector.clone(),
+                    limit: PAGE_LIMIT,
+                    continue_token,
+                    resource_version: String::new(),
+                    resource_version_match: String::new(),
+                };
+                let call = |mut stub: Stub| async move { stub.list(self.request(request)).await };
+                let reply = self.bounded("list", target, call).await?;
+                list.revision = Revision::parse(&reply.resource_version);
+                list.items.extend(reply.items);
+                if reply.continue_token.is_empty() {
+                    return Ok(list);
+                }
+                continue_token = reply.continue_token;
             }
-            continue_token = reply.continue_token;
-        }
+        })
     }
 
     /// Creates an object, or carries out a creating subresource (binding, eviction, token).
-    pub async fn create_raw(&self, target: &Target, object: impl Into<Bytes>) -> Result<Bytes> {
-        let request = wire::CreateRequest {
-            target: Some(target.wire()),
-            object: object.into(),
-            field_manager: self.field_manager().to_owned(),
-            dry_run: false,
-        };
-        let call = |mut stub: Stub| async move { stub.create(self.request(request)).await };
-        let reply = self.bounded("create", target, call).await?;
-        Ok(reply.object)
+    pub fn create_raw<'a>(
+        &'a self,
+        target: &'a Target,
+        object: impl Into<Bytes>,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        self.create_bytes(target, object.into())
+    }
+
+    fn create_bytes<'a>(
+        &'a self,
+        target: &'a Target,
+        object: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let request = wire::CreateRequest {
+                target: Some(target.wire()),
+                object,
+                field_manager: self.field_manager().to_owned(),
+                dry_run: false,
+            };
+            let call = |mut stub: Stub| async move { stub.create(self.request(request)).await };
+            let reply = self.bounded("create", target, call).await?;
+            Ok(reply.object)
+        })
     }
 
     /// Replaces an object or one of its subresources.
-    pub async fn update_raw(&self, target: &Target, object: impl Into<Bytes>) -> Result<Bytes> {
-        let request = wire::UpdateRequest {
-            target: Some(target.wire()),
-            object: object.into(),
-            field_manager: self.field_manager().to_owned(),
-            dry_run: false,
-        };
-        let call = |mut stub: Stub| async move { stub.update(self.request(request)).await };
-        let reply = self.bounded("update", target, call).await?;
-        Ok(reply.object)
+    pub fn update_raw<'a>(
+        &'a self,
+        target: &'a Target,
+        object: impl Into<Bytes>,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        self.update_bytes(target, object.into())
+    }
+
+    fn update_bytes<'a>(
+        &'a self,
+        target: &'a Target,
+        object: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let request = wire::UpdateRequest {
+                target: Some(target.wire()),
+                object,
+                field_manager: self.field_manager().to_owned(),
+                dry_run: false,
+            };
+            let call = |mut stub: Stub| async move { stub.update(self.request(request)).await };
+            let reply = self.bounded("update", target, call).await?;
+            Ok(reply.object)
+        })
     }
 
     /// Patches an object or one of its subresources.
-    pub async fn patch_raw(&self, target: &Target, patch: &Patch) -> Result<Bytes> {
-        let (kind, body, force) = match patch {
-            Patch::Json(body) => (wire::patch_request::Kind::Json, body, false),
-            Patch::Merge(body) => (wire::patch_request::Kind::Merge, body, false),
-            Patch::Strategic(body) => (wire::patch_request::Kind::Strategic, body, false),
-            Patch::Apply { object, force } => (wire::patch_request::Kind::Apply, object, *force),
-        };
-        let request = wire::PatchRequest {
-            target: Some(target.wire()),
-            kind: kind.into(),
-            patch: encode_value(body),
-            field_manager: self.field_manager().to_owned(),
-            force,
-            dry_run: false,
-        };
-        let call = |mut stub: Stub| async move { stub.patch(self.request(request)).await };
-        let reply = self.bounded("patch", target, call).await?;
-        Ok(reply.object)
+    pub fn patch_raw<'a>(
+        &'a self,
+        target: &'a Target,
+        patch: &'a Patch,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let (kind, body, force) = match patch {
+                Patch::Json(body) => (wire::patch_request::Kind::Json, body, false),
+                Patch::Merge(body) => (wire::patch_request::Kind::Merge, body, false),
+                Patch::Strategic(body) => (wire::patch_request::Kind::Strategic, body, false),
+                Patch::Apply { object, force } => {
+                    (wire::patch_request::Kind::Apply, object, *force)
+                }
+            };
+            let request = wire::PatchRequest {
+                target: Some(target.wire()),
+                kind: kind.into(),
+                patch: encode_value(body),
+                field_manager: self.field_manager().to_owned(),
+                force,
+                dry_run: false,
+            };
+            let call = |mut stub: Stub| async move { stub.patch(self.request(request)).await };
+            let reply = self.bounded("patch", target, call).await?;
+            Ok(reply.object)
+        })
     }
 
     /// Deletes an object.
-    pub async fn delete_raw(&self, target: &Target, options: &DeleteOptions) -> Result<Deleted> {
-        let request = wire::DeleteRequest {
-            target: Some(target.wire()),
-            options: options.to_json(),
-        };
-        let call = |mut stub: Stub| async move { stub.delete(self.request(request)).await };
-        let reply = self.bounded("delete", target, call).await?;
-        let object = reply.object;
-        if object.is_empty() {
-            return Ok(Deleted::Gone);
-        }
-        let left: PartialObject = decode(&object, || format!("answer to delete {target}"))?;
-        if left.kind == "Status" || left.metadata.deletion_timestamp.is_none() {
-            return Ok(Deleted::Gone);
-        }
-        Ok(Deleted::Terminating(Revision::of(&left.metadata)))
+    pub fn delete_raw<'a>(
+        &'a self,
+        target: &'a Target,
+        options: &'a DeleteOptions,
+    ) -> BoxFuture<'a, Result<Deleted>> {
+        Box::pin(async move {
+            let request = wire::DeleteRequest {
+                target: Some(target.wire()),
+                options: options.to_json(),
+            };
+            let call = |mut stub: Stub| async move { stub.delete(self.request(request)).await };
+            let reply = self.bounded("delete", target, call).await?;
+            let object = reply.object;
+            if object.is_empty() {
+                return Ok(Deleted::Gone);
+            }
+            let left: PartialObject = decode(&object, || format!("answer to delete {target}"))?;
+            if left.kind == "Status" || left.metadata.deletion_timestamp.is_none() {
+                return Ok(Deleted::Gone);
+            }
+            Ok(Deleted::Terminating(Revision::of(&left.metadata)))
+        })
     }
 
     /// Deletes all objects of a collection that the selectors match.
-    pub async fn delete_collection_raw(
-        &self,
-        target: &Target,
-        selectors: &ListOptions,
-        options: &DeleteOptions,
-    ) -> Result<()> {
-        let request = wire::DeleteCollectionRequest {
-            target: Some(target.wire()),
-            label_selector: selectors.label_selector.clone(),
-            field_selector: selectors.field_selector.clone(),
-            options: options.to_json(),
-        };
-        let call =
-            |mut stub: Stub| async move { stub.delete_collection(self.request(request)).await };
-        self.bounded("delete collection", target, call)
-            .await
-            .map(drop)
+    pub fn delete_collection_raw<'a>(
+        &'a self,
+        target: &'a Target,
+        selectors: &'a ListOptions,
+        options: &'a DeleteOptions,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let request = wire::DeleteCollectionRequest {
+                target: Some(target.wire()),
+                label_selector: selectors.label_selector.clone(),
+                field_selector: selectors.field_selector.clone(),
+                options: options.to_json(),
+            };
+            let call =
+                |mut stub: Stub| async move { stub.delete_collection(self.request(request)).await };
+            self.bounded("delete collection", target, call)
+                .await
+                .map(drop)
+        })
     }
 
     /// Runs a call under the client's timeout.

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::header::ACCEPT;
 use http::request::Builder;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
@@ -20,30 +21,36 @@ const JSON: &str = "application/json";
 impl Client {
     /// GETs a path with its query and returns the JSON body. Use [`escape`] for the parts that users control. A status
     /// other than 2xx is an error.
-    pub async fn get_path(&self, path: &str) -> Result<Bytes> {
-        self.rest("get", http::Request::get(path).header(ACCEPT, JSON), path)
-            .await
+    pub fn get_path<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            self.rest("get", http::Request::get(path).header(ACCEPT, JSON), path)
+                .await
+        })
     }
 
     /// DELETEs a path, like [`Client::get_path`].
-    pub async fn delete_path(&self, path: &str) -> Result<Bytes> {
-        self.rest(
-            "delete",
-            http::Request::delete(path).header(ACCEPT, JSON),
-            path,
-        )
-        .await
+    pub fn delete_path<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            self.rest(
+                "delete",
+                http::Request::delete(path).header(ACCEPT, JSON),
+                path,
+            )
+            .await
+        })
     }
 
     /// The APIGroupDiscoveryList of all groups but the core group, in JSON.
-    pub async fn aggregated_discovery(&self) -> Result<Bytes> {
-        let accept = format!("{JSON};g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
-        self.rest(
-            "get",
-            http::Request::get("/apis").header(ACCEPT, accept),
-            "/apis",
-        )
-        .await
+    pub fn aggregated_discovery(&self) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            let accept = format!("{JSON};g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
+            self.rest(
+                "get",
+                http::Request::get("/apis").header(ACCEPT, accept),
+                "/apis",
+            )
+            .await
+        })
     }
 
     async fn rest(&self, verb: &'static str, request: Builder, path: &str) -> Result<Bytes> {

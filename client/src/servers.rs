@@ -9,33 +9,36 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use corten_base::shutdown::Shutdown;
+use futures::future::BoxFuture;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::cache::{Cache, CacheOptions};
 use crate::client::{Client, ListOptions};
 
 /// Keeps `file` up to date until `shutdown`. The client must be allowed to watch EndpointSlices, as nodes are.
-pub async fn follow(client: Client, file: PathBuf, shutdown: Shutdown) {
-    let select = ListOptions::namespace("default").fields("metadata.name=kubernetes");
-    let options = CacheOptions::<EndpointSlice>::all().select(select);
-    let cache = Cache::start(&client, options, &shutdown);
-    let mut changes = cache.subscribe();
-    loop {
-        let change = tokio::select! {
-            biased;
-            () = shutdown.wait() => None,
-            change = changes.next() => change,
-        };
-        let Some(change) = change else { return };
-        let urls = ready_urls(change.object());
-        if urls.is_empty() || urls == read(&file).await {
-            continue;
+pub fn follow(client: Client, file: PathBuf, shutdown: Shutdown) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let select = ListOptions::namespace("default").fields("metadata.name=kubernetes");
+        let options = CacheOptions::<EndpointSlice>::all().select(select);
+        let cache = Cache::start(&client, options, &shutdown);
+        let mut changes = cache.subscribe();
+        loop {
+            let change = tokio::select! {
+                biased;
+                () = shutdown.wait() => None,
+                change = changes.next() => change,
+            };
+            let Some(change) = change else { return };
+            let urls = ready_urls(change.object());
+            if urls.is_empty() || urls == read(&file).await {
+                continue;
+            }
+            match corten_base::pki::write_public(&file, &(urls.join("\n") + "\n")) {
+                Ok(()) => tracing::info!(?urls, "the list of API servers changed"),
+                Err(error) => tracing::warn!(%error, "cannot save the list of API servers"),
+            }
         }
-        match corten_base::pki::write_public(&file, &(urls.join("\n") + "\n")) {
-            Ok(()) => tracing::info!(?urls, "the list of API servers changed"),
-            Err(error) => tracing::warn!(%error, "cannot save the list of API servers"),
-        }
-    }
+    })
 }
 
 /// The lines of `file`; none if it is missing or unreadable, since the configured servers remain.

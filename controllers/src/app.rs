@@ -19,6 +19,7 @@ use corten_client::Client;
 use corten_client::cache::Caches;
 use corten_client::leader::{LeaderConfig, LeaderElector, Leadership};
 use corten_client::runner::Metrics;
+use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use crate::config::{Config, ValidatedConfig};
@@ -187,48 +188,50 @@ impl Controllers {
     }
 
     /// Runs until `shutdown`, then waits for reconciles in flight and releases the lease.
-    pub async fn run(self, shutdown: Shutdown) -> Result<(), StartError> {
-        if let Some(addr) = self.config.bind_address {
-            let bind = |source| StartError::Bind { addr, source };
+    pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, Result<(), StartError>> {
+        Box::pin(async move {
+            if let Some(addr) = self.config.bind_address {
+                let bind = |source| StartError::Bind { addr, source };
+                self.admin
+                    .serve(addr, None, shutdown.clone())
+                    .await
+                    .map_err(bind)?;
+            }
+            let metrics = Metrics::default();
+            let (leadership, election) = self.elect(&shutdown);
+            let caches = Caches::new(&self.client, &shutdown);
+            let nodes = node_metrics::NodeReadiness(caches.of());
+            self.admin.with_registry(|registry| {
+                metrics.register(registry);
+                self.client.register_metrics(registry);
+                registry.register_collector(Box::new(nodes));
+            });
+            let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+            let mut starter = Starter {
+                client: self.client,
+                config: self.checked,
+                credentials: self.credentials,
+                shutdown,
+                leadership,
+                metrics,
+                loops: self.admin.loops(),
+                host: host.trim().to_owned(),
+                running: Vec::new(),
+            };
+            for start in CONTROLLERS {
+                start(&caches, &mut starter);
+            }
             self.admin
-                .serve(addr, None, shutdown.clone())
-                .await
-                .map_err(bind)?;
-        }
-        let metrics = Metrics::default();
-        let (leadership, election) = self.elect(&shutdown);
-        let caches = Caches::new(&self.client, &shutdown);
-        let nodes = node_metrics::NodeReadiness(caches.of());
-        self.admin.with_registry(|registry| {
-            metrics.register(registry);
-            self.client.register_metrics(registry);
-            registry.register_collector(Box::new(nodes));
-        });
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let mut starter = Starter {
-            client: self.client,
-            config: self.checked,
-            credentials: self.credentials,
-            shutdown,
-            leadership,
-            metrics,
-            loops: self.admin.loops(),
-            host: host.trim().to_owned(),
-            running: Vec::new(),
-        };
-        for start in CONTROLLERS {
-            start(&caches, &mut starter);
-        }
-        self.admin
-            .readiness()
-            .check("caches", move || caches.check_synced());
-        futures::future::join_all(starter.running).await;
-        if let Some(election) = election {
-            // The elector releases the lease, so the next leader need not wait for it to expire. A panic in it has
-            // already stopped the process.
-            let _ = election.await;
-        }
-        Ok(())
+                .readiness()
+                .check("caches", move || caches.check_synced());
+            futures::future::join_all(starter.running).await;
+            if let Some(election) = election {
+                // The elector releases the lease, so the next leader need not wait for it to expire. A panic in it has
+                // already stopped the process.
+                let _ = election.await;
+            }
+            Ok(())
+        })
     }
 
     /// Starts leader election, or leads at once if it is disabled.

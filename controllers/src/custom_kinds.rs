@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::codec::Decode;
 use corten_api::custom::{ANY_VERSION, Names};
 use corten_api::kinds::apiextensions::custom_resource_definition::DESCRIPTOR;
 use corten_base::shutdown::Shutdown;
@@ -250,6 +251,8 @@ impl Definition {
             .then(|| (target, kind.clone(), self.spec.scope == "Namespaced"))
     }
 }
+
+impl Decode for Definition {}
 
 impl Cached for Definition {
     fn meta(&self) -> &ObjectMeta {

@@ -17,6 +17,7 @@ use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{self, TaskKind};
 use corten_client::cache::{Cache, Change};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -57,71 +58,73 @@ pub struct Agent {
 
 impl Agent {
     /// Runs until `shutdown`. Containers are left as they are.
-    pub async fn run(self, shutdown: Shutdown) {
-        let Self {
-            config,
-            context,
-            workers,
-            pods,
-            keeper,
-            evictor,
-            node,
-            routes,
-            collector,
-            server,
-            admin,
-            caches,
-        } = self;
-        tracing::info!(node = context.node_name, data = %context.data_dir.display(), "node agent starts");
-        let ready = admin.readiness();
-        ready.set(
-            "pods",
-            Err("the pods of this node are not known yet".to_owned()),
-        );
-        let allocator = adopt_all(&context, &workers);
-        let gate = Admission::new(&context, &keeper, &node);
-        tasks::spawn("node", TaskKind::Critical, keeper.run(shutdown.clone()));
-        tasks::spawn(
-            "pressure",
-            TaskKind::Critical,
-            evictor.run(shutdown.clone()),
-        );
-        let reporting = report_to_new_nodes(context.clone(), node.clone());
-        crate::storage::spawn_until("node-volumes", &shutdown, reporting);
-        tasks::spawn(
-            "pod-network",
-            TaskKind::Critical,
-            configure_network(
-                context.clone(),
+    pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Self {
+                config,
+                context,
+                workers,
+                pods,
+                keeper,
+                evictor,
                 node,
-                config.pod_cidrs.clone(),
-                shutdown.clone(),
-            ),
-        );
-        if let Some(routes) = routes {
-            tasks::spawn("routes", TaskKind::Background, routes.run(shutdown.clone()));
-        }
-        if let Some(collector) = collector {
-            let run = collector.run(shutdown.clone());
-            tasks::spawn("image-collection", TaskKind::Background, run);
-        }
-        let stop = shutdown.clone();
-        tasks::spawn("agent-server", TaskKind::Critical, async move {
-            if let Err(error) = server.run(stop).await {
-                tracing::error!(%error, "the HTTPS server stopped");
+                routes,
+                collector,
+                server,
+                admin,
+                caches,
+            } = self;
+            tracing::info!(node = context.node_name, data = %context.data_dir.display(), "node agent starts");
+            let ready = admin.readiness();
+            ready.set(
+                "pods",
+                Err("the pods of this node are not known yet".to_owned()),
+            );
+            let allocator = adopt_all(&context, &workers);
+            let gate = Admission::new(&context, &keeper, &node);
+            tasks::spawn("node", TaskKind::Critical, keeper.run(shutdown.clone()));
+            tasks::spawn(
+                "pressure",
+                TaskKind::Critical,
+                evictor.run(shutdown.clone()),
+            );
+            let reporting = report_to_new_nodes(context.clone(), node.clone());
+            crate::storage::spawn_until("node-volumes", &shutdown, reporting);
+            tasks::spawn(
+                "pod-network",
+                TaskKind::Critical,
+                configure_network(
+                    context.clone(),
+                    node,
+                    config.pod_cidrs.clone(),
+                    shutdown.clone(),
+                ),
+            );
+            if let Some(routes) = routes {
+                tasks::spawn("routes", TaskKind::Background, routes.run(shutdown.clone()));
             }
-        });
-        serve_admin(admin, config.admin_listen, shutdown.clone());
-        let following = follow_pods(&gate, &workers, allocator, &pods, || {
-            ready.set("pods", Ok(()));
-        });
-        tokio::select! {
-            biased;
-            () = shutdown.wait() => {}
-            () = following => tracing::error!("the pod cache stopped"),
-        }
-        caches.trigger();
-        tracing::info!("node agent is stopping; containers keep running");
+            if let Some(collector) = collector {
+                let run = collector.run(shutdown.clone());
+                tasks::spawn("image-collection", TaskKind::Background, run);
+            }
+            let stop = shutdown.clone();
+            tasks::spawn("agent-server", TaskKind::Critical, async move {
+                if let Err(error) = server.run(stop).await {
+                    tracing::error!(%error, "the HTTPS server stopped");
+                }
+            });
+            serve_admin(admin, config.admin_listen, shutdown.clone());
+            let following = follow_pods(&gate, &workers, allocator, &pods, || {
+                ready.set("pods", Ok(()));
+            });
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => {}
+                () = following => tracing::error!("the pod cache stopped"),
+            }
+            caches.trigger();
+            tracing::info!("node agent is stopping; containers keep running");
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions, MetaCache};
 use corten_client::object::Target;
+use futures::future::BoxFuture;
 use hickory_proto::rr::Name;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -109,64 +110,66 @@ impl Proxy {
     }
 
     /// Runs until `shutdown`. Rules stay in the kernel afterwards.
-    pub async fn run(self, shutdown: Shutdown) -> Result<(), StartError> {
-        let config = &self.config;
-        host::sysctls().await;
-        host::dns_address(config.dns_ip()).await?;
-        host::service_routes(&config.services(), config.node_ip).await;
-        if let Some(addr) = config.healthz_bind_address {
-            let bind = |source| StartError::Bind {
-                what: "health",
-                addr,
-                source,
-            };
-            self.admin
-                .serve(addr, None, shutdown.clone())
-                .await
-                .map_err(bind)?;
-        }
-        let services = Cache::<Service>::start(
-            &self.client,
-            CacheOptions::all().index(BY_CLUSTER_IP, cluster_ip_of),
-            &shutdown,
-        );
-        let options = CacheOptions::all()
-            .index(BY_SERVICE, service_of)
-            .index(BY_ADDRESS, addresses_of)
-            .strip(crate::model::strip_slice);
-        let slices = Cache::<EndpointSlice>::start(&self.client, options, &shutdown);
-        self.start_dns(&services, &slices, &shutdown).await?;
-        let (synced, seen) = watch::channel(false);
-        self.admin.readiness().check("rules", move || {
-            if *seen.borrow() {
-                Ok(())
-            } else {
-                Err("the kernel does not hold the current Services yet".to_owned())
+    pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, Result<(), StartError>> {
+        Box::pin(async move {
+            let config = &self.config;
+            host::sysctls().await;
+            host::dns_address(config.dns_ip()).await?;
+            host::service_routes(&config.services(), config.node_ip).await;
+            if let Some(addr) = config.healthz_bind_address {
+                let bind = |source| StartError::Bind {
+                    what: "health",
+                    addr,
+                    source,
+                };
+                self.admin
+                    .serve(addr, None, shutdown.clone())
+                    .await
+                    .map_err(bind)?;
             }
-        });
-        let own = format!("metadata.name={}", self.node);
-        let own =
-            CacheOptions::all().select(corten_client::client::ListOptions::default().fields(&own));
-        let sync = Sync {
-            table: config.table().to_owned(),
-            node: self.node.clone(),
-            nodes: Cache::start(&self.client, own, &shutdown),
-            scopes: config.scopes(),
-            services,
-            slices,
-            synced,
-            durations: self.register_metrics(),
-        };
-        self.start_policies_ingress_and_announcer(&sync, &shutdown);
-        let done = spawn(
-            "service-rules",
-            TaskKind::Critical,
-            sync.run(shutdown.clone()),
-        );
-        shutdown.wait().await;
-        // A panic in it has already ended the process.
-        let _ = done.await;
-        Ok(())
+            let services = Cache::<Service>::start(
+                &self.client,
+                CacheOptions::all().index(BY_CLUSTER_IP, cluster_ip_of),
+                &shutdown,
+            );
+            let options = CacheOptions::all()
+                .index(BY_SERVICE, service_of)
+                .index(BY_ADDRESS, addresses_of)
+                .strip(crate::model::strip_slice);
+            let slices = Cache::<EndpointSlice>::start(&self.client, options, &shutdown);
+            self.start_dns(&services, &slices, &shutdown).await?;
+            let (synced, seen) = watch::channel(false);
+            self.admin.readiness().check("rules", move || {
+                if *seen.borrow() {
+                    Ok(())
+                } else {
+                    Err("the kernel does not hold the current Services yet".to_owned())
+                }
+            });
+            let own = format!("metadata.name={}", self.node);
+            let own = CacheOptions::all()
+                .select(corten_client::client::ListOptions::default().fields(&own));
+            let sync = Sync {
+                table: config.table().to_owned(),
+                node: self.node.clone(),
+                nodes: Cache::start(&self.client, own, &shutdown),
+                scopes: config.scopes(),
+                services,
+                slices,
+                synced,
+                durations: self.register_metrics(),
+            };
+            self.start_policies_ingress_and_announcer(&sync, &shutdown);
+            let done = spawn(
+                "service-rules",
+                TaskKind::Critical,
+                sync.run(shutdown.clone()),
+            );
+            shutdown.wait().await;
+            // A panic in it has already ended the process.
+            let _ = done.await;
+            Ok(())
+        })
     }
 
     fn start_policies_ingress_and_announcer(&self, sync: &Sync, shutdown: &Shutdown) {

@@ -14,6 +14,7 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
 use corten_client::events::Recorder;
 use corten_client::leader::{LeaderConfig, LeaderElector, Leadership};
+use futures::future::BoxFuture;
 
 pub use config::Config;
 
@@ -68,21 +69,24 @@ impl Scheduler {
     }
 
     /// Runs until shutdown: serves the admin port, takes part in the election, places pods while leading.
-    pub async fn run(self, shutdown: Shutdown) -> Result<(), Error> {
-        self.serve_admin(&shutdown).await?;
-        let leadership = self.campaign(&shutdown);
-        let recorder = Recorder::start(&self.client, &self.config.scheduler_name, "", &shutdown);
-        let shell = shell::Shell::start(
-            &self.config,
-            self.client,
-            recorder,
-            self.metrics,
-            leadership,
-            &self.admin,
-            &shutdown,
-        );
-        shell.run(&shutdown).await;
-        Ok(())
+    pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async move {
+            self.serve_admin(&shutdown).await?;
+            let leadership = self.campaign(&shutdown);
+            let recorder =
+                Recorder::start(&self.client, &self.config.scheduler_name, "", &shutdown);
+            let shell = shell::Shell::start(
+                &self.config,
+                self.client,
+                recorder,
+                self.metrics,
+                leadership,
+                &self.admin,
+                &shutdown,
+            );
+            shell.run(&shutdown).await;
+            Ok(())
+        })
     }
 
     async fn serve_admin(&self, shutdown: &Shutdown) -> Result<(), Error> {

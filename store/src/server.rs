@@ -17,6 +17,7 @@ use std::time::Duration;
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
@@ -144,64 +145,67 @@ impl Store {
     }
 
     /// Runs until `shutdown`, or until the storage fails.
-    pub async fn run(self, shutdown: Shutdown) -> Result<(), StoreError> {
-        let Store {
-            settings,
-            clients,
-            peers,
-            in_process,
-            admin,
-        } = self;
-        admin.readiness().set("raft", Err("starting".to_owned()));
-        let background = Shutdown::new();
-        if let Some(address) = &settings.config.listen_metrics {
-            let address = address.parse().map_err(|_| {
-                ConfigError(vec![format!(
-                    "--listen-metrics {address:?} is not an address and port"
-                )])
-            })?;
-            admin.serve(address, None, background.clone()).await?;
-        }
-        let member_metrics = Metrics::default();
-        member_metrics.register(&admin);
-        let calls = member_metrics.calls.clone();
-        // Peers first: bootstrapping members need each other before they can serve clients.
-        let threads = Threads::start()?;
-        let starting = start::start(settings.clone(), peers, member_metrics, background.clone());
-        let started = match threads.run("start", starting).await {
-            Ok(started) => started,
-            Err(error) => {
-                background.trigger();
-                return Err(error);
+    pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, Result<(), StoreError>> {
+        Box::pin(async move {
+            let Store {
+                settings,
+                clients,
+                peers,
+                in_process,
+                admin,
+            } = self;
+            admin.readiness().set("raft", Err("starting".to_owned()));
+            let background = Shutdown::new();
+            if let Some(address) = &settings.config.listen_metrics {
+                let address = address.parse().map_err(|_| {
+                    ConfigError(vec![format!(
+                        "--listen-metrics {address:?} is not an address and port"
+                    )])
+                })?;
+                admin.serve(address, None, background.clone()).await?;
             }
-        };
-        threads.raise_priority().await;
-        metrics::register(&admin, &started.member);
-        ready_when_led(&admin, &started.member);
-        ready_when_the_disk_answers(&admin, &started.member, settings.election);
-        recover(&started.member).await;
-        let clients_stop = Shutdown::new();
-        let replica = Arc::new(RaftReplica::new(Arc::clone(&started.member)));
-        let router = router(replica, &settings.config, admin.clone(), calls);
-        let tls = match &settings.client_tls {
-            Some(tls) => Some(listen::client_tls(tls)?),
-            None => None,
-        };
-        let serving = listen::serve_clients(clients, in_process.1, tls, router, &clients_stop)?;
-        tracing::info!(member = %started.member.id(), cluster = started.member.cluster_id(), "store is up");
-        let result = tokio::select! {
-            biased;
-            () = shutdown.wait() => Ok(()),
-            error = consensus_failed(&started.member) => Err(StoreError::Consensus(error)),
-        };
-        if result.is_ok() {
-            hand_over(&started.member).await;
-        }
-        clients_stop.trigger();
-        serving.join(DRAIN).await;
-        stop(started, &background).await;
-        drop(threads);
-        result
+            let member_metrics = Metrics::default();
+            member_metrics.register(&admin);
+            let calls = member_metrics.calls.clone();
+            // Peers first: bootstrapping members need each other before they can serve clients.
+            let threads = Threads::start()?;
+            let starting =
+                start::start(settings.clone(), peers, member_metrics, background.clone());
+            let started = match threads.run("start", starting).await {
+                Ok(started) => started,
+                Err(error) => {
+                    background.trigger();
+                    return Err(error);
+                }
+            };
+            threads.raise_priority().await;
+            metrics::register(&admin, &started.member);
+            ready_when_led(&admin, &started.member);
+            ready_when_the_disk_answers(&admin, &started.member, settings.election);
+            recover(&started.member).await;
+            let clients_stop = Shutdown::new();
+            let replica = Arc::new(RaftReplica::new(Arc::clone(&started.member)));
+            let router = router(replica, &settings.config, admin.clone(), calls);
+            let tls = match &settings.client_tls {
+                Some(tls) => Some(listen::client_tls(tls)?),
+                None => None,
+            };
+            let serving = listen::serve_clients(clients, in_process.1, tls, router, &clients_stop)?;
+            tracing::info!(member = %started.member.id(), cluster = started.member.cluster_id(), "store is up");
+            let result = tokio::select! {
+                biased;
+                () = shutdown.wait() => Ok(()),
+                error = consensus_failed(&started.member) => Err(StoreError::Consensus(error)),
+            };
+            if result.is_ok() {
+                hand_over(&started.member).await;
+            }
+            clients_stop.trigger();
+            serving.join(DRAIN).await;
+            stop(started, &background).await;
+            drop(threads);
+            result
+        })
     }
 }
 

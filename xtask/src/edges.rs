@@ -37,9 +37,15 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &[],
         dev: &[],
     },
+    // The JSON code of the typed kinds, compiled once: docs/decisions/0032.
+    Edges {
+        name: "corten-codec",
+        normal: &[],
+        dev: &[],
+    },
     Edges {
         name: "corten-api",
-        normal: &["corten-cel"],
+        normal: &["corten-cel", "corten-codec"],
         dev: &[],
     },
     Edges {

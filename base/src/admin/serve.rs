@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::service::service_fn;
@@ -20,33 +21,35 @@ use crate::tls::TlsListener;
 
 impl AdminServer {
     /// Binds `addr` and serves until `shutdown`. With `tls` the port speaks TLS. Returns the bound address.
-    pub async fn serve(
+    pub fn serve(
         &self,
         addr: SocketAddr,
         tls: Option<Arc<rustls::ServerConfig>>,
         shutdown: Shutdown,
-    ) -> std::io::Result<SocketAddr> {
-        let listener = TcpListener::bind(addr).await?;
-        let local = listener.local_addr()?;
-        let admin = self.clone();
-        match tls {
-            Some(config) => {
-                let mut listener = TlsListener::start(listener, config, shutdown)?;
-                spawn("admin", TaskKind::Background, async move {
-                    while let Some((stream, _)) = listener.next().await {
-                        admin.clone().connection(stream);
-                    }
-                });
+    ) -> BoxFuture<'_, std::io::Result<SocketAddr>> {
+        Box::pin(async move {
+            let listener = TcpListener::bind(addr).await?;
+            let local = listener.local_addr()?;
+            let admin = self.clone();
+            match tls {
+                Some(config) => {
+                    let mut listener = TlsListener::start(listener, config, shutdown)?;
+                    spawn("admin", TaskKind::Background, async move {
+                        while let Some((stream, _)) = listener.next().await {
+                            admin.clone().connection(stream);
+                        }
+                    });
+                }
+                None => {
+                    spawn(
+                        "admin",
+                        TaskKind::Background,
+                        plain_loop(admin, listener, shutdown),
+                    );
+                }
             }
-            None => {
-                spawn(
-                    "admin",
-                    TaskKind::Background,
-                    plain_loop(admin, listener, shutdown),
-                );
-            }
-        }
-        Ok(local)
+            Ok(local)
+        })
     }
 
     fn connection<S>(self, stream: S)

@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use corten_base::shutdown::Shutdown;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
-use super::{Cache, CacheOptions, MetaCache, Progress};
+use super::{AnyCache, Cache, CacheOptions, MetaCache};
 use crate::client::{Client, ListOptions};
 use crate::object::{Cached, Object, Target};
 
@@ -18,17 +17,11 @@ use crate::object::{Cached, Object, Target};
 pub struct Caches {
     client: Client,
     shutdown: Shutdown,
-    started: Arc<Mutex<HashMap<CacheKey, Entry>>>,
+    started: Arc<Mutex<HashMap<CacheKey, Arc<AnyCache>>>>,
     shared: Arc<Mutex<HashMap<TypeId, Box<dyn Any + Send>>>>,
 }
 
 type CacheKey = (TypeId, Target, ListOptions);
-
-struct Entry {
-    /// A `Cache<T>` of the type in the key.
-    cache: Box<dyn Any + Send>,
-    progress: watch::Receiver<Progress>,
-}
 
 impl Caches {
     /// An empty set whose caches will watch through `client` until `shutdown`.
@@ -78,7 +71,7 @@ impl Caches {
         let started = self.started.lock();
         let pending: BTreeSet<&str> = started
             .iter()
-            .filter(|(_, entry)| !entry.progress.borrow().synced)
+            .filter(|(_, cache)| !cache.is_synced())
             .map(|((_, target, _), _)| target.resource.as_str())
             .collect();
         if pending.is_empty() {
@@ -91,16 +84,15 @@ impl Caches {
     }
 
     fn get_or_start<T: Cached>(&self, target: Target, options: CacheOptions<T>) -> Cache<T> {
-        let key = (TypeId::of::<T>(), target.clone(), options.select.clone());
+        let key = (
+            TypeId::of::<T>(),
+            target.clone(),
+            options.untyped.select.clone(),
+        );
         let mut started = self.started.lock();
-        let entry = started.entry(key).or_insert_with(|| {
-            let cache = Cache::start_target(&self.client, target, options, &self.shutdown);
-            Entry {
-                progress: cache.shared.tracker.progress.subscribe(),
-                cache: Box::new(cache),
-            }
+        let cache = started.entry(key).or_insert_with(|| {
+            Cache::start_target(&self.client, target, options, &self.shutdown).shared
         });
-        let cache = entry.cache.downcast_ref::<Cache<T>>();
-        cache.expect("the key includes the type").clone()
+        Cache::over(Arc::clone(cache))
     }
 }

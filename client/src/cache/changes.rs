@@ -2,16 +2,20 @@
 //! exactly once, in order; its channel is bounded, and a full channel makes the reflector wait.
 
 use std::collections::VecDeque;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
+
+use super::untyped::{AnyObject, downcast};
+use crate::object::Cached;
 
 /// Changes that a subscriber may be behind before the reflector waits for it.
 const BACKLOG: usize = 4_096;
 
 /// One change of a cache.
 #[derive(Debug)]
-pub enum Change<T> {
+pub enum Change<T: ?Sized> {
     /// The object is new (or was there when the subscription began).
     Added(Arc<T>),
     /// The object changed.
@@ -25,7 +29,7 @@ pub enum Change<T> {
     Deleted(Arc<T>),
 }
 
-impl<T> Clone for Change<T> {
+impl<T: ?Sized> Clone for Change<T> {
     fn clone(&self) -> Self {
         match self {
             Self::Added(object) => Self::Added(Arc::clone(object)),
@@ -62,24 +66,65 @@ impl<T> Change<T> {
     }
 }
 
+/// A change of a cache of any type.
+pub(crate) type AnyChange = Change<dyn AnyObject>;
+
+impl AnyChange {
+    /// The same change with its type. Panics unless it comes from a `Cache<T>`.
+    pub(crate) fn downcast<T: Cached>(self) -> Change<T> {
+        match self {
+            Self::Added(object) => Change::Added(downcast(object)),
+            Self::Updated { old, new } => Change::Updated {
+                old: downcast(old),
+                new: downcast(new),
+            },
+            Self::Deleted(object) => Change::Deleted(downcast(object)),
+        }
+    }
+}
+
 /// A subscription.
 #[derive(Debug)]
 pub struct Changes<T> {
-    current: VecDeque<Arc<T>>,
-    receiver: mpsc::Receiver<Change<T>>,
+    subscription: Subscription,
+    objects: PhantomData<fn() -> T>,
 }
 
-impl<T> Changes<T> {
+impl<T: Cached> Changes<T> {
+    pub(super) fn new(subscription: Subscription) -> Self {
+        Self {
+            subscription,
+            objects: PhantomData,
+        }
+    }
+
     /// The next change; `None` when the cache stopped. Cancel-safe.
     pub async fn next(&mut self) -> Option<Change<T>> {
+        self.subscription.next().await.map(Change::downcast)
+    }
+
+    /// The next change if it is already there.
+    pub fn try_next(&mut self) -> Option<Change<T>> {
+        self.subscription.try_next().map(Change::downcast)
+    }
+}
+
+/// [`Changes`], without the type of the objects.
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    current: VecDeque<Arc<dyn AnyObject>>,
+    receiver: mpsc::Receiver<AnyChange>,
+}
+
+impl Subscription {
+    pub(crate) async fn next(&mut self) -> Option<AnyChange> {
         match self.current.pop_front() {
             Some(object) => Some(Change::Added(object)),
             None => self.receiver.recv().await,
         }
     }
 
-    /// The next change if it is already there.
-    pub fn try_next(&mut self) -> Option<Change<T>> {
+    fn try_next(&mut self) -> Option<AnyChange> {
         match self.current.pop_front() {
             Some(object) => Some(Change::Added(object)),
             None => self.receiver.try_recv().ok(),
@@ -88,12 +133,12 @@ impl<T> Changes<T> {
 }
 
 /// The subscribers of one cache.
-pub(super) struct Subscribers<T> {
+pub(super) struct Subscribers {
     /// Copy-on-write, so a delivery goes only to the subscribers that existed when it was created.
-    senders: Arc<[mpsc::Sender<Change<T>>]>,
+    senders: Arc<[mpsc::Sender<AnyChange>]>,
 }
 
-impl<T> Default for Subscribers<T> {
+impl Default for Subscribers {
     fn default() -> Self {
         Self {
             senders: Arc::new([]),
@@ -101,8 +146,8 @@ impl<T> Default for Subscribers<T> {
     }
 }
 
-impl<T> Subscribers<T> {
-    pub(super) fn add(&mut self, current: VecDeque<Arc<T>>) -> Changes<T> {
+impl Subscribers {
+    pub(super) fn add(&mut self, current: VecDeque<Arc<dyn AnyObject>>) -> Subscription {
         let (sender, receiver) = mpsc::channel(BACKLOG);
         self.senders = self
             .senders
@@ -111,10 +156,10 @@ impl<T> Subscribers<T> {
             .cloned()
             .chain([sender])
             .collect();
-        Changes { current, receiver }
+        Subscription { current, receiver }
     }
 
-    pub(super) fn delivery(&self, changes: Vec<Change<T>>) -> Delivery<T> {
+    pub(super) fn delivery(&self, changes: Vec<AnyChange>) -> Delivery {
         Delivery {
             senders: Arc::clone(&self.senders),
             changes,
@@ -124,12 +169,12 @@ impl<T> Subscribers<T> {
 
 /// Changes that are yet to be sent to subscribers. Deliveries must be sent in the order they were created.
 #[must_use]
-pub(super) struct Delivery<T> {
-    senders: Arc<[mpsc::Sender<Change<T>>]>,
-    changes: Vec<Change<T>>,
+pub(super) struct Delivery {
+    senders: Arc<[mpsc::Sender<AnyChange>]>,
+    changes: Vec<AnyChange>,
 }
 
-impl<T> Delivery<T> {
+impl Delivery {
     pub(super) fn nothing() -> Self {
         Self {
             senders: Arc::new([]),

@@ -2,18 +2,20 @@
 //! after a 410. Invariant: a relist is applied as a diff, and missing objects are removed only once it is complete.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
 use tokio::sync::watch;
 
-use super::Cache;
+use super::changes::Delivery;
+use super::untyped::{AnyCache, DecodeFn, Decoded};
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::object::{Cached, ObjectName, Revision};
+use crate::object::{ObjectName, Revision};
 use crate::outage::Outage;
-use crate::raw::decode;
 use crate::watch::RawEvent;
 
 /// First and longest wait before a watch is opened again.
@@ -24,9 +26,26 @@ const RETRY_REFRESH: Duration = Duration::from_millis(500);
 /// How often a resource that the server does not have is asked for.
 const RETRY_ABSENT: Duration = Duration::from_secs(2);
 
-pub(super) struct Reflector<T: Cached> {
+/// Keeps `cache` current until `shutdown`.
+pub(super) fn start(client: &Client, cache: &Arc<AnyCache>, decode: DecodeFn, shutdown: &Shutdown) {
+    client.caches.add(cache);
+    let reflector = Reflector {
+        client: client.clone(),
+        cache: Arc::clone(cache),
+        decode,
+        shutdown: shutdown.clone(),
+        resume: None,
+        named: None,
+        requested: cache.tracker.requested.subscribe(),
+        caught_up: false,
+    };
+    spawn("cache", TaskKind::Critical, reflector.run());
+}
+
+struct Reflector {
     client: Client,
-    cache: Cache<T>,
+    cache: Arc<AnyCache>,
+    decode: DecodeFn,
     shutdown: Shutdown,
     /// The revision to resume from; `None` requests the initial state.
     resume: Option<Revision>,
@@ -44,20 +63,8 @@ enum Ended {
     ToRefresh,
 }
 
-impl<T: Cached> Reflector<T> {
-    pub(super) fn new(client: Client, cache: Cache<T>, shutdown: Shutdown) -> Self {
-        Self {
-            requested: cache.tracker().requested.subscribe(),
-            caught_up: false,
-            client,
-            cache,
-            shutdown,
-            resume: None,
-            named: None,
-        }
-    }
-
-    pub(super) async fn run(mut self) {
+impl Reflector {
+    async fn run(mut self) {
         let shutdown = self.shutdown.clone();
         tokio::select! {
             biased;
@@ -65,7 +72,7 @@ impl<T: Cached> Reflector<T> {
             // Cancel-safe: applied events stay applied, and the stream is not read again.
             () = self.keep_watching() => {}
         }
-        let progress = &self.cache.tracker().progress;
+        let progress = &self.cache.tracker.progress;
         progress.send_modify(|progress| progress.stopped = true);
     }
 
@@ -113,7 +120,7 @@ impl<T: Cached> Reflector<T> {
 
     /// Sleeps for `delay`, or less if a refresh is requested.
     async fn pause(&mut self, delay: Duration) {
-        let refreshed = self.cache.tracker().progress.borrow().refreshed;
+        let refreshed = self.cache.tracker.progress.borrow().refreshed;
         let hurried = async {
             tokio::time::sleep(RETRY_REFRESH).await;
             // The sender lives in the cache, so the channel cannot close.
@@ -125,9 +132,7 @@ impl<T: Cached> Reflector<T> {
     /// Runs one watch, which serves the refresh requests up to the number `serves`.
     async fn follow(&mut self, serves: u64) -> Result<Ended> {
         let target = self.cache.target().clone();
-        let opening = self
-            .client
-            .watch(&target, &self.cache.shared.select, self.resume);
+        let opening = self.client.watch(&target, &self.cache.select, self.resume);
         let mut stream = opening.await?;
         self.named = self.resume.is_none().then(HashSet::new);
         self.caught_up = false;
@@ -155,12 +160,12 @@ impl<T: Cached> Reflector<T> {
     async fn bookmark(&mut self, revision: Revision, initial_end: bool, serves: u64) {
         if initial_end {
             self.complete_initial().await;
-            self.cache.shared.store.write().listed_at(revision);
+            self.cache.store.write().listed_at(revision);
         }
         if self.named.is_some() {
             return;
         }
-        self.cache.shared.store.write().advance(revision);
+        self.cache.store.write().advance(revision);
         self.cache.advance(initial_end);
         self.resume = Some(self.cache.revision());
         self.caught_up = true;
@@ -168,7 +173,7 @@ impl<T: Cached> Reflector<T> {
     }
 
     fn mark_refreshed(&self, served: u64) {
-        let progress = &self.cache.tracker().progress;
+        let progress = &self.cache.tracker.progress;
         progress.send_if_modified(|now| std::mem::replace(&mut now.refreshed, served) != served);
     }
 
@@ -177,9 +182,9 @@ impl<T: Cached> Reflector<T> {
             return;
         };
         if let Some(named) = &mut self.named {
-            named.insert(ObjectName::of(&object));
+            named.insert(object.get().name());
         }
-        let delivery = self.cache.shared.store.write().put(object);
+        let delivery = self.cache.store.write().put(object);
         self.settle(delivery).await;
     }
 
@@ -188,10 +193,13 @@ impl<T: Cached> Reflector<T> {
             return;
         };
         // The server removes an object only without a grace period. One that is merely missing from a list keeps its own.
-        object.meta_mut().deletion_grace_period_seconds = Some(0);
-        let name = ObjectName::of(&object);
+        object
+            .get_mut()
+            .object_meta_mut()
+            .deletion_grace_period_seconds = Some(0);
+        let name = object.get().name();
         let delivery = {
-            let mut store = self.cache.shared.store.write();
+            let mut store = self.cache.store.write();
             store.advance(revision);
             store.remove(&name.namespace, &name.name, Some(object))
         };
@@ -200,7 +208,7 @@ impl<T: Cached> Reflector<T> {
 
     /// Notifies waiters and subscribers. The revision is not published during the initial state: objects arrive in name
     /// order, so the highest revision so far does not imply that older objects have arrived.
-    async fn settle(&mut self, delivery: super::changes::Delivery<T>) {
+    async fn settle(&mut self, delivery: Delivery) {
         if self.named.is_none() {
             self.cache.advance(false);
             self.resume = Some(self.cache.revision());
@@ -212,16 +220,16 @@ impl<T: Cached> Reflector<T> {
         let Some(named) = self.named.take() else {
             return;
         };
-        let gone = self.cache.shared.store.write().retain(&named);
+        let gone = self.cache.store.write().retain(&named);
         for delivery in gone {
             delivery.deliver().await;
         }
     }
 
     /// Skips an object that cannot be decoded, so that it does not block all the others.
-    fn read(&self, json: &[u8]) -> Option<T> {
+    fn read(&self, json: &[u8]) -> Option<Decoded> {
         let target = self.cache.target();
-        match decode::<T>(json, || target.to_string()) {
+        match (self.decode)(json) {
             Ok(object) => Some(object),
             Err(error) => {
                 tracing::error!(%target, %error, "cannot decode object, skipping it");

@@ -4,28 +4,28 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use super::IndexFn;
-use super::changes::{Change, Changes, Delivery, Subscribers};
-use crate::object::{Cached, ObjectName, Revision};
+use super::changes::{Change, Delivery, Subscribers, Subscription};
+use super::untyped::{AnyObject, Decoded, IndexFn, StripFn};
+use crate::object::{ObjectName, Revision};
 
-struct Index<T> {
+struct Index {
     name: &'static str,
-    keys: IndexFn<T>,
-    entries: HashMap<String, BTreeMap<ObjectName, Arc<T>>>,
+    keys: IndexFn,
+    entries: HashMap<String, BTreeMap<ObjectName, Arc<dyn AnyObject>>>,
 }
 
-impl<T: Cached> Index<T> {
-    fn insert(&mut self, object: &Arc<T>) {
-        for key in (self.keys)(object) {
+impl Index {
+    fn insert(&mut self, object: &Arc<dyn AnyObject>) {
+        for key in (self.keys)(&**object) {
             self.entries
                 .entry(key)
                 .or_default()
-                .insert(ObjectName::of(&**object), Arc::clone(object));
+                .insert(object.name(), Arc::clone(object));
         }
     }
 
-    fn remove(&mut self, object: &T) {
-        let name = ObjectName::of(object);
+    fn remove(&mut self, object: &dyn AnyObject) {
+        let name = object.name();
         for key in (self.keys)(object) {
             if let Some(entries) = self.entries.get_mut(&key) {
                 entries.remove(&name);
@@ -38,18 +38,18 @@ impl<T: Cached> Index<T> {
 }
 
 /// The cached objects, indexes and subscribers.
-pub(super) struct Store<T> {
+pub(super) struct Store {
     /// Namespace, then name: lookups need no allocation, and lists are ordered.
-    objects: BTreeMap<String, BTreeMap<String, Arc<T>>>,
+    objects: BTreeMap<String, BTreeMap<String, Arc<dyn AnyObject>>>,
     count: usize,
-    indexes: Vec<Index<T>>,
-    strip: Option<fn(&mut T)>,
+    indexes: Vec<Index>,
+    strip: Option<StripFn>,
     revision: Revision,
-    subscribers: Subscribers<T>,
+    subscribers: Subscribers,
 }
 
-impl<T: Cached> Store<T> {
-    pub(super) fn new(indexes: Vec<(&'static str, IndexFn<T>)>, strip: Option<fn(&mut T)>) -> Self {
+impl Store {
+    pub(super) fn new(indexes: Vec<(&'static str, IndexFn)>, strip: Option<StripFn>) -> Self {
         let indexes = indexes
             .into_iter()
             .map(|(name, keys)| Index {
@@ -68,7 +68,7 @@ impl<T: Cached> Store<T> {
         }
     }
 
-    pub(super) fn add_index(&mut self, name: &'static str, keys: IndexFn<T>) {
+    pub(super) fn add_index(&mut self, name: &'static str, keys: IndexFn) {
         if self.indexes.iter().any(|index| index.name == name) {
             return;
         }
@@ -83,22 +83,22 @@ impl<T: Cached> Store<T> {
         self.indexes.push(index);
     }
 
-    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<&Arc<T>> {
+    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<&Arc<dyn AnyObject>> {
         self.objects.get(namespace)?.get(name)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<T>> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<dyn AnyObject>> {
         self.objects.values().flat_map(BTreeMap::values)
     }
 
-    pub(super) fn namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<T>> {
+    pub(super) fn namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<dyn AnyObject>> {
         self.objects
             .get(namespace)
             .into_iter()
             .flat_map(BTreeMap::values)
     }
 
-    pub(super) fn by_index(&self, index: &'static str, key: &str) -> Vec<Arc<T>> {
+    pub(super) fn by_index(&self, index: &'static str, key: &str) -> Vec<Arc<dyn AnyObject>> {
         let index = self
             .indexes
             .iter()
@@ -129,20 +129,20 @@ impl<T: Cached> Store<T> {
         self.revision = revision;
     }
 
-    pub(super) fn subscribe(&mut self) -> Changes<T> {
+    pub(super) fn subscribe(&mut self) -> Subscription {
         let current = self.iter().cloned().collect();
         self.subscribers.add(current)
     }
 
     /// Inserts or replaces `object`. A changed uid is reported as a delete followed by an add.
-    pub(super) fn put(&mut self, mut object: T) -> Delivery<T> {
-        object.meta_mut().managed_fields = None;
-        if let Some(strip) = self.strip {
-            strip(&mut object);
+    pub(super) fn put(&mut self, mut object: Decoded) -> Delivery {
+        object.get_mut().object_meta_mut().managed_fields = None;
+        if let Some(strip) = &self.strip {
+            strip(object.get_mut());
         }
-        let object = Arc::new(object);
-        let name = ObjectName::of(&*object);
-        self.advance(Revision::of(object.meta()));
+        let object = object.share();
+        let name = object.name();
+        self.advance(Revision::of(object.object_meta()));
         let old = self
             .objects
             .entry(name.namespace)
@@ -150,7 +150,7 @@ impl<T: Cached> Store<T> {
             .insert(name.name, Arc::clone(&object));
         for index in &mut self.indexes {
             if let Some(old) = &old {
-                index.remove(old);
+                index.remove(&**old);
             }
             index.insert(&object);
         }
@@ -158,10 +158,10 @@ impl<T: Cached> Store<T> {
             self.count += 1;
             return self.subscribers.delivery(vec![Change::Added(object)]);
         };
-        let changes = if old.meta().uid == object.meta().uid {
+        let changes = if old.object_meta().uid == object.object_meta().uid {
             // A relist repeats unchanged objects; do not notify subscribers of those.
-            if old.meta().resource_version.is_some()
-                && old.meta().resource_version == object.meta().resource_version
+            if old.object_meta().resource_version.is_some()
+                && old.object_meta().resource_version == object.object_meta().resource_version
             {
                 return Delivery::nothing();
             }
@@ -173,9 +173,9 @@ impl<T: Cached> Store<T> {
     }
 
     /// Removes an object. `last` is its final state, if the server sent one.
-    pub(super) fn remove(&mut self, namespace: &str, name: &str, last: Option<T>) -> Delivery<T> {
+    pub(super) fn remove(&mut self, namespace: &str, name: &str, last: Option<Decoded>) -> Delivery {
         if let Some(last) = &last {
-            self.advance(Revision::of(last.meta()));
+            self.advance(Revision::of(last.get().object_meta()));
         }
         let Some(cached) = self
             .objects
@@ -189,12 +189,12 @@ impl<T: Cached> Store<T> {
         }
         self.count -= 1;
         for index in &mut self.indexes {
-            index.remove(&cached);
+            index.remove(&*cached);
         }
         let gone = match last {
-            Some(mut last) if last.meta().uid == cached.meta().uid => {
-                last.meta_mut().managed_fields = None;
-                Arc::new(last)
+            Some(mut last) if last.get().object_meta().uid == cached.object_meta().uid => {
+                last.get_mut().object_meta_mut().managed_fields = None;
+                last.share()
             }
             _ => cached,
         };
@@ -202,10 +202,10 @@ impl<T: Cached> Store<T> {
     }
 
     /// Removes all objects that a relist did not include.
-    pub(super) fn retain(&mut self, named: &HashSet<ObjectName>) -> Vec<Delivery<T>> {
+    pub(super) fn retain(&mut self, named: &HashSet<ObjectName>) -> Vec<Delivery> {
         let gone: Vec<ObjectName> = self
             .iter()
-            .map(|object| ObjectName::of(&**object))
+            .map(|object| object.name())
             .filter(|name| !named.contains(name))
             .collect();
         gone.iter()

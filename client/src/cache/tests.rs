@@ -155,9 +155,9 @@ async fn caches_are_shared_by_type_and_selector_and_all_must_sync() {
     let (all, named) = (caches.of::<Pod>(), caches.named::<Pod>("one"));
     assert!(Arc::ptr_eq(&all.shared, &caches.of::<Pod>().shared));
     assert!(!Arc::ptr_eq(&all.shared, &named.shared));
-    all.advance(true);
+    all.shared.advance(true);
     assert_eq!(caches.check_synced().unwrap_err(), "not synced yet: pods");
-    named.advance(true);
+    named.shared.advance(true);
     assert_eq!(caches.check_synced(), Ok(()));
     shutdown.trigger();
 }

@@ -145,7 +145,7 @@ impl Action {
         let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
         Self::Create {
             target: Target::of::<K>().in_namespace(namespace),
-            object: value(object),
+            object: object.to_value(),
         }
     }
 
@@ -165,7 +165,7 @@ impl Action {
     pub fn update<K: Object>(object: &K) -> Self {
         Self::Update {
             target: target_of(object),
-            object: value(object),
+            object: object.to_value(),
         }
     }
 
@@ -173,7 +173,7 @@ impl Action {
     pub fn update_status<K: Object>(object: &K) -> Self {
         Self::Update {
             target: target_of(object).sub("status"),
-            object: value(object),
+            object: object.to_value(),
         }
     }
 

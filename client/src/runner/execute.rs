@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 
 use super::action::{Action, Expected, Plan};
 use super::own_writes::Written;
@@ -72,15 +73,21 @@ impl Executor {
         self.execute(plan, &Leadership::always()).await.failed
     }
 
-    pub(super) async fn execute(&self, plan: Plan, leadership: &Leadership) -> Outcome {
-        let mut outcome = Outcome::default();
-        let (shared, groups) = plan.split();
-        self.in_order(shared, leadership, &mut outcome).await;
-        if outcome.failed.is_empty() && !groups.is_empty() {
-            self.run_concurrently(groups, leadership, &mut outcome)
-                .await;
-        }
-        outcome
+    pub(super) fn execute<'a>(
+        &'a self,
+        plan: Plan,
+        leadership: &'a Leadership,
+    ) -> BoxFuture<'a, Outcome> {
+        Box::pin(async move {
+            let mut outcome = Outcome::default();
+            let (shared, groups) = plan.split();
+            self.in_order(shared, leadership, &mut outcome).await;
+            if outcome.failed.is_empty() && !groups.is_empty() {
+                self.run_concurrently(groups, leadership, &mut outcome)
+                    .await;
+            }
+            outcome
+        })
     }
 
     async fn run_concurrently(

@@ -5,11 +5,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
-use crate::cache::Cache;
-use crate::object::{Cached, ObjectName, Revision, Target};
+use crate::cache::AnyCache;
+use crate::object::{ObjectName, Revision, Target};
 use crate::queue::Key;
 
 /// How long a write may take to show before its cache is refreshed. One that the cache does not select never shows.
@@ -43,84 +42,53 @@ impl Written {
     }
 }
 
-/// A cache whose kind can be waited for.
-pub(super) struct Watched {
-    collection: Target,
-    shows: Box<dyn Fn(Written, Duration) -> BoxFuture<'static, bool> + Send + Sync>,
-}
-
-impl Watched {
-    pub(super) fn new<T: Cached>(cache: &Cache<T>) -> Self {
-        let cache = cache.clone();
-        let collection = cache.target().clone();
-        let shows = move |written: Written, limit: Duration| -> BoxFuture<'static, bool> {
-            let cache = cache.clone();
-            Box::pin(async move {
-                let shown = match written {
-                    Written::At { revision, .. } => {
-                        cache.wait_revision(revision, REFRESH_AFTER).await
-                    }
-                    Written::Gone { name, uid, .. } => {
-                        let gone = |cache: &Cache<T>| is_gone(cache, &name, uid.as_deref());
-                        cache.wait_until(REFRESH_AFTER, gone).await
-                    }
-                    Written::Unknown { .. } => false,
-                };
-                shown || cache.refresh(limit).await
-            })
-        };
-        Self {
-            collection,
-            shows: Box::new(shows),
+/// Whether `cache` shows the write, at the latest after a refresh that may take `limit`.
+async fn shows(cache: &AnyCache, written: &Written, limit: Duration) -> bool {
+    let shown = match written {
+        Written::At { revision, .. } => cache.wait_revision(*revision, REFRESH_AFTER).await,
+        Written::Gone { name, uid, .. } => {
+            let gone = || is_gone(cache, name, uid.as_deref());
+            cache.wait_until(REFRESH_AFTER, &gone).await
         }
-    }
+        Written::Unknown { .. } => false,
+    };
+    shown || cache.refresh(limit).await
 }
 
-fn is_gone<T: Cached>(cache: &Cache<T>, name: &ObjectName, uid: Option<&str>) -> bool {
-    let Some(held) = cache.get_named(name) else {
+fn is_gone(cache: &AnyCache, name: &ObjectName, uid: Option<&str>) -> bool {
+    let Some(cached) = cache.get(&name.namespace, &name.name) else {
         return true;
     };
-    let meta = held.meta();
+    let meta = cached.object_meta();
     meta.deletion_timestamp.is_some() || uid.is_some_and(|uid| meta.uid.as_deref() != Some(uid))
 }
 
-/// The writes not yet seen, by key.
+/// The watched caches, and the writes of each key that they may not show yet.
 pub(super) struct OwnWrites<K> {
-    watched: RwLock<Vec<Arc<Watched>>>,
+    pub(super) caches: Vec<Arc<AnyCache>>,
     pending: Mutex<HashMap<K, Vec<Written>>>,
 }
 
 impl<K> Default for OwnWrites<K> {
     fn default() -> Self {
         Self {
-            watched: RwLock::default(),
+            caches: Vec::new(),
             pending: Mutex::new(HashMap::new()),
         }
     }
 }
 
 impl<K: Key> OwnWrites<K> {
-    pub(super) fn watch(&self, watched: Watched) {
-        self.watched.write().push(Arc::new(watched));
-    }
-
     /// Remembers writes of a key, of watched kinds only.
-    pub(super) fn add(&self, key: &K, written: Vec<Written>) {
-        let watched = self.watched.read();
-        let relevant: Vec<Written> = written
-            .into_iter()
-            .filter(|write| {
-                watched
-                    .iter()
-                    .any(|cache| &cache.collection == write.collection())
-            })
-            .collect();
-        if !relevant.is_empty() {
-            self.pending
-                .lock()
-                .entry(key.clone())
-                .or_default()
-                .extend(relevant);
+    pub(super) fn add(&self, key: &K, mut written: Vec<Written>) {
+        written.retain(|write| {
+            self.caches
+                .iter()
+                .any(|it| it.target() == write.collection())
+        });
+        if !written.is_empty() {
+            let mut pending = self.pending.lock();
+            pending.entry(key.clone()).or_default().extend(written);
         }
     }
 
@@ -130,15 +98,14 @@ impl<K: Key> OwnWrites<K> {
         let Some(pending) = self.pending.lock().remove(key) else {
             return true;
         };
-        let watched: Vec<_> = self.watched.read().clone();
-        let waits = pending.iter().flat_map(|write| {
-            watched
+        let mut waits = Vec::new();
+        for write in &pending {
+            let caches = self
+                .caches
                 .iter()
-                .filter(|cache| &cache.collection == write.collection())
-                .map(|cache| (cache.shows)(write.clone(), limit))
-                .collect::<Vec<_>>()
-        });
-        let waits: Vec<_> = waits.collect();
+                .filter(|it| it.target() == write.collection());
+            waits.extend(caches.map(|cache| shows(cache, write, limit)));
+        }
         let settled = !futures::future::join_all(waits).await.contains(&false);
         if !settled {
             self.add(key, pending);

@@ -1,14 +1,12 @@
 //! The two ways to write a controller: [`Controller`], a pure plan over caches, and [`Reconciler`], an async step.
 //! Every `Controller` is a `Reconciler`, so the runner has one worker loop for both.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
 
 use super::own_writes::OwnWrites;
 use super::{Action, CACHE_TIMEOUT, Executor, Failed, Plan};
-use crate::cache::Tracker;
 use crate::error::{Error, Result};
 use crate::leader::Leadership;
 use crate::queue::Key;
@@ -88,7 +86,6 @@ pub struct Run<'a, K> {
     pub(super) executor: &'a Executor,
     pub(super) leadership: &'a Leadership,
     pub(super) own_writes: &'a OwnWrites<K>,
-    pub(super) caches: &'a [Arc<Tracker>],
 }
 
 impl<K: Key> Run<'_, K> {
@@ -107,7 +104,8 @@ impl<K: Key> Run<'_, K> {
     /// Waits until the watched caches hold every write that was acknowledged before the call. Fails with
     /// [`Error::Timeout`] after 10 s.
     pub async fn refresh_caches(&self) -> Result<()> {
-        let requests: Vec<_> = self.caches.iter().map(|cache| cache.refresh()).collect();
+        let caches = self.own_writes.caches.iter();
+        let requests: Vec<_> = caches.map(|cache| cache.tracker.refresh()).collect();
         match tokio::time::timeout(CACHE_TIMEOUT, futures::future::join_all(requests)).await {
             Ok(served) if !served.contains(&false) => Ok(()),
             _ => Err(Error::timeout("a refresh of the caches")),

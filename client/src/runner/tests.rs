@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use corten_base::tasks::{TaskKind, spawn};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::workers::RETRY_IN_OUTAGE;
 use super::*;
 use crate::cache::CacheOptions;
+use crate::error::Error;
 use crate::object::ObjectName;
 use crate::testing::{self, Script, bookmark, start};
 

@@ -16,6 +16,7 @@ use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
 use corten_client::client::ListOptions;
 use corten_client::events::Recorder;
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 
@@ -89,69 +90,72 @@ impl Agent {
     }
 
     /// Builds an agent; `services` replaces the real ones.
-    pub async fn build_with(
+    pub fn build_with(
         config: Config,
         client: Client,
         services: Option<Services>,
-    ) -> Result<Self, BuildError> {
-        let name = config.resolved_node_name();
-        let addresses = addresses(&config);
-        prepare_directories(&config)?;
-        let caches = Shutdown::new();
-        let here = ListOptions::default().fields(&format!("spec.nodeName={name}"));
-        let pods = Cache::<Pod>::start(&client, CacheOptions::all().select(here), &caches);
-        let recorder = Recorder::start(&client, "kubelet", &name, &caches);
-        let api = Arc::new(ClusterApi::new(client.clone(), recorder, &caches));
-        let real_network = services.is_none();
-        let (services, collector) = match services {
-            Some(services) => (services, None),
-            None => real_services(&config, &name, api.clone(), &client, &caches)?,
-        };
-        let (context, capacity) = context(&config, &name, &addresses, &services, api)?;
-        let (seen, node) = watch::channel(None);
-        let taints = taints(&config.register_taints).map_err(|e| setting("register_taints")(&e))?;
-        let runtimes = config.resolved_runtimes();
-        let workers = super::Workers::default();
-        let (server, admin) = servers(&config, &client, &context, &workers, &caches).await?;
-        let port = server
-            .local_addr()
-            .map_or(config.listen.port(), |address| address.port());
-        let routes = real_network
-            .then(|| routes(&config, &client, &name, &addresses, &caches))
-            .flatten();
-        let (evictor, pressures) = evictor(&config, &context, &workers, collector.clone());
-        let keeper = NodeReporter {
-            client,
-            name,
-            labels: config.node_labels.clone(),
-            taints,
-            addresses,
-            port,
-            capacity,
-            allocatable: context.allocatable.clone(),
-            facts: context.host.clone(),
-            pressures,
-            fence: context.fence.clone(),
-            runtime: runtime_name(&runtimes),
-            handlers: runtimes.into_keys().collect(),
-            images: services.images,
-            network: services.network,
-            seen,
-        };
-        keeper.introduce();
-        Ok(Self {
-            config,
-            context,
-            workers,
-            pods,
-            keeper,
-            evictor,
-            node,
-            routes,
-            collector,
-            server,
-            admin,
-            caches,
+    ) -> BoxFuture<'static, Result<Self, BuildError>> {
+        Box::pin(async move {
+            let name = config.resolved_node_name();
+            let addresses = addresses(&config);
+            prepare_directories(&config)?;
+            let caches = Shutdown::new();
+            let here = ListOptions::default().fields(&format!("spec.nodeName={name}"));
+            let pods = Cache::<Pod>::start(&client, CacheOptions::all().select(here), &caches);
+            let recorder = Recorder::start(&client, "kubelet", &name, &caches);
+            let api = Arc::new(ClusterApi::new(client.clone(), recorder, &caches));
+            let real_network = services.is_none();
+            let (services, collector) = match services {
+                Some(services) => (services, None),
+                None => real_services(&config, &name, api.clone(), &client, &caches)?,
+            };
+            let (context, capacity) = context(&config, &name, &addresses, &services, api)?;
+            let (seen, node) = watch::channel(None);
+            let taints =
+                taints(&config.register_taints).map_err(|e| setting("register_taints")(&e))?;
+            let runtimes = config.resolved_runtimes();
+            let workers = super::Workers::default();
+            let (server, admin) = servers(&config, &client, &context, &workers, &caches).await?;
+            let port = server
+                .local_addr()
+                .map_or(config.listen.port(), |address| address.port());
+            let routes = real_network
+                .then(|| routes(&config, &client, &name, &addresses, &caches))
+                .flatten();
+            let (evictor, pressures) = evictor(&config, &context, &workers, collector.clone());
+            let keeper = NodeReporter {
+                client,
+                name,
+                labels: config.node_labels.clone(),
+                taints,
+                addresses,
+                port,
+                capacity,
+                allocatable: context.allocatable.clone(),
+                facts: context.host.clone(),
+                pressures,
+                fence: context.fence.clone(),
+                runtime: runtime_name(&runtimes),
+                handlers: runtimes.into_keys().collect(),
+                images: services.images,
+                network: services.network,
+                seen,
+            };
+            keeper.introduce();
+            Ok(Self {
+                config,
+                context,
+                workers,
+                pods,
+                keeper,
+                evictor,
+                node,
+                routes,
+                collector,
+                server,
+                admin,
+                caches,
+            })
         })
     }
 }

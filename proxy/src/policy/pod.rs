@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use corten_api::codec::Decode;
 use corten_api::kinds::addresses::meant_ip;
 use corten_api::rules::pod::{is_terminal, long_running_containers};
 use corten_client::object::Cached;
@@ -84,6 +85,12 @@ impl From<Pod> for PodInfo {
             ips: ips.iter().filter_map(|ip| meant_ip(&ip.ip)).collect(),
             named_ports,
         }
+    }
+}
+
+impl Decode for PodInfo {
+    fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        Pod::from_json(json).map(Self::from)
     }
 }
 

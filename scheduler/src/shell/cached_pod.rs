@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corten_api::codec::{Decode, Encode};
 use corten_api::rules::pod::{condition, is_terminal};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -52,6 +53,14 @@ impl From<Pod> for CachedPod {
         }
     }
 }
+
+impl Decode for CachedPod {
+    fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        Pod::from_json(json).map(Self::from)
+    }
+}
+
+impl Encode for CachedPod {}
 
 impl k8s_openapi::Resource for CachedPod {
     const API_VERSION: &'static str = Pod::API_VERSION;

@@ -3,6 +3,7 @@
 //! Invariant: the newest good backup and the one just taken are always kept, regardless of clocks, names and the
 //! requested count. Unrecognized files are never touched.
 
+use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
 use super::location::{Item, Location, LocationError};
@@ -32,60 +33,65 @@ pub struct Retained {
 }
 
 /// Lists the backups of a location, newest first by the time in the manifest, never by name.
-pub async fn list(location: &Location) -> Result<Vec<StoredBackup>, LocationError> {
-    let items = location.list().await?;
-    let mut kept = Vec::new();
-    for item in &items {
-        let Some(file) = manifest::file_of(&item.name) else {
-            continue;
-        };
-        let bytes = location.get(&item.name, manifest::BYTES_MAX).await?;
-        match Manifest::decode(&bytes) {
-            Ok(manifest) if manifest.file == file => {
-                let is_it = |item: &&Item| item.name == file && item.bytes == manifest.stored_bytes;
-                let good = items.iter().any(|item| is_it(&item));
-                kept.push(StoredBackup { manifest, good });
-            }
-            Ok(_) => {
-                tracing::warn!(name = %item.name, "ignoring a manifest that names another file")
-            }
-            Err(error) => {
-                tracing::warn!(name = %item.name, %error, "ignoring an unreadable manifest")
+pub fn list(location: &Location) -> BoxFuture<'_, Result<Vec<StoredBackup>, LocationError>> {
+    Box::pin(async move {
+        let items = location.list().await?;
+        let mut kept = Vec::new();
+        for item in &items {
+            let Some(file) = manifest::file_of(&item.name) else {
+                continue;
+            };
+            let bytes = location.get(&item.name, manifest::BYTES_MAX).await?;
+            match Manifest::decode(&bytes) {
+                Ok(manifest) if manifest.file == file => {
+                    let is_it =
+                        |item: &&Item| item.name == file && item.bytes == manifest.stored_bytes;
+                    let good = items.iter().any(|item| is_it(&item));
+                    kept.push(StoredBackup { manifest, good });
+                }
+                Ok(_) => {
+                    tracing::warn!(name = %item.name, "ignoring a manifest that names another file")
+                }
+                Err(error) => {
+                    tracing::warn!(name = %item.name, %error, "ignoring an unreadable manifest")
+                }
             }
         }
-    }
-    kept.sort_by(|a, b| newer(&b.manifest, &a.manifest));
-    Ok(kept)
+        kept.sort_by(|a, b| newer(&b.manifest, &a.manifest));
+        Ok(kept)
+    })
 }
 
 /// Removes all but the newest `keep` good backups of the cluster of `newest`, the backup just taken.
-pub async fn retain(
-    location: &Location,
+pub fn retain<'a>(
+    location: &'a Location,
     keep: usize,
-    newest: &Manifest,
+    newest: &'a Manifest,
     now: Timestamp,
-) -> Result<Retained, LocationError> {
-    let kept = list(location).await?;
-    let removed = superfluous(&kept, keep, newest);
-    for name in &removed {
-        // The manifest goes first: an interruption here leaves a file without one, which is later removed as stale.
-        location.remove(&manifest::name_of(name)).await?;
-        location.remove(name).await?;
-    }
-    let items = location.list().await?;
-    let cleared = stale_files(&items, now);
-    for name in &cleared {
-        location.remove(name).await?;
-    }
-    let ours = |kept: &&StoredBackup| {
-        kept.good
-            && kept.manifest.cluster_id == newest.cluster_id
-            && !removed.contains(&kept.manifest.file)
-    };
-    Ok(Retained {
-        good: kept.iter().filter(ours).count(),
-        removed,
-        cleared,
+) -> BoxFuture<'a, Result<Retained, LocationError>> {
+    Box::pin(async move {
+        let kept = list(location).await?;
+        let removed = superfluous(&kept, keep, newest);
+        for name in &removed {
+            // The manifest goes first: an interruption here leaves a file without one, which is later removed as stale.
+            location.remove(&manifest::name_of(name)).await?;
+            location.remove(name).await?;
+        }
+        let items = location.list().await?;
+        let cleared = stale_files(&items, now);
+        for name in &cleared {
+            location.remove(name).await?;
+        }
+        let ours = |kept: &&StoredBackup| {
+            kept.good
+                && kept.manifest.cluster_id == newest.cluster_id
+                && !removed.contains(&kept.manifest.file)
+        };
+        Ok(Retained {
+            good: kept.iter().filter(ours).count(),
+            removed,
+            cleared,
+        })
     })
 }
 

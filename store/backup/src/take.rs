@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use corten_base::tasks::{TaskKind, spawn};
 use corten_store_core::{Facts, Revision};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 
 use super::file::{Counted, OpenError, Packer, unpack};
@@ -101,25 +102,27 @@ struct Packed {
 }
 
 /// Takes a backup from a member, stores it in `location`, and verifies it there.
-pub async fn take(
-    source: &Source,
-    location: &Location,
-    options: &TakeOptions,
-) -> Result<Taken, TakeError> {
-    let mut last = 0;
-    for _ in 0..TRIES {
-        match Box::pin(take_once(source, location, options)).await {
-            Err(TakeError::Compacted(revision)) => {
-                tracing::warn!(
-                    revision,
-                    "the revision was compacted during the backup; retrying"
-                );
-                last = revision;
+pub fn take<'a>(
+    source: &'a Source,
+    location: &'a Location,
+    options: &'a TakeOptions,
+) -> BoxFuture<'a, Result<Taken, TakeError>> {
+    Box::pin(async move {
+        let mut last = 0;
+        for _ in 0..TRIES {
+            match Box::pin(take_once(source, location, options)).await {
+                Err(TakeError::Compacted(revision)) => {
+                    tracing::warn!(
+                        revision,
+                        "the revision was compacted during the backup; retrying"
+                    );
+                    last = revision;
+                }
+                result => return result,
             }
-            result => return result,
         }
-    }
-    Err(TakeError::Compacted(last))
+        Err(TakeError::Compacted(last))
+    })
 }
 
 async fn take_once(
@@ -304,35 +307,43 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
 }
 
 /// Reads a whole backup and verifies it against its manifest.
-pub async fn verify(
-    location: &Location,
-    file: &str,
-    secret: &Secret,
-) -> Result<Manifest, VerifyError> {
-    let manifest = location
-        .get(&manifest::name_of(file), manifest::BYTES_MAX)
-        .await?;
-    let manifest = Manifest::decode(&manifest)?;
-    Manifest::compare("name", &file.to_owned(), &manifest.file)?;
-    let reader = location.open(file).await?;
-    check(reader, manifest.clone(), secret.clone()).await?;
-    Ok(manifest)
+pub fn verify<'a>(
+    location: &'a Location,
+    file: &'a str,
+    secret: &'a Secret,
+) -> BoxFuture<'a, Result<Manifest, VerifyError>> {
+    Box::pin(async move {
+        let manifest = location
+            .get(&manifest::name_of(file), manifest::BYTES_MAX)
+            .await?;
+        let manifest = Manifest::decode(&manifest)?;
+        Manifest::compare("name", &file.to_owned(), &manifest.file)?;
+        let reader = location.open(file).await?;
+        check(reader, manifest.clone(), secret.clone()).await?;
+        Ok(manifest)
+    })
 }
 
 /// Copies a backup to a local file, for a restore that reads it twice.
-pub async fn fetch(location: &Location, file: &str, to: &Path) -> Result<(), VerifyError> {
-    let mut reader = location.open(file).await?;
-    let to = to.to_owned();
-    let copy = move || -> io::Result<()> {
-        let mut file = File::create(&to)?;
-        io::copy(&mut reader, &mut file)?;
-        file.sync_all()
-    };
-    let copied = tokio::task::spawn_blocking(copy).await;
-    copied
-        .map_err(io::Error::other)
-        .and_then(|copied| copied)
-        .map_err(VerifyError::Ended)
+pub fn fetch<'a>(
+    location: &'a Location,
+    file: &'a str,
+    to: &'a Path,
+) -> BoxFuture<'a, Result<(), VerifyError>> {
+    Box::pin(async move {
+        let mut reader = location.open(file).await?;
+        let to = to.to_owned();
+        let copy = move || -> io::Result<()> {
+            let mut file = File::create(&to)?;
+            io::copy(&mut reader, &mut file)?;
+            file.sync_all()
+        };
+        let copied = tokio::task::spawn_blocking(copy).await;
+        copied
+            .map_err(io::Error::other)
+            .and_then(|copied| copied)
+            .map_err(VerifyError::Ended)
+    })
 }
 
 /// Reads a whole local backup file and verifies it against its manifest. Blocks.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use corten_proto::etcd::etcdserverpb::AlarmType;
 use corten_store_core::backend::{Backend, BackendError};
 use corten_store_core::{Refounding, Store};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 
 use crate::config::{Config, ConfigError, Settings};
@@ -253,32 +254,37 @@ impl Survivor {
 
 /// Makes a one-member cluster of the directory of the member that `config` describes, or says why that would be unsafe. The
 /// member must not run; afterwards it is started with the same configuration.
-pub async fn recover(config: &Config, recovery: &Recovery) -> Result<Recovered, RecoverError> {
-    let settings = config.check()?;
-    let survivor = Survivor::open(&settings)?;
-    let node = survivor.node(survivor.identity.member);
-    let node = node.ok_or(RecoverError::NotAMember)?.clone();
-    let answers = probe::all(&settings, survivor.identity.cluster, survivor.others()).await;
-    let objections = objections(&survivor, &answers, recovery);
-    let overrule = recovery.accept_data_loss && objections.iter().all(Refusal::is_about_data);
-    if !objections.is_empty() && !overrule {
-        return Err(RecoverError::Refused(objections));
-    }
-    let settings = alone(settings, &node);
-    let (building, (member, replayed)) = restore::build_beside(&config.data_dir, |dir| {
-        make(&survivor, &settings, dir, recovery.how)
-    })?;
-    survivor.rocks.close();
-    survivor.wal.close();
-    let set_aside = swap(&building, &config.data_dir)
-        .map_err(|error| RecoverError::Swap(config.data_dir.clone(), error))?;
-    Ok(Recovered {
-        member,
-        old_cluster_id: survivor.identity.cluster,
-        last: (survivor.last.leader_id.term, survivor.last.index),
-        replayed,
-        set_aside,
-        overruled: objections,
+pub fn recover<'a>(
+    config: &'a Config,
+    recovery: &'a Recovery,
+) -> BoxFuture<'a, Result<Recovered, RecoverError>> {
+    Box::pin(async move {
+        let settings = config.check()?;
+        let survivor = Survivor::open(&settings)?;
+        let node = survivor.node(survivor.identity.member);
+        let node = node.ok_or(RecoverError::NotAMember)?.clone();
+        let answers = probe::all(&settings, survivor.identity.cluster, survivor.others()).await;
+        let objections = objections(&survivor, &answers, recovery);
+        let overrule = recovery.accept_data_loss && objections.iter().all(Refusal::is_about_data);
+        if !objections.is_empty() && !overrule {
+            return Err(RecoverError::Refused(objections));
+        }
+        let settings = alone(settings, &node);
+        let (building, (member, replayed)) = restore::build_beside(&config.data_dir, |dir| {
+            make(&survivor, &settings, dir, recovery.how)
+        })?;
+        survivor.rocks.close();
+        survivor.wal.close();
+        let set_aside = swap(&building, &config.data_dir)
+            .map_err(|error| RecoverError::Swap(config.data_dir.clone(), error))?;
+        Ok(Recovered {
+            member,
+            old_cluster_id: survivor.identity.cluster,
+            last: (survivor.last.leader_id.term, survivor.last.index),
+            replayed,
+            set_aside,
+            overruled: objections,
+        })
     })
 }
 

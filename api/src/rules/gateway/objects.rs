@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_codec::{Decode, Encode};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::{ClusterResourceScope, Metadata, NamespaceResourceScope, Resource};
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,9 @@ macro_rules! kind {
             /// Untyped, because other controllers' entries must be kept as they are.
             pub status: Value,
         }
+
+        impl Decode for $type {}
+        impl Encode for $type {}
 
         impl Resource for $type {
             const API_VERSION: &'static str = concat!("gateway.networking.k8s.io/", $version);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::codec::{Decode, Encode};
 use corten_api::rules::quantity::ResourceList;
 use k8s_openapi::api::autoscaling::v2::{
     CrossVersionObjectReference, HorizontalPodAutoscalerCondition,
@@ -104,6 +105,9 @@ impl Spec {
                 .is_none_or(|all| all.iter().any(|it| it == resource))
     }
 }
+
+impl Decode for Vpa {}
+impl Encode for Vpa {}
 
 impl k8s_openapi::Resource for Vpa {
     const API_VERSION: &'static str = "autoscaling.k8s.io/v1";

@@ -1,0 +1,127 @@
+//! JSON to and from the typed kinds, compiled once: docs/decisions/0033.
+//!
+//! Serde's code is generic, so each crate that decodes a Pod compiles a decoder of its own. The implementations here are
+//! not generic. Invariant: they give what `serde_json` gives for the same type.
+
+use k8s_openapi::api::{
+    admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates,
+    coordination, core, discovery, networking, node, policy, resource, scheduling, storage,
+};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// A type that is read from JSON. Types of other crates take the default: `impl Decode for Widget {}`.
+pub trait Decode: DeserializeOwned {
+    /// Decodes one JSON document. Unknown fields are ignored.
+    ///
+    /// # Errors
+    /// The text is not JSON, or a field has the wrong type.
+    fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
+
+    /// Like [`Decode::from_json`]. It goes through text, because a second decoder would double the code.
+    ///
+    /// # Errors
+    /// A field has the wrong type.
+    fn from_value(value: &Value) -> serde_json::Result<Self> {
+        Self::from_json(value.to_string().as_bytes())
+    }
+}
+
+/// A type that is written as JSON. Types of other crates take the default: `impl Encode for Widget {}`.
+pub trait Encode: Serialize {
+    /// The object as JSON, with `apiVersion` and `kind` if it has them.
+    fn to_value(&self) -> Value {
+        encode(self)
+    }
+}
+
+fn encode(object: &(impl Serialize + ?Sized)) -> Value {
+    serde_json::to_value(object).expect("API objects have string keys and finite numbers only")
+}
+
+macro_rules! compile_here {
+    ($($kind:ty),* $(,)?) => {$(
+        impl Decode for $kind {
+            fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+                serde_json::from_slice(json)
+            }
+        }
+
+        impl Encode for $kind {
+            fn to_value(&self) -> Value {
+                encode(self)
+            }
+        }
+    )*};
+}
+
+// The kinds that components read or write as types. Add one when the compiler asks for it.
+compile_here![
+    admissionregistration::v1::ValidatingAdmissionPolicy,
+    admissionregistration::v1::ValidatingAdmissionPolicyBinding,
+    apiregistration::v1::APIService,
+    apps::v1::ControllerRevision,
+    apps::v1::DaemonSet,
+    apps::v1::Deployment,
+    apps::v1::ReplicaSet,
+    apps::v1::StatefulSet,
+    authorization::v1::SubjectAccessReview,
+    autoscaling::v2::HorizontalPodAutoscaler,
+    batch::v1::CronJob,
+    batch::v1::Job,
+    certificates::v1::CertificateSigningRequest,
+    coordination::v1::Lease,
+    core::v1::ConfigMap,
+    core::v1::Endpoints,
+    core::v1::Event,
+    core::v1::Namespace,
+    core::v1::Node,
+    core::v1::PersistentVolume,
+    core::v1::PersistentVolumeClaim,
+    core::v1::Pod,
+    core::v1::PodTemplateSpec,
+    core::v1::ReplicationController,
+    core::v1::ResourceQuota,
+    core::v1::Secret,
+    core::v1::Service,
+    core::v1::ServiceAccount,
+    discovery::v1::EndpointSlice,
+    networking::v1::IPAddress,
+    networking::v1::Ingress,
+    networking::v1::IngressClass,
+    networking::v1::NetworkPolicy,
+    networking::v1::ServiceCIDR,
+    node::v1::RuntimeClass,
+    policy::v1::PodDisruptionBudget,
+    resource::v1::DeviceClass,
+    resource::v1::ResourceClaim,
+    resource::v1::ResourceClaimTemplate,
+    resource::v1::ResourceSlice,
+    storage::v1::CSIDriver,
+    storage::v1::CSINode,
+    storage::v1::CSIStorageCapacity,
+    storage::v1::StorageClass,
+    storage::v1::VolumeAttachment,
+    storage::v1::VolumeAttributesClass,
+];
+
+/// The defaults are compiled where they are called, so these kinds cost the components nothing.
+macro_rules! compile_where_used {
+    ($($kind:ty),* $(,)?) => {$(
+        impl Decode for $kind {}
+        impl Encode for $kind {}
+    )*};
+}
+
+// The kinds that only tests use as types.
+compile_where_used![
+    apiextensions::v1::CustomResourceDefinition,
+    authentication::v1::SelfSubjectReview,
+    authentication::v1::TokenReview,
+    scheduling::v1::PriorityClass,
+];

@@ -1,0 +1,66 @@
+//! The caches that were started with one client: to refresh them together, and to show what they hold.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use super::untyped::{AnyCache, AnyObject};
+use crate::client::{Client, ListOptions};
+use crate::object::{ObjectName, Revision, Target};
+
+/// What one cache holds, whatever the type of its objects.
+#[derive(Clone, Debug)]
+pub struct Contents {
+    /// The collection.
+    pub target: Target,
+    /// The part of it that is cached.
+    pub select: ListOptions,
+    /// The resourceVersion of each object.
+    pub objects: BTreeMap<ObjectName, Revision>,
+}
+
+impl Client {
+    /// What the running caches of this client and its clones hold now. It copies the name of every object.
+    pub fn cached(&self) -> Vec<Contents> {
+        let version = |it: &Arc<dyn AnyObject>| (it.name(), Revision::of(it.object_meta()));
+        let all = self.caches.all();
+        let running = all
+            .iter()
+            .filter(|it| !it.tracker.progress.borrow().stopped);
+        let contents = running.map(|cache| Contents {
+            target: cache.target().clone(),
+            select: cache.select.clone(),
+            objects: cache.store.read().iter().map(version).collect(),
+        });
+        contents.collect()
+    }
+}
+
+/// The caches of one client.
+#[derive(Debug, Default)]
+pub(crate) struct Started(Mutex<Vec<Weak<AnyCache>>>);
+
+impl Started {
+    pub(super) fn add(&self, cache: &Arc<AnyCache>) {
+        let mut all = self.0.lock();
+        all.retain(|known| known.strong_count() > 0);
+        all.push(Arc::downgrade(cache));
+    }
+
+    fn all(&self) -> Vec<Arc<AnyCache>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Refreshes all caches, and waits for those of built-in resources. One that is not synced holds nothing stale.
+    pub(crate) async fn refresh(&self) {
+        let mut waits = Vec::new();
+        for cache in self.all().iter().filter(|it| it.is_synced()) {
+            let served = cache.tracker.refresh();
+            if cache.tracker.is_built_in() {
+                waits.push(served);
+            }
+        }
+        futures::future::join_all(waits).await;
+    }
+}

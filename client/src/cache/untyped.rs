@@ -1,0 +1,189 @@
+//! A cache without the type of its objects. [`Cache`](super::Cache) only adds the casts, so maps, channels and the
+//! reflector are compiled once instead of once for each type in each component. Invariant: all objects of one cache have
+//! the same type.
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::RwLock;
+
+use super::changes::Subscription;
+use super::progress::Tracker;
+use super::store::Store;
+use crate::client::ListOptions;
+use crate::object::{Cached, ObjectName, Revision, Target};
+
+/// The object-safe part of [`Cached`].
+pub(crate) trait AnyObject: Any + Debug + Send + Sync {
+    fn object_meta(&self) -> &ObjectMeta;
+    fn object_meta_mut(&mut self) -> &mut ObjectMeta;
+}
+
+impl<T: Cached> AnyObject for T {
+    fn object_meta(&self) -> &ObjectMeta {
+        self.meta()
+    }
+
+    fn object_meta_mut(&mut self) -> &mut ObjectMeta {
+        self.meta_mut()
+    }
+}
+
+impl dyn AnyObject {
+    pub(super) fn name(&self) -> ObjectName {
+        ObjectName::from_meta(self.object_meta())
+    }
+}
+
+const ONE_TYPE: &str = "all objects of a cache have its type";
+
+pub(super) fn downcast<T: Cached>(object: Arc<dyn AnyObject>) -> Arc<T> {
+    Arc::downcast(object).expect(ONE_TYPE)
+}
+
+pub(super) fn downcast_ref<T: Cached>(object: &dyn AnyObject) -> &T {
+    (object as &dyn Any).downcast_ref().expect(ONE_TYPE)
+}
+
+pub(super) fn downcast_mut<T: Cached>(object: &mut dyn AnyObject) -> &mut T {
+    (object as &mut dyn Any).downcast_mut().expect(ONE_TYPE)
+}
+
+/// An object on its way into a cache. It is not shared yet, so it can still be changed.
+pub(super) struct Decoded(Arc<dyn AnyObject>);
+
+impl Decoded {
+    pub(super) fn new<T: Cached>(object: T) -> Self {
+        Self(Arc::new(object))
+    }
+
+    pub(super) fn get(&self) -> &dyn AnyObject {
+        &*self.0
+    }
+
+    pub(super) fn get_mut(&mut self) -> &mut dyn AnyObject {
+        Arc::get_mut(&mut self.0).expect("only `share` gives the pointer away")
+    }
+
+    pub(super) fn share(self) -> Arc<dyn AnyObject> {
+        self.0
+    }
+}
+
+/// Reads an object of the cache's type from JSON.
+pub(super) type DecodeFn = fn(&[u8]) -> serde_json::Result<Decoded>;
+/// Computes the index keys of an object.
+pub(super) type IndexFn = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
+/// Drops the fields that a cache need not keep.
+pub(super) type StripFn = Box<dyn Fn(&mut dyn AnyObject) + Send + Sync>;
+
+/// Which objects to cache, and how.
+#[derive(Default)]
+pub(super) struct Options {
+    pub(super) select: ListOptions,
+    pub(super) indexes: Vec<(&'static str, IndexFn)>,
+    pub(super) strip: Option<StripFn>,
+}
+
+/// What all handles of one cache share.
+pub(crate) struct AnyCache {
+    pub(super) store: RwLock<Store>,
+    pub(crate) tracker: Tracker,
+    pub(super) select: ListOptions,
+}
+
+impl AnyCache {
+    /// An empty cache that nothing fills.
+    pub(super) fn new(target: Target, options: Options) -> Arc<Self> {
+        Arc::new(Self {
+            store: RwLock::new(Store::new(options.indexes, options.strip)),
+            tracker: Tracker::new(target),
+            select: options.select,
+        })
+    }
+
+    /// A synced cache with these objects.
+    pub(super) fn fixed(target: Target, objects: Vec<Decoded>, options: Options) -> Arc<Self> {
+        let cache = Self::new(target, options);
+        for object in objects {
+            // Nobody can have subscribed yet.
+            drop(cache.store.write().put(object));
+        }
+        cache.advance(true);
+        // There is no server that it could lag behind.
+        let progress = &cache.tracker.progress;
+        progress.send_modify(|progress| progress.refreshed = u64::MAX);
+        cache
+    }
+
+    pub(crate) fn target(&self) -> &Target {
+        &self.tracker.target
+    }
+
+    pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<Arc<dyn AnyObject>> {
+        self.store.read().get(namespace, name).cloned()
+    }
+
+    pub(crate) fn list(&self) -> Vec<Arc<dyn AnyObject>> {
+        self.store.read().iter().cloned().collect()
+    }
+
+    pub(super) fn list_namespace(&self, namespace: &str) -> Vec<Arc<dyn AnyObject>> {
+        self.store.read().namespace(namespace).cloned().collect()
+    }
+
+    pub(super) fn for_each(&self, visit: &mut dyn FnMut(&Arc<dyn AnyObject>)) {
+        self.store.read().iter().for_each(visit);
+    }
+
+    pub(crate) fn subscribe(&self) -> Subscription {
+        self.store.write().subscribe()
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.tracker.progress.borrow().synced
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        self.tracker.progress.borrow().revision
+    }
+
+    pub(crate) async fn wait_synced(&self) {
+        let mut progress = self.tracker.progress.subscribe();
+        // The sender lives in `self`, so the channel cannot close.
+        let _ = progress.wait_for(|progress| progress.synced).await;
+    }
+
+    pub(crate) async fn wait_revision(&self, revision: Revision, limit: Duration) -> bool {
+        let mut progress = self.tracker.progress.subscribe();
+        let reached = progress.wait_for(|progress| progress.revision >= revision);
+        tokio::time::timeout(limit, reached).await.is_ok()
+    }
+
+    pub(crate) async fn wait_until(
+        &self,
+        limit: Duration,
+        holds: &(dyn Fn() -> bool + Sync),
+    ) -> bool {
+        let mut progress = self.tracker.progress.subscribe();
+        let reached = progress.wait_for(|_| holds());
+        tokio::time::timeout(limit, reached).await.is_ok()
+    }
+
+    pub(crate) async fn refresh(&self, limit: Duration) -> bool {
+        let served = tokio::time::timeout(limit, self.tracker.refresh());
+        served.await.unwrap_or(false)
+    }
+
+    /// Publishes the store's revision to waiters, and that the initial state is complete.
+    pub(super) fn advance(&self, synced: bool) {
+        let revision = self.store.read().revision();
+        self.tracker.progress.send_modify(|progress| {
+            progress.synced |= synced;
+            progress.revision = revision;
+        });
+    }
+}

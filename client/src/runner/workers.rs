@@ -1,0 +1,303 @@
+//! The workers of one controller, without the controller's type: they are compiled once for each type of key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_base::admin::{LoopLog, LoopReport, Loops};
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_base::trace;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use tracing::Instrument;
+
+use super::metrics::ControllerMetrics;
+use super::own_writes::OwnWrites;
+use super::{CACHE_TIMEOUT, Executor, Reconciler, Run, Step};
+use crate::cache::{AnyCache, AnyChange, Change};
+use crate::error::Error;
+use crate::leader::Leadership;
+use crate::queue::{ActiveKey, Key, WorkQueue};
+
+/// The longest back-off while the API is unavailable, so that work goes on soon after it is back.
+pub(super) const RETRY_IN_OUTAGE: Duration = Duration::from_secs(10);
+
+/// The object-safe form of [`Reconciler`].
+pub(super) trait AnyReconciler<K>: Send + Sync {
+    fn name(&self) -> &'static str;
+    fn step<'a>(&'a self, key: K, run: &'a Run<'a, K>) -> BoxFuture<'a, Result<Step, Error>>;
+    fn restart_timers(&self);
+}
+
+impl<C: Reconciler> AnyReconciler<C::Key> for C {
+    fn name(&self) -> &'static str {
+        Reconciler::name(self)
+    }
+
+    fn step<'a>(
+        &'a self,
+        key: C::Key,
+        run: &'a Run<'a, C::Key>,
+    ) -> BoxFuture<'a, Result<Step, Error>> {
+        Box::pin(Reconciler::step(self, key, run))
+    }
+
+    fn restart_timers(&self) {
+        Reconciler::restart_timers(self);
+    }
+}
+
+/// A watched cache, and the keys that each of its changes enqueues.
+pub(super) struct Source<K> {
+    pub(super) cache: Arc<AnyCache>,
+    pub(super) keys: Arc<dyn Fn(AnyChange) -> Vec<K> + Send + Sync>,
+}
+
+impl<K: Key> Source<K> {
+    /// Subscribes at once. The future turns changes into keys for as long as the cache lives.
+    fn feed(&self, queue: WorkQueue<K>) -> impl Future<Output = ()> + Send + use<K> {
+        let (mut changes, keys) = (self.cache.subscribe(), Arc::clone(&self.keys));
+        async move {
+            while let Some(change) = changes.next().await {
+                for key in keys(change) {
+                    queue.add(key);
+                }
+            }
+        }
+    }
+
+    fn enqueue_all(&self, queue: &WorkQueue<K>) {
+        for object in self.cache.list() {
+            for key in (self.keys)(Change::Added(object)) {
+                queue.add(key);
+            }
+        }
+    }
+}
+
+/// All that the workers of one controller share.
+pub(super) struct Workers<K> {
+    pub(super) controller: Arc<dyn AnyReconciler<K>>,
+    pub(super) queue: WorkQueue<K>,
+    pub(super) sources: Vec<Source<K>>,
+    pub(super) own_writes: OwnWrites<K>,
+    pub(super) executor: Executor,
+    pub(super) leadership: Leadership,
+    /// The term of the latest reconcile.
+    pub(super) term: parking_lot::Mutex<Option<u64>>,
+    pub(super) count: usize,
+    pub(super) resync: Duration,
+    pub(super) metrics: ControllerMetrics,
+    pub(super) log: LoopLog,
+    pub(super) loops: Option<Loops>,
+}
+
+impl<K: Key> Workers<K> {
+    pub(super) async fn run(self, shutdown: Shutdown) {
+        let name = self.controller.name();
+        let synced =
+            futures::future::join_all(self.sources.iter().map(|source| source.cache.wait_synced()));
+        tokio::select! {
+            biased;
+            () = shutdown.wait() => return,
+            _ = synced => {}
+        }
+        tracing::info!(
+            controller = name,
+            workers = self.count,
+            "caches are synced, reconciling"
+        );
+        let runner = Arc::new(self);
+        if let Some(loops) = &runner.loops {
+            let shown = Arc::downgrade(&runner);
+            loops.add(name, move || {
+                shown.upgrade().map(|it| it.report()).unwrap_or_default()
+            });
+        }
+        for source in &runner.sources {
+            let feed = source.feed(runner.queue.clone());
+            let stop = shutdown.clone();
+            spawn("controller-feed", TaskKind::Critical, async move {
+                tokio::select! {
+                    biased;
+                    () = stop.wait() => {}
+                    () = feed => {}
+                }
+            });
+        }
+        let workers: Vec<_> = (0..runner.count)
+            .map(|_| {
+                let (runner, shutdown) = (Arc::clone(&runner), shutdown.clone());
+                spawn("controller-worker", TaskKind::Critical, async move {
+                    runner.work(&shutdown).await;
+                })
+            })
+            .collect();
+        runner.run_timers(&shutdown).await;
+        runner.queue.close();
+        futures::future::join_all(workers).await;
+    }
+
+    fn report(&self) -> LoopReport {
+        let revision = self
+            .sources
+            .iter()
+            .map(|source| source.cache.revision())
+            .min();
+        let leads = if self.leadership.is_leading() {
+            "leads"
+        } else {
+            "waits for the lease"
+        };
+        LoopReport {
+            queued: self.queue.len(),
+            running: self.queue.processing(),
+            note: format!("{leads}, caches at {}", revision.unwrap_or_default()),
+            ..self.log.report()
+        }
+    }
+
+    /// Resyncs and refreshes gauges until shutdown.
+    async fn run_timers(&self, shutdown: &Shutdown) {
+        let mut gauges = tokio::time::interval(Duration::from_secs(5));
+        let mut resync = tokio::time::interval(self.resync);
+        resync.tick().await;
+        loop {
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => return,
+                _ = gauges.tick() => {
+                    self.metrics.depth(self.queue.len());
+                    self.metrics.added(self.queue.take_adds());
+                }
+                _ = resync.tick() => {
+                    for source in &self.sources {
+                        source.enqueue_all(&self.queue);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn work(&self, shutdown: &Shutdown) {
+        loop {
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => return,
+                () = self.leadership.wait_leading() => {}
+            }
+            let Some(taken) = self.queue.take().await else {
+                return;
+            };
+            self.metrics.taken(taken.queued());
+            let span = trace::run("reconcile", self.controller.name(), taken.key());
+            self.reconcile(taken).instrument(span).await;
+        }
+    }
+
+    async fn reconcile(&self, taken: ActiveKey<K>) {
+        let key = taken.key().clone();
+        if !self.own_writes.settled(&key, CACHE_TIMEOUT).await {
+            self.metrics.stale();
+            let error = Error::timeout("the watch for earlier writes");
+            return self.finish(taken, Err(error));
+        }
+        if !self.enter_term() {
+            return self.queue.add(key);
+        }
+        let begin = tokio::time::Instant::now();
+        let run = Run {
+            key: &key,
+            executor: &self.executor,
+            leadership: &self.leadership,
+            own_writes: &self.own_writes,
+        };
+        let step = self.controller.step(key.clone(), &run).await;
+        let errors = match &step {
+            Ok(Step::Failed { actions, .. }) => actions.len(),
+            Ok(_) => 0,
+            Err(_) => 1,
+        };
+        self.metrics.ran(begin.elapsed(), errors);
+        if !self.leadership.is_leading() {
+            // Part of the plan may have been skipped: reconcile the key again once leadership returns.
+            self.queue.add(key);
+        }
+        self.finish(taken, step);
+    }
+
+    /// Whether this process leads. The first call in a term restarts the controller's timers.
+    fn enter_term(&self) -> bool {
+        let Some(term) = self.leadership.term() else {
+            return false;
+        };
+        let mut last = self.term.lock();
+        if last.replace(term) != Some(term) {
+            self.controller.restart_timers();
+        }
+        true
+    }
+
+    /// Records the result of a step and schedules the key's next reconcile.
+    fn finish(&self, taken: ActiveKey<K>, step: Result<Step, Error>) {
+        match step {
+            Ok(Step::Done) => taken.succeeded(),
+            Ok(Step::RequeueAfter(delay)) => taken.requeue_after(delay),
+            Ok(Step::Retry) => {
+                taken.failed();
+            }
+            Ok(Step::Failed {
+                actions,
+                requeue_after,
+            }) => {
+                if let Some(first) = actions.first() {
+                    self.log_failure(taken.key(), &first.action, &first.error);
+                }
+                let errors: Vec<&Error> = actions.iter().map(|failed| &failed.error).collect();
+                return self.back_off(taken, requeue_after, &errors);
+            }
+            Err(error) => {
+                self.log_failure(taken.key(), "reconcile", &error);
+                return self.back_off(taken, None, &[&error]);
+            }
+        }
+        self.log.succeeded(Timestamp::now());
+    }
+
+    /// Requeues a failed key with back-off, shortened by the plan's timer and extended by the server's Retry-After.
+    fn back_off(&self, taken: ActiveKey<K>, requeue_after: Option<Duration>, errors: &[&Error]) {
+        let key = taken.key().clone();
+        let delay = taken.failed();
+        let retry_after = errors.iter().filter_map(|error| error.retry_after()).max();
+        let outage = errors
+            .iter()
+            .any(|error| error.is_outage())
+            .then_some(RETRY_IN_OUTAGE);
+        let soonest = requeue_after.into_iter().chain(outage).min();
+        if let Some(due) = soonest.filter(|due| *due < delay) {
+            self.queue.add_after(key.clone(), due);
+        }
+        if let Some(later) = retry_after.filter(|later| *later > delay) {
+            self.queue.postpone(&key, later);
+        }
+    }
+
+    fn log_failure(&self, key: &K, action: &str, error: &Error) {
+        self.log
+            .failed(Timestamp::now(), format!("{key:?}: {action}: {error}"));
+        let (controller, retries) = (self.controller.name(), self.queue.failures(key));
+        if is_stale_cache_error(error) {
+            tracing::debug!(controller, ?key, action, %error, retries, "cache was stale, will retry");
+        } else {
+            tracing::warn!(controller, ?key, action, %error, retries, "reconcile failed, will retry");
+        }
+    }
+}
+
+/// Whether the error should disappear once the cache has caught up.
+fn is_stale_cache_error(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Conflict(_) | Error::AlreadyExists(_) | Error::NotFound(_)
+    )
+}
