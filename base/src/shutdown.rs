@@ -4,6 +4,8 @@
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use crate::tasks::{TaskKind, spawn};
+
 /// A cheap handle; all clones of one shutdown fire together, children fire with their parent.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown(CancellationToken);
@@ -49,6 +51,22 @@ impl Shutdown {
         });
         Ok(())
     }
+}
+
+/// Runs `work` as a critical task, and drops it at `stop`.
+pub fn spawn_until(
+    name: &'static str,
+    stop: &Shutdown,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
+    let stop = stop.clone();
+    spawn(name, TaskKind::Critical, async move {
+        tokio::select! {
+            biased;
+            () = stop.wait() => {}
+            () = work => {}
+        }
+    });
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use corten_api::rules::pod::is_active;
 use corten_base::admin::AdminServer;
-use corten_base::shutdown::Shutdown;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{self, TaskKind};
 use corten_client::cache::{Cache, Change};
 use futures::future::BoxFuture;
@@ -74,7 +74,7 @@ impl Agent {
                 admin,
                 caches,
             } = self;
-            tracing::info!(node = context.node_name, data = %context.data_dir.display(), "node agent starts");
+            tracing::info!(node = context.node_name, data = %context.paths.data_dir.display(), "node agent starts");
             let ready = admin.readiness();
             ready.set(
                 "pods",
@@ -89,7 +89,7 @@ impl Agent {
                 evictor.run(shutdown.clone()),
             );
             let reporting = report_to_new_nodes(context.clone(), node.clone());
-            crate::storage::spawn_until("node-volumes", &shutdown, reporting);
+            spawn_until("node-volumes", &shutdown, reporting);
             tasks::spawn(
                 "pod-network",
                 TaskKind::Critical,
@@ -142,7 +142,7 @@ fn serve_admin(admin: AdminServer, address: SocketAddr, stop: Shutdown) {
 /// Starts a worker for every pod directory, so probes continue without the API server. Restores each pod's allocation.
 fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
     let mut allocator = Allocator::new(context.clone(), workers.clone());
-    for dir in worker::stored_pods(&context.data_dir) {
+    for dir in worker::stored_pods(&context.paths.data_dir) {
         match worker::read_record(&dir) {
             Some(pod) => {
                 let uid = PodRef::of(&pod).uid;

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, Caches, MetaCache};
 use corten_client::client::{DeleteOptions, Patch};
@@ -22,11 +23,8 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::{Value, json};
 
 use self::objects::{Key, Objects};
-use crate::context::{ApiFailure, PodApi, Policies};
-use crate::pod::resize::{IN_PROGRESS, PENDING};
-use crate::pod::types::Severity;
 use crate::spec::{self, env};
-use crate::traits::{ObjectSource, PodRef, SourceError};
+use crate::traits::{ApiFailure, ObjectSource, PodApi, PodRef, Policies, SourceError};
 
 /// The API over the cluster client.
 pub struct ClusterApi {
@@ -93,7 +91,7 @@ fn fetch<K: Object>(
 }
 
 /// Conditions that are removed instead of being set to False.
-const TRANSIENT_CONDITIONS: [&str; 2] = [PENDING, IN_PROGRESS];
+const TRANSIENT_CONDITIONS: [&str; 2] = [RESIZE_PENDING, RESIZE_IN_PROGRESS];
 
 /// A list patch that replaces instead of merging, where merging would keep entries that are gone.
 fn replace_list(status: &mut Value, field: &str) {
@@ -223,7 +221,7 @@ impl PodApi for ClusterApi {
         &self,
         pod: &Pod,
         container: Option<&str>,
-        severity: Severity,
+        kind: EventKind,
         reason: &str,
         message: &str,
     ) {
@@ -232,10 +230,6 @@ impl PodApi for ClusterApi {
             let list = field_of(pod, name);
             regarding.field_path = Some(format!("spec.{list}{{{name}}}"));
         }
-        let kind = match severity {
-            Severity::Normal => EventKind::Normal,
-            Severity::Warning => EventKind::Warning,
-        };
         self.recorder.record(regarding, kind, reason, message);
     }
 
@@ -351,7 +345,7 @@ mod tests {
         .expect("a pod");
         let status: PodStatus = serde_json::from_value(json!({
             "podIPs": [{"ip": "10.0.0.2"}],
-            "conditions": [{"type": "Ready", "status": "True"}, {"type": PENDING, "status": "True", "message": "m"}],
+            "conditions": [{"type": "Ready", "status": "True"}, {"type": RESIZE_PENDING, "status": "True", "message": "m"}],
         }))
         .expect("a status");
         let patch = status_patch(&pod, &status).expect("a patch");
@@ -363,8 +357,8 @@ mod tests {
                 "podIPs": [{"ip": "10.0.0.2"}, {"$patch": "replace"}],
                 "conditions": [
                     {"type": "Ready", "status": "True", "reason": null, "message": null},
-                    {"type": PENDING, "status": "True", "reason": null, "message": "m"},
-                    {"$patch": "delete", "type": IN_PROGRESS},
+                    {"type": RESIZE_PENDING, "status": "True", "reason": null, "message": "m"},
+                    {"$patch": "delete", "type": RESIZE_IN_PROGRESS},
                 ],
             }})
         );

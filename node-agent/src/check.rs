@@ -231,3 +231,22 @@ async fn tcp_connect(target: &Target<'_>, tcp: &TCPSocketAction) -> Result<(), S
         .map(drop)
         .map_err(|error| format!("dial tcp {host}:{port}: {error}"))
 }
+
+/// Startup, liveness or readiness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProbeKind {
+    Startup,
+    Liveness,
+    Readiness,
+}
+
+impl ProbeKind {
+    /// The name used in events.
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Startup => "Startup",
+            Self::Liveness => "Liveness",
+            Self::Readiness => "Readiness",
+        }
+    }
+}

@@ -165,7 +165,7 @@ impl Config {
     pub fn resolved_runtimes(&self) -> BTreeMap<String, PathBuf> {
         let mut runtimes = self.runtime_handlers.clone();
         let default = if self.runtime.as_os_str().is_empty() {
-            crate::runtime::find_default()
+            default_runtime()
         } else {
             Some(self.runtime.clone())
         };
@@ -179,4 +179,14 @@ impl Config {
         }
         runtimes
     }
+}
+
+/// The default runtime of this host: crun when there is one (it starts containers in half the time), else runc.
+pub fn default_runtime() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/sbin:/usr/bin:/sbin:/bin".into());
+    ["crun", "runc"].iter().find_map(|name| {
+        std::env::split_paths(&path)
+            .map(|dir| dir.join(name))
+            .find(|file| file.is_file())
+    })
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::context::NodeContext;
+use crate::paths::Paths;
 use crate::traits::PodRef;
 
 /// Allocated bytes and inodes.
@@ -52,10 +52,10 @@ pub struct PodDisk {
 
 impl PodDisk {
     /// Looks at all files of a pod. Blocking.
-    pub fn measure(context: &NodeContext, pod: &Pod) -> Self {
+    pub fn measure(paths: &Paths, pod: &Pod) -> Self {
         let reference = PodRef::of(pod);
-        let dir = context.pod_dir(&reference.uid);
-        let logs = context.pod_logs(&reference);
+        let dir = paths.pod_dir(&reference.uid);
+        let logs = paths.pod_logs(&reference);
         let containers = crate::spec::containers(pod).into_iter().map(|(_, spec)| {
             let runs = dir.join("containers").join(&spec.name);
             let latest = newest(&runs).map(|run| below(&run.join("upper")));

@@ -27,9 +27,6 @@ const ROUND: Duration = Duration::from_secs(10);
 /// Measuring pod disk usage takes at most 1/N of the time.
 const DISK_SHARE: u32 = 20;
 
-/// The reason that a pod's status shows.
-pub const REASON: &str = "Evicted";
-
 /// Monitors the node and evicts pods.
 pub(crate) struct Evictor {
     pub(crate) context: Arc<NodeContext>,
@@ -94,9 +91,9 @@ impl Evictor {
             bytes.saturating_add(self.limits.memory_bytes)
         });
         Observed::now(
-            &context.data_dir,
+            &context.paths.data_dir,
             &context.cgroups,
-            &context.cgroup_prefix,
+            &context.paths.cgroup_prefix,
             usable,
         )
     }
@@ -118,7 +115,7 @@ impl Evictor {
 
     async fn measure(&self, pod: &Arc<Pod>) -> PodDisk {
         let (context, pod) = (self.context.clone(), pod.clone());
-        let work = corten_base::tasks::blocking(move || PodDisk::measure(&context, &pod));
+        let work = corten_base::tasks::blocking(move || PodDisk::measure(&context.paths, &pod));
         work.await.unwrap_or_default()
     }
 
@@ -178,7 +175,7 @@ impl Evictor {
     async fn candidates(&self, resource: Resource) -> Vec<Candidate> {
         let mut found = Vec::new();
         for (worker, pod) in self.running() {
-            let group = self.context.pod_cgroup(&worker.pod_ref.uid);
+            let group = self.context.paths.pod_cgroup(&worker.pod_ref.uid);
             let stats = || self.context.cgroups.stats(&group);
             let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
             let (used, requested) = match resource {

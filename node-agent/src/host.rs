@@ -1,16 +1,46 @@
 //! Facts of this host and process: capacity, limits, capabilities, addresses. Reads only; nothing is changed here.
 
+pub mod capabilities;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
 use jiff::Timestamp;
 
-use crate::cgroup::Cgroups;
-use crate::cgroup::ContainerStats;
+use crate::cgroup::{Cgroups, ContainerStats};
 use crate::pressure::Availability;
-use crate::spec::capabilities::CapabilityMask;
-use crate::spec::generate::{Device, HostFacts};
+use capabilities::CapabilityMask;
+
+/// The host's features and limits; container configurations stay within them.
+#[derive(Clone, Debug)]
+pub struct HostFacts {
+    pub bounding: CapabilityMask,
+    /// The lowest oom_score_adj that this process may set.
+    pub oom_score_adj_floor: i32,
+    pub nofile_hard: u64,
+    pub memory_bytes: i64,
+    pub cgroup_v2: bool,
+    /// RuntimeDefault when a pod says nothing.
+    pub seccomp_default: bool,
+    /// Whether pods may have user namespaces of their own.
+    pub user_namespaces: bool,
+    /// Whether everything below a mount can be made read-only at once.
+    pub recursive_read_only: bool,
+    pub apparmor: bool,
+    /// Whether huge page limits can be enforced.
+    pub huge_pages: bool,
+}
+
+/// A device node of the host, for privileged containers and block volumes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Device {
+    pub path: String,
+    pub kind: char,
+    pub major: u64,
+    pub minor: u64,
+    pub mode: u32,
+}
 
 /// What the node has, in base units (milli-CPU, bytes, counts).
 pub type Capacity = BTreeMap<String, i64>;
@@ -44,7 +74,7 @@ pub fn facts(cgroups: &Cgroups, seccomp_default: bool) -> HostFacts {
         memory_bytes: memory_bytes(),
         cgroup_v2: cgroups.is_v2(),
         seccomp_default,
-        user_namespaces: crate::sandbox::owned::is_possible(),
+        user_namespaces: has_user_namespaces(),
         recursive_read_only: crate::supervisor::staged::is_possible(),
         huge_pages: cgroups.has("hugetlb"),
         apparmor: read("/sys/module/apparmor/parameters/enabled").starts_with('Y'),
@@ -338,6 +368,12 @@ pub fn machine_ids() -> (String, String, String) {
 /// Whether any swap space is in use. The list's first line is its header.
 pub(crate) fn has_swap() -> bool {
     read("/proc/swaps").lines().count() > 1
+}
+
+/// Whether this kernel makes user namespaces at all.
+fn has_user_namespaces() -> bool {
+    let limit = std::fs::read_to_string("/proc/sys/user/max_user_namespaces").unwrap_or_default();
+    Path::new("/proc/self/ns/user").exists() && limit.trim() != "0"
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ pub mod host;
 pub mod log_links;
 pub mod mounts;
 pub mod node;
+pub mod paths;
 pub mod pod;
 pub mod runtime;
 pub mod sandbox;

@@ -16,7 +16,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 use self::operations::Operations;
-use crate::traits::PodAccess;
+use crate::server::access::PodAccess;
 
 /// In seconds. The SLO reads 5; the larger ones are for image pulls.
 const POD_START_BUCKETS: [f64; 12] = [

@@ -17,9 +17,8 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::fence::Fence;
-use crate::host::Capacity;
+use crate::host::{Capacity, HostFacts};
 use crate::pressure::Pressures;
-use crate::spec::generate::HostFacts;
 use crate::traits::{ImageService, PodNetwork};
 
 pub use object::taints;

@@ -1,5 +1,5 @@
-//! Driving containers: start, watch, signal, exec, attach, remove. The command-line OCI driver below works through one
-//! supervisor per container; a CRI client is the second driver this trait is for. Of pods it knows only the sandbox.
+//! Driving containers: start, watch, signal, exec, attach, remove. It calls an OCI runtime's command line through one
+//! supervisor per container. Of pods it knows only the sandbox.
 
 pub mod binary;
 mod exec;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::cgroup::{Cgroups, ContainerStats};
 use crate::sandbox::Sandbox;
@@ -153,16 +154,6 @@ pub struct OciSettings {
 pub struct OciRuntime {
     pub(crate) settings: OciSettings,
     pub(crate) cgroups: Cgroups,
-}
-
-/// The default runtime of this host: crun when there is one (it starts containers in half the time), else runc.
-pub fn find_default() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/sbin:/usr/bin:/sbin:/bin".into());
-    ["crun", "runc"].iter().find_map(|name| {
-        std::env::split_paths(&path)
-            .map(|dir| dir.join(name))
-            .find(|file| file.is_file())
-    })
 }
 
 impl OciRuntime {
@@ -433,5 +424,19 @@ impl ContainerRuntime for OciRuntime {
             .spec()
             .map(|spec| self.cgroups.stats(&spec.cgroup_path))
             .unwrap_or_default()
+    }
+}
+
+/// The container of one attempt. Its ID is deterministic, so a step that is repeated after a crash finds the same
+/// container.
+pub fn container_of(pod_dir: &Path, uid: &str, name: &str, attempt: u32) -> Container {
+    let id = hex::encode(Sha256::digest(format!("{uid}/{name}/{attempt}")));
+    let dir = pod_dir
+        .join("containers")
+        .join(name)
+        .join(attempt.to_string());
+    Container {
+        id,
+        dir: ContainerDir(dir),
     }
 }

@@ -8,6 +8,7 @@
 //!                                      └── portForward   SPDY/3.1, plain or through WebSocket ── the pod's namespace
 //! ```
 
+pub mod access;
 mod cadvisor;
 mod logs;
 mod netns;
@@ -39,7 +40,7 @@ use tokio_rustls::server::TlsStream;
 
 use self::scrapers::Peer;
 pub use self::scrapers::Scrapers;
-use crate::traits::PodAccess;
+use access::PodAccess;
 
 /// Connections at once: each exec or port-forward holds one, the API server is the only client.
 const CONNECTIONS: usize = 1_024;

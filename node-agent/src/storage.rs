@@ -26,8 +26,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use corten_api::rules::storage::{claim, claim_name, volume};
-use corten_base::shutdown::Shutdown;
-use corten_base::tasks::{TaskKind, spawn};
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_client::{Client, Error, Object};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Volume};
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -247,22 +246,6 @@ impl Storage {
         locks.insert(volume, Arc::downgrade(&lock));
         lock
     }
-}
-
-/// Runs `work` in the background, and drops it at `stop`.
-pub(crate) fn spawn_until(
-    name: &'static str,
-    stop: &Shutdown,
-    work: impl Future<Output = ()> + Send + 'static,
-) {
-    let (stop, work) = (stop.clone(), Box::pin(work));
-    spawn(name, TaskKind::Critical, async move {
-        tokio::select! {
-            biased;
-            () = stop.wait() => {}
-            () = work => {}
-        }
-    });
 }
 
 async fn blocking<T: Send + 'static>(

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use corten_client::events::EventKind;
 use corten_client::object::Revision;
 use ipnet::IpNet;
 use k8s_openapi::api::authentication::v1::TokenRequest;
@@ -14,12 +15,10 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodStatus, Secret, Service};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::context::{ApiFailure, PodApi, Policies};
-use crate::pod::types::Severity;
 use crate::traits::{
-    EnsuredImage, ImageError, ImageRecord, ImageRequest, ImageService, NetworkError,
-    NetworkRequest, ObjectSource, PodIps, PodNetwork, PodRef, PreparedVolume, PullProgress,
-    SourceError, VolumeError, VolumeRequest, VolumeService,
+    ApiFailure, EnsuredImage, ImageError, ImageRecord, ImageRequest, ImageService, NetworkError,
+    NetworkRequest, ObjectSource, PodApi, PodIps, PodNetwork, PodRef, Policies, PreparedVolume,
+    PullProgress, SourceError, VolumeError, VolumeRequest, VolumeService,
 };
 
 /// Every reference is this one root directory, except names that contain `missing`.
@@ -172,7 +171,7 @@ impl ObjectSource for NoObjects {
 /// One event as it would go to the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeenEvent {
-    pub severity: Severity,
+    pub severity: EventKind,
     pub reason: String,
     pub message: String,
 }
@@ -214,7 +213,7 @@ impl PodApi for MemoryApi {
         self.deleted.lock().push(pod.clone());
         Ok(())
     }
-    fn event(&self, _: &Pod, _: Option<&str>, severity: Severity, reason: &str, message: &str) {
+    fn event(&self, _: &Pod, _: Option<&str>, severity: EventKind, reason: &str, message: &str) {
         let (reason, message) = (reason.to_owned(), message.to_owned());
         self.events.lock().push(SeenEvent {
             severity,

@@ -9,13 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use corten_client::events::EventKind;
 use ipnet::IpNet;
 use k8s_openapi::api::authentication::v1::TokenRequest;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodStatus, Secret, Service};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
-
-use crate::usage::{Extra, NodeUsage};
 
 /// Names one pod for logs, directories and clean-up; survives the pod object itself.
 #[derive(
@@ -399,37 +398,51 @@ pub struct PodView {
     pub containers: Vec<ContainerView>,
 }
 
-/// Why a stream could not be opened.
+/// Why a write to the API did not happen.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum AccessError {
-    #[error("pod {0:?} not found")]
-    PodNotFound(String),
-    #[error("container {0:?} not found")]
-    ContainerNotFound(String),
-    #[error("container {0:?} is not running")]
-    NotRunning(String),
+pub enum ApiFailure {
+    #[error("the pod is gone from the API")]
+    Gone,
+    /// The same request may succeed later.
     #[error("{0}")]
-    Runtime(String),
+    Refused(String),
+    /// Validation, admission or authorization is against it.
+    #[error("{0}")]
+    Denied(String),
 }
 
-/// What the HTTP server may ask the agent for.
+/// Where the cluster has NetworkPolicies, seen from one namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policies {
+    /// They have not been listed yet.
+    Unknown,
+    None,
+    InOtherNamespaces,
+    InThisNamespace,
+}
+
+/// The API as pod workers need it.
 #[async_trait]
-pub trait PodAccess: Send + Sync + 'static {
-    fn pods(&self) -> Vec<PodView>;
-    fn find(&self, namespace: &str, name: &str) -> Option<PodView>;
-    async fn exec(
+pub trait PodApi: Send + Sync + 'static {
+    /// Writes the status and returns the stored pod; retries belong to the caller. With a `version`, the write is
+    /// refused unless the pod has that resourceVersion.
+    async fn write_status(
         &self,
-        container_id: &str,
-        command: &[String],
-        request: &StreamRequest,
-    ) -> Result<StreamSession, AccessError>;
-    async fn attach(
+        pod: &Pod,
+        status: &PodStatus,
+        version: Option<&str>,
+    ) -> Result<Pod, ApiFailure>;
+    /// Deletes the object with grace 0, if it still is the same one.
+    async fn delete(&self, pod: &PodRef) -> Result<(), ApiFailure>;
+    fn event(
         &self,
-        container_id: &str,
-        request: &StreamRequest,
-    ) -> Result<StreamSession, AccessError>;
-    /// Resource usage of the node and its pods.
-    async fn usage(&self, extra: Extra) -> NodeUsage;
-    /// The probe counters in Prometheus text format.
-    fn probes(&self) -> String;
+        pod: &Pod,
+        container: Option<&str>,
+        severity: EventKind,
+        reason: &str,
+        message: &str,
+    );
+    /// Services whose variables pods of this namespace get, `default/kubernetes` included; `None` until they are listed.
+    fn services(&self, namespace: &str) -> Option<Vec<Arc<Service>>>;
+    fn policies(&self, namespace: &str) -> Policies;
 }

@@ -8,14 +8,14 @@ use std::time::Instant;
 use jiff::Timestamp;
 
 use self::rates::{Rate, Rates};
-use crate::cgroup::ContainerStats;
 use crate::cgroup::counters::Details;
-use crate::context::NodeContext;
+use crate::cgroup::{Cgroups, ContainerStats};
 use crate::disk::PodDisk;
 use crate::host;
+use crate::paths::Paths;
 use crate::pressure::Availability;
+use crate::runtime::container_of;
 use crate::traits::{PodRef, PodView};
-use crate::worker::container_of;
 
 /// One control group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,15 +88,14 @@ pub enum Extra {
 }
 
 /// Records the CPU counters of the node and of all that runs on it. Blocking.
-pub fn sample(context: &NodeContext, rates: &Rates, pods: &[PodView]) {
+pub fn sample(paths: &Paths, cgroups: &Cgroups, rates: &Rates, pods: &[PodView]) {
     rates.record("", host::usage().cpu_usage_nanos, Instant::now());
-    let record =
-        |group: &str| rates.record(group, context.cgroups.cpu_nanos(group), Instant::now());
+    let record = |group: &str| rates.record(group, cgroups.cpu_nanos(group), Instant::now());
     for view in pods
         .iter()
         .filter(|view| view.containers.iter().any(|c| c.running))
     {
-        let group = context.pod_cgroup(&view.pod_ref.uid);
+        let group = paths.pod_cgroup(&view.pod_ref.uid);
         record(&group);
         for container in view.containers.iter().filter(|c| c.running) {
             record(&format!("{group}/{}", container.id));
@@ -106,10 +105,17 @@ pub fn sample(context: &NodeContext, rates: &Rates, pods: &[PodView]) {
 }
 
 /// Reads the current usage. Blocking.
-pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], extra: Extra) -> NodeUsage {
+pub fn read(
+    node: &str,
+    paths: &Paths,
+    cgroups: &Cgroups,
+    rates: &Rates,
+    pods: &[PodView],
+    extra: Extra,
+) -> NodeUsage {
     let used = |group: &str| {
-        let stats = context.cgroups.stats(group);
-        let limit = context.cgroups.limits(group).memory_bytes;
+        let stats = cgroups.stats(group);
+        let limit = cgroups.limits(group).memory_bytes;
         CgroupUsage {
             stats,
             rate: rates.of(group, stats.cpu_usage_nanos, Instant::now()),
@@ -118,12 +124,12 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], extra: Extra
     };
     let of_pod = |view: &PodView| {
         let uid = &view.pod_ref.uid;
-        let group = context.pod_cgroup(uid);
+        let group = paths.pod_cgroup(uid);
         let mut traffic = None;
         let mut containers = Vec::new();
         for container in view.containers.iter().filter(|c| c.running) {
             let attempt = u32::try_from(container.restart_count).unwrap_or(0);
-            let run = container_of(&context.pod_dir(uid), uid, &container.name, attempt);
+            let run = container_of(&paths.pod_dir(uid), uid, &container.name, attempt);
             let Some(started) = run.dir.started() else {
                 continue;
             };
@@ -137,7 +143,7 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], extra: Extra
                 started_at: started.started_at,
                 used: used(&cgroup),
                 image: image_of(view, &container.name),
-                details: (extra == Extra::Details).then(|| details(context, &cgroup)),
+                details: (extra == Extra::Details).then(|| details(cgroups, &cgroup)),
                 cgroup,
             });
         }
@@ -149,13 +155,13 @@ pub fn read(context: &NodeContext, rates: &Rates, pods: &[PodView], extra: Extra
             used: used(&group),
             containers,
             traffic,
-            disk: (extra == Extra::Disk).then(|| PodDisk::measure(context, &view.pod)),
+            disk: (extra == Extra::Disk).then(|| PodDisk::measure(paths, &view.pod)),
         })
     };
-    let (space, inodes) = host::disk_and_inodes(&context.data_dir);
+    let (space, inodes) = host::disk_and_inodes(&paths.data_dir);
     let whole = host::usage();
     NodeUsage {
-        node: context.node_name.clone(),
+        node: node.to_owned(),
         at: Timestamp::now(),
         booted_at: host::booted_at(),
         used: CgroupUsage {
@@ -178,12 +184,12 @@ fn image_of(view: &PodView, container: &str) -> String {
         .unwrap_or_default()
 }
 
-fn details(context: &NodeContext, cgroup: &str) -> Details {
+fn details(cgroups: &Cgroups, cgroup: &str) -> Details {
     let path_of = |number: &str| {
         let link = std::fs::read_link(format!("/sys/dev/block/{number}")).ok()?;
         Some(format!("/dev/{}", link.file_name()?.display()))
     };
-    let mut details = context.cgroups.details(cgroup);
+    let mut details = cgroups.details(cgroup);
     let devices = std::mem::take(&mut details.io).into_iter();
     details.io = devices
         .map(|(number, io)| (path_of(&number).unwrap_or(number), io))

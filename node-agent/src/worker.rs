@@ -29,9 +29,7 @@ use crate::context::NodeContext;
 use crate::pod::{Action, Event, PodMachine};
 use crate::traits::{PodRef, PodView, PreparedVolume};
 
-pub use layout::{
-    container_of, images_in_use, read_allocation, read_record, stored_pods, write_allocation,
-};
+pub use layout::{images_in_use, read_allocation, read_record, stored_pods, write_allocation};
 
 /// Events waiting for a worker. Senders wait when it is full: nothing is lost.
 const MAILBOX: usize = 64;
@@ -119,7 +117,8 @@ pub fn start(
     let (sender, events) = mpsc::channel(MAILBOX);
     let (view_sender, view) = watch::channel(None);
     let pod_ref = PodRef::of(&pod);
-    let runs_unguarded = || layout::runs_unguarded(&context.pod_dir(&pod_ref.uid), &pod_ref.uid);
+    let runs_unguarded =
+        || layout::runs_unguarded(&context.paths.pod_dir(&pod_ref.uid), &pod_ref.uid);
     context.fence.guard(&pod, runs_unguarded);
     let handle = WorkerHandle {
         pod_ref: pod_ref.clone(),

@@ -3,6 +3,13 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodSpec};
 
+/// `status.reason` of a pod that its node has evicted.
+pub const EVICTED: &str = "Evicted";
+/// The condition of a pod whose resize is deferred or infeasible.
+pub const RESIZE_PENDING: &str = "PodResizePending";
+/// The condition of a pod whose allocated resources are not applied yet.
+pub const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
+
 /// `status.phase`, or `Pending` if it is not set.
 pub fn phase(pod: &Pod) -> &str {
     let status = pod.status.as_ref();

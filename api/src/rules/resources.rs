@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, ResourceRequirements};
 
-use super::pod::{condition, containers, is_sidecar};
+use super::pod::{RESIZE_PENDING, condition, containers, is_sidecar};
 use super::quantity::{self, ResourceList, entries};
 use crate::quantity::Quantity;
 
@@ -60,7 +60,7 @@ pub fn in_use_with_defaults<'a>(
         return Totals::new();
     };
     // The node will never carry out an infeasible resize, so its desired resources do not count.
-    let pending = condition(pod, "PodResizePending");
+    let pending = condition(pod, RESIZE_PENDING);
     let infeasible = pending.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
     let totals = aggregate(spec, |container, long_running| {
         let desired = field.of(&container.resources);

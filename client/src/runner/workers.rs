@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::admin::{LoopLog, LoopReport, Loops};
-use corten_base::shutdown::Shutdown;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::trace;
 use futures::future::BoxFuture;
@@ -116,14 +116,7 @@ impl<K: Key> Workers<K> {
         }
         for source in &runner.sources {
             let feed = source.feed(runner.queue.clone());
-            let stop = shutdown.clone();
-            spawn("controller-feed", TaskKind::Critical, async move {
-                tokio::select! {
-                    biased;
-                    () = stop.wait() => {}
-                    () = feed => {}
-                }
-            });
+            spawn_until("controller-feed", &shutdown, feed);
         }
         let workers: Vec<_> = (0..runner.count)
             .map(|_| {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::pod::EVICTED;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::client::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
@@ -166,7 +167,7 @@ impl Controller for PodCollector {
         finished.sort_by_key(|pod| {
             let reason = pod.status.as_ref().and_then(|s| s.reason.as_deref());
             let created = pod.metadata.creation_timestamp.as_ref();
-            (reason != Some("Evicted"), created.map(|time| time.0))
+            (reason != Some(EVICTED), created.map(|time| time.0))
         });
         for pod in &finished[..excess] {
             plan.begin_group();

@@ -78,11 +78,13 @@ fn first_process(cluster: &Cluster) -> Result<i32> {
         .data_dir()
         .join("node/pods")
         .join(&uid);
-    Ok(corten_node_agent::worker::container_of(&dir, &uid, "db", 0)
-        .dir
-        .started()
-        .context("not started")?
-        .pid)
+    Ok(
+        corten_node_agent::runtime::container_of(&dir, &uid, "db", 0)
+            .dir
+            .started()
+            .context("not started")?
+            .pid,
+    )
 }
 
 /// Inserts the row `number`, and checks that all earlier ones are there.

@@ -7,11 +7,11 @@ use corten_base::shutdown::Shutdown;
 
 use super::Workers;
 use crate::context::NodeContext;
-use crate::runtime::{Container, RuntimeError};
-use crate::traits::{AccessError, PodAccess, PodView, StreamRequest, StreamSession};
+use crate::runtime::{Container, RuntimeError, container_of};
+use crate::server::access::{AccessError, PodAccess};
+use crate::traits::{PodView, StreamRequest, StreamSession};
 use crate::usage::rates::{self, Rates};
 use crate::usage::{self, Extra, NodeUsage};
-use crate::worker::container_of;
 
 pub(super) struct Access {
     pub(super) context: Arc<NodeContext>,
@@ -24,7 +24,15 @@ impl Access {
     pub(super) async fn sample_usage(self: Arc<Self>, shutdown: Shutdown) {
         loop {
             let access = Arc::clone(&self);
-            let sample = move || usage::sample(&access.context, &access.rates, &access.pods());
+            let sample = move || {
+                let context = &access.context;
+                usage::sample(
+                    &context.paths,
+                    &context.cgroups,
+                    &access.rates,
+                    &access.pods(),
+                );
+            };
             // A missed sample only widens the next window.
             let _ = corten_base::tasks::blocking(sample).await;
             tokio::select! {
@@ -41,7 +49,7 @@ impl Access {
                 let attempt = u32::try_from(found.restart_count).unwrap_or(0);
                 let uid = &pod.pod_ref.uid;
                 return Ok(container_of(
-                    &self.context.pod_dir(uid),
+                    &self.context.paths.pod_dir(uid),
                     uid,
                     &found.name,
                     attempt,
@@ -116,7 +124,16 @@ impl PodAccess for Access {
 
     async fn usage(&self, extra: Extra) -> NodeUsage {
         let (context, rates, pods) = (self.context.clone(), self.rates.clone(), self.pods());
-        let read = move || usage::read(&context, &rates, &pods, extra);
+        let read = move || {
+            usage::read(
+                &context.node_name,
+                &context.paths,
+                &context.cgroups,
+                &rates,
+                &pods,
+                extra,
+            )
+        };
         let work = tokio::task::spawn_blocking(read);
         work.await.unwrap_or_default()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::node_affinity::RequiredNodeAffinity;
+use corten_api::rules::pod::EVICTED;
 use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::{Field, desired, is_extended_resource, pod_request};
 use corten_api::rules::taint::is_tolerated;
@@ -218,7 +219,7 @@ fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Rejection> {
         }
     }
     let cause = format!("The node had condition: [{}]. ", names.join(" "));
-    Err(Rejection::new(crate::eviction::REASON, &cause))
+    Err(Rejection::new(EVICTED, &cause))
 }
 
 /// Rejects pods for another operating system.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use corten_api::rules::pod::{is_active, is_terminal};
 use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::pod_request;
+use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Workers, admission};
@@ -19,7 +20,6 @@ use crate::context::NodeContext;
 use crate::host::Capacity;
 use crate::pod::Event;
 use crate::pod::resize::{Allocation, Pending, Reason, Verdict, message};
-use crate::pod::types::Severity;
 use crate::traits::PodRef;
 use crate::worker;
 
@@ -143,7 +143,7 @@ impl Allocator {
                 admitted.pending = None;
                 let text = message("started", &pod, generation, None);
                 let api = &context.api;
-                api.event(&pod, None, Severity::Normal, "ResizeStarted", &text);
+                api.event(&pod, None, EventKind::Normal, "ResizeStarted", &text);
                 Some(Verdict::Allocated {
                     allocation,
                     generation,
@@ -162,7 +162,7 @@ impl Allocator {
                 let why = Some(pending.message.as_str());
                 let text = message(reason.name(), &pod, generation, why);
                 let api = &context.api;
-                api.event(&pod, None, Severity::Warning, reason.event(), &text);
+                api.event(&pod, None, EventKind::Warning, reason.event(), &text);
                 admitted.pending = Some(pending.clone());
                 Some(Verdict::Pending(pending))
             }
@@ -173,7 +173,7 @@ impl Allocator {
 /// Checkpoints an allocation. Returns false on failure; it must not be granted then.
 fn keep(context: &NodeContext, pod: &Pod, allocation: &Allocation) -> bool {
     let reference = PodRef::of(pod);
-    let written = worker::write_allocation(&context.pod_dir(&reference.uid), allocation);
+    let written = worker::write_allocation(&context.paths.pod_dir(&reference.uid), allocation);
     if let Err(error) = &written {
         tracing::error!(pod = %reference, %error, "cannot checkpoint the pod's resource allocation");
     }

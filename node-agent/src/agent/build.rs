@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use corten_api::rules::ip::PerFamily;
 use corten_base::admin::AdminServer;
 use corten_base::pki::{Authority, CertRequest, Usage};
-use corten_base::shutdown::Shutdown;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsFiles, server_config};
 use corten_client::Client;
@@ -34,12 +34,13 @@ use crate::images::{Collector, Images, ImagesConfig, Thresholds};
 use crate::metrics::certificates::Certificates;
 use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteReconciler};
 use crate::node::{NodeReporter, taints};
+use crate::paths::Paths;
 use crate::pressure::{Limits, Pressures};
 use crate::runtime::{ContainerRuntime, OciRuntime, OciSettings, binary};
 use crate::sandbox::{DnsSettings, share_mounts_of};
 use crate::server::{AgentServer, Scrapers};
 use crate::spec::sysctls::Allowed;
-use crate::storage::{Storage, spawn_until};
+use crate::storage::Storage;
 use crate::traits::{ImageService, ObjectSource, PodNetwork, VolumeService};
 use crate::volumes::Volumes;
 
@@ -438,10 +439,12 @@ fn context(
     let context = NodeContext {
         node_name: name.to_owned(),
         host_ips: addresses.to_vec(),
-        data_dir: config.data_dir.clone(),
-        run_dir: config.run_dir.clone(),
-        pod_log_dir: config.pod_log_dir.clone(),
-        cgroup_prefix: config.cgroup_prefix.clone(),
+        paths: Paths {
+            data_dir: config.data_dir.clone(),
+            run_dir: config.run_dir.clone(),
+            pod_log_dir: config.pod_log_dir.clone(),
+            cgroup_prefix: config.cgroup_prefix.clone(),
+        },
         pod_pids_limit: (config.pod_pids_limit > 0).then(|| i64::from(config.pod_pids_limit)),
         binary: services.supervisor.clone(),
         dns: DnsSettings {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use parking_lot::Mutex;
 
-use crate::pod::probing::ProbeKind;
+use super::ProbeKind;
 use crate::traits::PodRef;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

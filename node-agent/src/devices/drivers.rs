@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_api::names::dns1123_subdomain;
-use corten_base::shutdown::Shutdown;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_client::Client;
 use corten_client::client::{DeleteOptions, ListOptions};
 use corten_client::object::Target;
@@ -22,7 +22,6 @@ use tonic::transport::Channel;
 
 use super::{Checkpoint, Device};
 use crate::plugins::{Handler, Plugin};
-use crate::storage::spawn_until;
 
 const SERVICE: &str = "v1.DRAPlugin";
 /// How long a driver may be away, as for an update, and keep its slices; upstream's value.

@@ -8,8 +8,9 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::backoff::Backoff;
-use super::probing::{ProbeKind, ProbeMachine};
+use super::probing::ProbeMachine;
 use super::types::{Exit, Now};
+use crate::check::ProbeKind;
 use crate::spec::ContainerKind;
 use crate::traits::ImageRecord;
 

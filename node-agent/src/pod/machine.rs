@@ -12,13 +12,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::pod::EVICTED;
+use corten_client::events::EventKind;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 
 use super::container::{ContainerMachine, State};
 use super::resize::Allocation;
 use super::stopping::PodStop;
-use super::types::{Action, Event, Now, Severity};
+use super::types::{Action, Event, Now};
 use crate::spec::{self, ContainerKind};
 use crate::traits::PodRef;
 
@@ -158,12 +160,12 @@ impl PodMachine {
     pub fn is_evicted(&self) -> bool {
         self.failed
             .as_ref()
-            .is_some_and(|(reason, _)| reason == crate::eviction::REASON)
+            .is_some_and(|(reason, _)| reason == EVICTED)
     }
 
     pub(super) fn report(
         &mut self,
-        severity: Severity,
+        severity: EventKind,
         reason: impl Into<Cow<'static, str>>,
         message: String,
         container: Option<&str>,
@@ -228,7 +230,7 @@ impl PodMachine {
         if now.wall.duration_since(self.start_time).as_secs() >= seconds {
             let message =
                 "Pod was active on the node longer than the specified deadline".to_owned();
-            self.report(Severity::Normal, "DeadlineExceeded", message.clone(), None);
+            self.report(EventKind::Normal, "DeadlineExceeded", message.clone(), None);
             self.failed = Some(("DeadlineExceeded".to_owned(), message));
         }
     }

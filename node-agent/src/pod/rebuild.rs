@@ -1,9 +1,10 @@
 //! What the loss of a sandbox means for containers: addresses and namespaces are new, so what init containers had set up may
 //! be gone, and they run again. Pure.
 
+use corten_client::events::EventKind;
+
 use super::container::{ContainerMachine, State};
 use super::machine::PodMachine;
-use super::types::Severity;
 use crate::spec::ContainerKind;
 
 impl PodMachine {
@@ -23,7 +24,7 @@ impl PodMachine {
             return;
         }
         let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
-        self.report(Severity::Normal, "SandboxChanged", text, None);
+        self.report(EventKind::Normal, "SandboxChanged", text, None);
         for container in &mut self.containers {
             if container.kind == ContainerKind::Init {
                 container.run_again();

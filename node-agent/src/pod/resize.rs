@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corten_api::rules::pod::is_sidecar;
+use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING, is_sidecar};
 use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -15,11 +15,7 @@ use crate::cgroup::GroupLimits;
 use crate::spec::resources::group_of;
 use crate::spec::{ContainerKind, containers};
 
-/// Condition of a pod whose resize is deferred or infeasible.
-pub const PENDING: &str = "PodResizePending";
-/// Condition of a pod whose allocated resources are not yet applied.
-pub const IN_PROGRESS: &str = "PodResizeInProgress";
-/// Reason of [`IN_PROGRESS`] when a try has failed.
+/// Reason of [`RESIZE_IN_PROGRESS`] when a try has failed.
 pub const ERROR: &str = "Error";
 const RESTART: &str = "RestartContainer";
 
@@ -113,7 +109,7 @@ impl Reason {
 impl Pending {
     /// Restores it from the pod's conditions.
     pub fn shown(pod: &Pod) -> Option<Self> {
-        let condition = condition(pod.status.as_ref()?, PENDING)?;
+        let condition = condition(pod.status.as_ref()?, RESIZE_PENDING)?;
         let known = [Reason::Deferred, Reason::Infeasible].into_iter();
         let reason = known
             .into_iter()
@@ -137,7 +133,7 @@ pub struct Progress {
 impl Progress {
     /// Restores it from the pod's conditions.
     pub fn shown(pod: &Pod) -> Option<Self> {
-        let condition = condition(pod.status.as_ref()?, IN_PROGRESS)?;
+        let condition = condition(pod.status.as_ref()?, RESIZE_IN_PROGRESS)?;
         let failed = condition.reason.as_deref() == Some(ERROR);
         Some(Self {
             generation: condition.observed_generation,
@@ -421,7 +417,7 @@ mod tests {
                 .expect("a pod")
         };
         let pending = with(
-            json!({"type": PENDING, "status": "True", "reason": "Deferred", "message": "m", "observedGeneration": 2}),
+            json!({"type": RESIZE_PENDING, "status": "True", "reason": "Deferred", "message": "m", "observedGeneration": 2}),
         );
         let expected = Pending {
             reason: Reason::Deferred,
@@ -431,7 +427,7 @@ mod tests {
         assert_eq!(Pending::shown(&pending), Some(expected));
         assert_eq!(Progress::shown(&pending), None);
         let failed = with(
-            json!({"type": IN_PROGRESS, "status": "True", "reason": "Error", "message": "m", "observedGeneration": 2}),
+            json!({"type": RESIZE_IN_PROGRESS, "status": "True", "reason": "Error", "message": "m", "observedGeneration": 2}),
         );
         let expected = Progress {
             generation: Some(2),

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use corten_api::rules::pod::is_terminal;
+use corten_client::events::EventKind;
 
 use super::container::{ContainerMachine, State, Stop};
 use super::machine::{PodMachine, SetupState, positive_seconds};
-use super::types::{Action, Now, Severity};
+use super::types::{Action, Now};
 use crate::spec::ContainerKind;
 
 /// After a preStop hook used up the grace period, a container still gets this long between TERM and KILL.
@@ -122,13 +123,13 @@ impl PodMachine {
         });
         if why == "pod" {
             self.report(
-                Severity::Normal,
+                EventKind::Normal,
                 "Killing",
                 format!("Stopping container {name}"),
                 Some(&name),
             );
         } else if why == "FailedPostStartHook" {
-            self.report(Severity::Normal, "Killing", why.to_owned(), Some(&name));
+            self.report(EventKind::Normal, "Killing", why.to_owned(), Some(&name));
         }
         if let Some(hook) = hook {
             self.actions.push(Action::PreStop {
@@ -154,7 +155,7 @@ impl PodMachine {
         if failed {
             // Without what the hook printed, as after postStart.
             let text = "PreStopHook failed".to_owned();
-            self.report(Severity::Warning, "FailedPreStopHook", text, Some(name));
+            self.report(EventKind::Warning, "FailedPreStopHook", text, Some(name));
         }
     }
 
@@ -208,7 +209,7 @@ impl PodMachine {
         if !self.containers.iter().all(is_quiet) {
             let text = "Container runtime did not kill the pod within specified grace period.";
             self.report(
-                Severity::Warning,
+                EventKind::Warning,
                 "ExceededGracePeriod",
                 text.to_owned(),
                 None,

@@ -10,13 +10,14 @@ mod restarts;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_client::events::EventKind;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use serde_json::{Value, json};
 
-use super::probing::ProbeKind;
-use super::types::{Exit, Severity};
+use super::types::Exit;
 use super::{Action, Event, Now, PodMachine, status};
+use crate::check::ProbeKind;
 use crate::traits::ImageRecord;
 
 /// A machine on a clock that tests move.
@@ -418,7 +419,7 @@ fn liveness_failure_restarts_and_readiness_does_not() {
     fixture.later(1);
     let actions = fixture.send_all(probed(ProbeKind::Readiness, false));
     let unhealthy = Action::Report {
-        severity: Severity::Warning,
+        severity: EventKind::Warning,
         reason: "Unhealthy".into(),
         message: "Readiness probe failed: bad".to_owned(),
         container: Some("c".to_owned()),
@@ -538,7 +539,7 @@ fn a_probe_that_passes_can_warn() {
         output: "moved".to_owned(),
     });
     let warning = Action::Report {
-        severity: Severity::Warning,
+        severity: EventKind::Warning,
         reason: "ProbeWarning".into(),
         message: "Readiness probe warning: moved".to_owned(),
         container: Some("c".to_owned()),

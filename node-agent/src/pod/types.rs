@@ -5,12 +5,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_client::events::EventKind;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LifecycleHandler, LinuxContainerUser, Pod, Probe};
 
 use super::machine::Resized;
-use super::probing::ProbeKind;
 use super::resize::{ContainerResize, Verdict};
+use crate::check::ProbeKind;
 use crate::traits::ImageRecord;
 
 /// The current monotonic and wall-clock time.
@@ -152,13 +153,6 @@ pub enum Event {
     },
 }
 
-/// Severity of an API event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Severity {
-    Normal,
-    Warning,
-}
-
 /// What to do. Every action is idempotent or carries the attempt it belongs to.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -211,7 +205,7 @@ pub enum Action {
         id: String,
     },
     Report {
-        severity: Severity,
+        severity: EventKind,
         reason: Cow<'static, str>,
         message: String,
         container: Option<String>,

@@ -87,9 +87,3 @@ fn guide(
     }
     Ok(())
 }
-
-/// Whether this kernel makes user namespaces at all.
-pub fn is_possible() -> bool {
-    let limit = std::fs::read_to_string("/proc/sys/user/max_user_namespaces").unwrap_or_default();
-    Path::new("/proc/self/ns/user").exists() && limit.trim() != "0"
-}

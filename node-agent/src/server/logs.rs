@@ -17,10 +17,11 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::access::PodAccess;
 use super::query::Query;
 use super::route::{Body, HttpError};
 use crate::supervisor::cri_log::rotated_logs;
-use crate::traits::{ContainerView, PodAccess, PodView};
+use crate::traits::{ContainerView, PodView};
 
 /// How soon a new line is seen while following.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);

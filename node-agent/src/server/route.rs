@@ -9,10 +9,11 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 
+use super::access::{AccessError, PodAccess};
 use super::query::{Query, decode};
 use super::scrapers::{self, Peer, Scrapers};
 use super::{cadvisor, logs, port_forward, stats, upgrade};
-use crate::traits::{AccessError, ContainerView, PodAccess, PodView, StreamRequest};
+use crate::traits::{ContainerView, PodView, StreamRequest};
 use crate::usage::Extra;
 
 /// A streamed or buffered response body.

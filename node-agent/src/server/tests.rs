@@ -15,10 +15,9 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 
 use tokio::net::{TcpListener, TcpStream};
 
+use super::access::AccessError;
 use super::*;
-use crate::traits::{
-    AccessError, ContainerView, PodRef, PodView, StreamExit, StreamRequest, StreamSession,
-};
+use crate::traits::{ContainerView, PodRef, PodView, StreamExit, StreamRequest, StreamSession};
 
 /// A pod "p" that has ended, and a pod "live" that runs.
 struct TwoPods {

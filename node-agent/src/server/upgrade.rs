@@ -11,9 +11,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
+use super::access::AccessError;
 use super::route::{Body, HttpError, full};
 use super::{spdy, websocket};
-use crate::traits::{AccessError, StreamRequest, StreamSession};
+use crate::traits::{StreamRequest, StreamSession};
 
 /// The header for SPDY subprotocol negotiation.
 pub(super) const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");

@@ -2,50 +2,7 @@
 
 use k8s_openapi::api::core::v1::SecurityContext;
 
-/// Every capability by number.
-const ALL: [&str; 41] = [
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "DAC_READ_SEARCH",
-    "FOWNER",
-    "FSETID",
-    "KILL",
-    "SETGID",
-    "SETUID",
-    "SETPCAP",
-    "LINUX_IMMUTABLE",
-    "NET_BIND_SERVICE",
-    "NET_BROADCAST",
-    "NET_ADMIN",
-    "NET_RAW",
-    "IPC_LOCK",
-    "IPC_OWNER",
-    "SYS_MODULE",
-    "SYS_RAWIO",
-    "SYS_CHROOT",
-    "SYS_PTRACE",
-    "SYS_PACCT",
-    "SYS_ADMIN",
-    "SYS_BOOT",
-    "SYS_NICE",
-    "SYS_RESOURCE",
-    "SYS_TIME",
-    "SYS_TTY_CONFIG",
-    "MKNOD",
-    "LEASE",
-    "AUDIT_WRITE",
-    "AUDIT_CONTROL",
-    "SETFCAP",
-    "MAC_OVERRIDE",
-    "MAC_ADMIN",
-    "SYSLOG",
-    "WAKE_ALARM",
-    "BLOCK_SUSPEND",
-    "AUDIT_READ",
-    "PERFMON",
-    "BPF",
-    "CHECKPOINT_RESTORE",
-];
+use crate::host::capabilities::{ALL, CapabilityMask};
 
 /// What a container has when it asks for nothing: the set every CRI runtime gives.
 const DEFAULT: [&str; 14] = [
@@ -64,28 +21,6 @@ const DEFAULT: [&str; 14] = [
     "KILL",
     "AUDIT_WRITE",
 ];
-
-/// A set of capabilities as the kernel's bit mask.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CapabilityMask(pub u64);
-
-impl CapabilityMask {
-    /// The bounding set in the text of /proc/self/status.
-    pub fn bounding_of(status: &str) -> Self {
-        let hex = status.lines().find_map(|line| line.strip_prefix("CapBnd:"));
-        Self(
-            hex.and_then(|text| u64::from_str_radix(text.trim(), 16).ok())
-                .unwrap_or(0),
-        )
-    }
-
-    /// Whether the set holds a capability given without its `CAP_` prefix.
-    pub fn has(self, name: &str) -> bool {
-        ALL.iter()
-            .position(|known| *known == name)
-            .is_some_and(|bit| self.0 >> bit & 1 == 1)
-    }
-}
 
 /// The mask of a list of `CAP_` names.
 pub fn mask_of(names: &[String]) -> CapabilityMask {

@@ -6,34 +6,14 @@ use k8s_openapi::api::core::v1::{Container, Pod, SeccompProfile};
 use serde_json::{Value, json};
 
 use super::apparmor::{self, Profile};
-use super::capabilities::{self, CapabilityMask};
 use super::expand::expand;
 use super::mounts::{self, BindMount, MountOptions, PodFiles, Propagation};
-use super::resources;
 use super::user::ResolvedUser;
-use super::{SpecError, seccomp};
+use super::{SpecError, capabilities, resources, seccomp};
+use crate::host::capabilities::CapabilityMask;
+use crate::host::{Device, HostFacts};
 use crate::sandbox::users::IDS_PER_POD;
 use crate::traits::ImageConfig;
-
-/// The host's features and limits; container configurations stay within them.
-#[derive(Clone, Debug)]
-pub struct HostFacts {
-    pub bounding: CapabilityMask,
-    /// The lowest oom_score_adj that this process may set.
-    pub oom_score_adj_floor: i32,
-    pub nofile_hard: u64,
-    pub memory_bytes: i64,
-    pub cgroup_v2: bool,
-    /// RuntimeDefault when a pod says nothing.
-    pub seccomp_default: bool,
-    /// Whether pods may have user namespaces of their own.
-    pub user_namespaces: bool,
-    /// Whether everything below a mount can be made read-only at once.
-    pub recursive_read_only: bool,
-    pub apparmor: bool,
-    /// Whether huge page limits can be enforced.
-    pub huge_pages: bool,
-}
 
 /// Namespaces that the containers of a pod share; None means the host's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,16 +30,6 @@ pub enum PidNamespace {
     Own,
     Host,
     Path(PathBuf),
-}
-
-/// A device node of the host, for privileged containers and block volumes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Device {
-    pub path: String,
-    pub kind: char,
-    pub major: u64,
-    pub minor: u64,
-    pub mode: u32,
 }
 
 /// Everything about one container.

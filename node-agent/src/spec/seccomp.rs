@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::capabilities::CapabilityMask;
+use crate::host::capabilities::CapabilityMask;
 
 const EPERM: u32 = 1;
 const ENOSYS: u32 = 38;

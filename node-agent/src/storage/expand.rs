@@ -3,6 +3,7 @@
 use corten_api::rules::storage::{claim, format_size};
 use corten_client::ObjectName;
 use corten_client::client::Patch;
+use corten_client::events::EventKind;
 use corten_proto::plugins::csi::node_service_capability::rpc::Type as Capability;
 use corten_proto::plugins::csi::{CapacityRange, NodeExpandVolumeRequest};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
@@ -10,8 +11,7 @@ use serde_json::json;
 
 use super::mount::Mount;
 use super::{Storage, failed, text};
-use crate::context::PodApi;
-use crate::pod::types::Severity;
+use crate::traits::PodApi;
 
 const PENDING: &str = "FileSystemResizePending";
 const CONDITIONS: [&str; 4] = [
@@ -46,12 +46,12 @@ impl Storage {
         let (name, size) = (&mount.source.name, format_size(mount.source.size_bytes));
         let (severity, reason, message) = match self.try_expand(mount, claim).await {
             Ok(()) => (
-                Severity::Normal,
+                EventKind::Normal,
                 "FileSystemResizeSuccessful",
                 format!("volume {name} has grown to {size}"),
             ),
             Err(cause) => (
-                Severity::Warning,
+                EventKind::Warning,
                 "VolumeResizeFailed",
                 format!("volume {name} has not grown to {size}: {cause}"),
             ),

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use corten_api::rules::storage::local::{self, DRIVER, FINALIZER, NODE_LABEL, POOL, POOL_SIZE};
 use corten_api::rules::storage::{format_size, volume};
-use corten_base::shutdown::Shutdown;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_client::cache::{Cache, CacheOptions};
 use corten_client::client::{ListOptions, Patch};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -25,7 +25,7 @@ use serde_json::json;
 pub use driver::Driver;
 pub use loop_device::detach_below;
 
-use super::{Storage, blocking, spawn_until, text};
+use super::{Storage, blocking, text};
 use crate::config::Config;
 use crate::plugins::{self, Handler, Plugin};
 

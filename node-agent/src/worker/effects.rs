@@ -170,7 +170,7 @@ async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodI
     super::layout::write_record(shared, pod);
     let context = &shared.context;
     let sandbox = shared.sandbox(pod);
-    let cgroup = context.pod_cgroup(&shared.pod_ref.uid);
+    let cgroup = context.paths.pod_cgroup(&shared.pod_ref.uid);
     let limits = resources::of_pod(pod, context.pod_pids_limit);
     let made = cgroup_of_pod(shared, &cgroup, &limits);
     made.map_err(|error| format!("making the pod's cgroup {cgroup}: {error}"))?;
@@ -222,7 +222,7 @@ fn owner(context: &NodeContext, sandbox: &Sandbox, uid: &str) -> Result<Option<O
         // API validation also rejects this: the pod's root must not control host namespaces.
         return Err("a pod with `hostUsers: false` cannot have namespaces of the host".to_owned());
     }
-    let first_id = users::first_id(&context.data_dir, uid)
+    let first_id = users::first_id(&context.paths.data_dir, uid)
         .map_err(|error| format!("finding user ids for the pod: {error}"))?;
     Ok(Some(Owner {
         binary: context.binary.clone(),

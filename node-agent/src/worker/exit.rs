@@ -69,6 +69,7 @@ pub(super) fn exit_of(
         message = log_tail(
             &shared
                 .context
+                .paths
                 .log_path(&shared.pod_ref, &spec.name, attempt),
         );
     }

@@ -56,7 +56,7 @@ pub(super) async fn configuration(
     };
     add_block_volumes(shared, &request.spec, &mut devices)?;
     let first_id = (!sandbox.host_users)
-        .then(|| users::first_id(&context.data_dir, &shared.pod_ref.uid))
+        .then(|| users::first_id(&context.paths.data_dir, &shared.pod_ref.uid))
         .transpose()
         .map_err(|error| SpecError::Create(format!("finding user ids for the pod: {error}")))?;
     generate::oci_config(&ContainerInputs {
@@ -110,7 +110,7 @@ fn localhost_seccomp(shared: &Shared, request: &Request) -> Result<Option<Value>
     else {
         return Ok(None);
     };
-    let path = shared.context.data_dir.join("seccomp").join(&name);
+    let path = shared.context.paths.data_dir.join("seccomp").join(&name);
     let text = std::fs::read(&path).map_err(|error| {
         SpecError::Create(format!(
             "cannot load seccomp profile {}: {error}",

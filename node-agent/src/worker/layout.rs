@@ -19,7 +19,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, PodStatus, ResourceRequirements};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::Shared;
 use crate::log_links;
@@ -28,7 +27,7 @@ use crate::pod::container::State;
 use crate::pod::machine::SetupState;
 use crate::pod::resize::Allocation;
 use crate::pod::status::initial_waiting_reason;
-use crate::runtime::Container;
+use crate::runtime::{Container, container_of};
 use crate::sandbox::Sandbox;
 use crate::supervisor::record::{ContainerDir, read_json, write_json, write_json_durably};
 use crate::traits::{ContainerView, ImageRecord, PodRef, PodView};
@@ -58,23 +57,9 @@ pub(super) struct RunRecord {
     pub(super) handler: Option<String>,
 }
 
-/// The container of one attempt. Its ID is deterministic, so a step that is repeated after a crash finds the same
-/// container.
-pub fn container_of(pod_dir: &Path, uid: &str, name: &str, attempt: u32) -> Container {
-    let id = hex::encode(Sha256::digest(format!("{uid}/{name}/{attempt}")));
-    let dir = pod_dir
-        .join("containers")
-        .join(name)
-        .join(attempt.to_string());
-    Container {
-        id,
-        dir: ContainerDir(dir),
-    }
-}
-
 impl Shared {
     pub(super) fn pod_dir(&self) -> PathBuf {
-        self.context.pod_dir(&self.pod_ref.uid)
+        self.context.paths.pod_dir(&self.pod_ref.uid)
     }
 
     pub(super) fn container(&self, name: &str, attempt: u32) -> Container {
@@ -86,10 +71,10 @@ impl Shared {
         let (context, pod) = (&self.context, &self.pod_ref);
         let (id, log) = (
             self.container(name, attempt).id,
-            context.log_path(pod, name, attempt),
+            context.paths.log_path(pod, name, attempt),
         );
         if log.exists()
-            && let Err(error) = log_links::add(&context.pod_log_dir, pod, name, &id, &log)
+            && let Err(error) = log_links::add(&context.paths.pod_log_dir, pod, name, &id, &log)
         {
             tracing::warn!(%pod, container = name, %error, "cannot link to the container's log");
         }
@@ -97,14 +82,14 @@ impl Shared {
 
     /// Removes the links to a log, or to all logs in a directory.
     pub(super) fn unlink_logs(&self, logs: &Path) {
-        if let Err(error) = log_links::remove(&self.context.pod_log_dir, logs) {
+        if let Err(error) = log_links::remove(&self.context.paths.pod_log_dir, logs) {
             tracing::warn!(pod = %self.pod_ref, %error, "cannot remove the link to a log");
         }
     }
 
     pub(super) fn sandbox(&self, pod: &Pod) -> Sandbox {
         Sandbox::new(
-            &self.context.run_dir,
+            &self.context.paths.run_dir,
             &self.pod_dir(),
             &self.pod_ref.uid,
             pod,
@@ -206,7 +191,7 @@ pub(super) async fn erase(shared: &Shared) {
         }
     }
     super::subpath::unmount_all(&shared.pod_dir().join("subpaths"));
-    let cgroup = shared.context.pod_cgroup(&shared.pod_ref.uid);
+    let cgroup = shared.context.paths.pod_cgroup(&shared.pod_ref.uid);
     let destroy = || shared.context.cgroups.remove(&cgroup);
     if let Err(error) = shared.context.metrics.operations.cgroup("destroy", destroy) {
         tracing::warn!(pod = %shared.pod_ref, %error, "the pod's cgroup was not removed");
@@ -218,7 +203,7 @@ pub(super) async fn erase(shared: &Shared) {
         tracing::error!(pod = %shared.pod_ref, ?mounted, "not deleting the pod directory: it still contains mounts");
         return;
     }
-    let logs = shared.context.pod_logs(&shared.pod_ref);
+    let logs = shared.context.paths.pod_logs(&shared.pod_ref);
     shared.unlink_logs(&logs);
     for dir in [logs, dir] {
         match std::fs::remove_dir_all(&dir) {
@@ -289,6 +274,7 @@ pub(super) fn view(shared: &Shared, machine: &PodMachine, status: Option<&PodSta
         let log = |attempt| {
             shared
                 .context
+                .paths
                 .log_path(&shared.pod_ref, container.name(), attempt)
         };
         ContainerView {

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::Shared;
-use crate::context::Policies;
 use crate::spec::SpecError;
 use crate::supervisor::record::boot_id;
+use crate::traits::Policies;
 
 /// How long one start waits. It then fails, which shows in the pod's status, and is tried again.
 const TIMEOUT: Duration = Duration::from_secs(5);

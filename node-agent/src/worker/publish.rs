@@ -5,15 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use corten_base::tasks::{self, TaskKind};
 use corten_client::object::Revision;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::context::{ApiFailure, PodApi};
-use crate::pod::resize::{IN_PROGRESS, PENDING};
-use crate::traits::PodRef;
+use crate::traits::{ApiFailure, PodApi, PodRef};
 
 /// First and longest pause between tries.
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
@@ -177,7 +176,7 @@ fn owned(pod: &Pod, ours: &PodStatus) -> PodStatus {
     let mut status = pod.status.clone().unwrap_or_default();
     if let Some(conditions) = &mut status.conditions {
         conditions.retain(|it| {
-            [PENDING, IN_PROGRESS].contains(&it.type_.as_str())
+            [RESIZE_PENDING, RESIZE_IN_PROGRESS].contains(&it.type_.as_str())
                 || (ours.conditions.iter().flatten()).any(|our| our.type_ == it.type_)
         });
         conditions.sort_by(|a, b| a.type_.cmp(&b.type_));

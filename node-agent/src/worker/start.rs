@@ -159,9 +159,11 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
             .map_err(SpecError::Create)?;
     }
     super::policy_gate::wait(shared, &request.ips).await?;
-    let log_path = shared
-        .context
-        .log_path(&shared.pod_ref, &request.spec.name, request.attempt);
+    let log_path =
+        shared
+            .context
+            .paths
+            .log_path(&shared.pod_ref, &request.spec.name, request.attempt);
     let handler = handler(shared, request).await?;
     let run = RunRecord {
         handler: Some(handler.clone()),
@@ -242,7 +244,7 @@ pub(super) fn previous_run(
 pub(super) fn cgroup_path(shared: &Shared, container: &Container) -> String {
     format!(
         "{}/{}",
-        shared.context.pod_cgroup(&shared.pod_ref.uid),
+        shared.context.paths.pod_cgroup(&shared.pod_ref.uid),
         container.id
     )
 }

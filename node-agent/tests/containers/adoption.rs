@@ -1,7 +1,7 @@
 //! Adoption of containers after an agent restart. Dropping the agent's tokio runtime simulates a kill; supervisors are
 //! separate processes and keep running.
 
-use corten_node_agent::worker::container_of;
+use corten_node_agent::runtime::container_of;
 use serde_json::json;
 
 use crate::harness::{Node, first, is_running, pid_of, pod, shell};
@@ -78,7 +78,12 @@ async fn a_supervisor_takes_little_memory() {
     let worker = node.start(&pod);
     node.wait(&pod, "ready", |s| is_running(s) && first(s).ready)
         .await;
-    let run = container_of(&node.context.pod_dir("uid-small"), "uid-small", "c", 0);
+    let run = container_of(
+        &node.context.paths.pod_dir("uid-small"),
+        "uid-small",
+        "c",
+        0,
+    );
     let supervisor = run.dir.started().expect("a record").supervisor_pid;
     let kib = anonymous_kib(supervisor);
     // About 130 KiB is expected; running from the agent's binary used 2,500.
@@ -94,7 +99,13 @@ async fn a_killed_supervisor_is_noticed() {
     let worker = node.start(&pod);
     node.wait(&pod, "running", is_running).await;
     let pid = pid_of(&node, &pod, "c", 0);
-    let dir = container_of(&node.context.pod_dir("uid-nosuper"), "uid-nosuper", "c", 0).dir;
+    let dir = container_of(
+        &node.context.paths.pod_dir("uid-nosuper"),
+        "uid-nosuper",
+        "c",
+        0,
+    )
+    .dir;
     let supervisor = dir.started().expect("a record").supervisor_pid;
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(supervisor),
@@ -132,8 +143,16 @@ fn init_containers_run_again_in_a_new_sandbox() {
     );
     let node = Node::new("reinit");
     let dir = node.dir.clone();
-    let runs = node.context.pod_dir("uid-reinit").join("volumes/v/runs");
-    let sandbox = node.context.pod_dir("uid-reinit").join("sandbox.json");
+    let runs = node
+        .context
+        .paths
+        .pod_dir("uid-reinit")
+        .join("volumes/v/runs");
+    let sandbox = node
+        .context
+        .paths
+        .pod_dir("uid-reinit")
+        .join("sandbox.json");
     first_life.block_on(async {
         let _worker = node.start(&pod);
         node.wait(&pod, "running", is_running).await;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use corten_node_agent::cgroup::Cgroups;
 use corten_node_agent::context::NodeContext;
 use corten_node_agent::host;
+use corten_node_agent::paths::Paths;
 use corten_node_agent::pod::Event;
 use corten_node_agent::runtime::{OciRuntime, OciSettings, find_default};
 use corten_node_agent::sandbox::{DnsSettings, share_mounts_of};
@@ -100,10 +101,12 @@ impl Node {
         let context = NodeContext {
             node_name: "test".to_owned(),
             host_ips: vec![[192, 0, 2, 1].into()],
-            data_dir: dir.join("data"),
-            run_dir: dir.join("run"),
-            pod_log_dir: dir.join("logs"),
-            cgroup_prefix: prefix.clone(),
+            paths: Paths {
+                data_dir: dir.join("data"),
+                run_dir: dir.join("run"),
+                pod_log_dir: dir.join("logs"),
+                cgroup_prefix: prefix.clone(),
+            },
             pod_pids_limit: None,
             binary: supervisor.into(),
             dns: DnsSettings {
@@ -280,7 +283,7 @@ pub fn is_running(status: &PodStatus) -> bool {
 /// Pid of the first process of a container's run.
 pub fn pid_of(node: &Node, pod: &Pod, container: &str, attempt: u32) -> i32 {
     let uid = pod.metadata.uid.as_deref().expect("a uid");
-    let dir = node.context.pod_dir(uid);
+    let dir = node.context.paths.pod_dir(uid);
     worker::container_of(&dir, uid, container, attempt)
         .dir
         .started()

@@ -76,8 +76,8 @@ async fn root_in_a_user_namespace_is_unprivileged_on_the_host() {
         "{log}"
     );
     assert_eq!(status_line(pid, "Uid:"), "65536");
-    let dir = node.context.pod_dir("uid-users");
-    let target = corten_node_agent::worker::container_of(&dir, "uid-users", "c", 0);
+    let dir = node.context.paths.pod_dir("uid-users");
+    let target = corten_node_agent::runtime::container_of(&dir, "uid-users", "c", 0);
     let command = ["cat", "/proc/self/uid_map"].map(str::to_owned);
     let output = node.context.runtime.exec_sync(&target, &command, None);
     let output = output.await.expect("exec").expect("an end");
@@ -187,7 +187,7 @@ async fn containers_do_not_swap_with_or_without_a_limit() {
     );
     let worker = node.start(&pod);
     node.wait(&pod, "running", is_running).await;
-    let group = node.context.pod_cgroup("uid-swap");
+    let group = node.context.paths.pod_cgroup("uid-swap");
     let containers = node.context.cgroups.children(&group);
     assert_eq!(containers.len(), 2);
     for container in containers {

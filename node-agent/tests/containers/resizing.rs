@@ -41,14 +41,14 @@ fn has(status: &PodStatus, pod: &Pod) -> bool {
 /// The limits of both cgroups are those of the pod.
 fn check_groups(node: &Node, pod: &Pod, attempt: u32) {
     let uid = pod.metadata.uid.as_deref().expect("a uid");
-    let group = node.context.pod_cgroup(uid);
+    let group = node.context.paths.pod_cgroup(uid);
     let cgroups = &node.context.cgroups;
     assert_eq!(
         cgroups.limits(&group),
         cgroups.as_read(&of_pod(pod, None)),
         "the pod's"
     );
-    let container = worker::container_of(&node.context.pod_dir(uid), uid, "c", attempt);
+    let container = worker::container_of(&node.context.paths.pod_dir(uid), uid, "c", attempt);
     let resources = &pod.spec.as_ref().expect("a spec").containers[0].resources;
     let wanted = group_of(resources.as_ref().expect("resources"));
     assert_eq!(

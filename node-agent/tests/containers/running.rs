@@ -252,8 +252,8 @@ async fn exec_probes_decide_readiness_and_restarts() {
         .expect("a condition");
     assert_eq!(ready.status, "True");
     let view = worker.view().expect("a view");
-    let target = corten_node_agent::worker::container_of(
-        &node.context.pod_dir("uid-probe"),
+    let target = corten_node_agent::runtime::container_of(
+        &node.context.paths.pod_dir("uid-probe"),
         "uid-probe",
         "c",
         0,
@@ -305,7 +305,11 @@ async fn any_user_of_a_pod_reaches_its_volumes_below_closed_directories() {
         })
         .await;
     assert_eq!(status.phase.as_deref(), Some("Succeeded"), "{status:#?}");
-    let id = node.context.pod_dir("uid-user").join("volumes/v/open/id");
+    let id = node
+        .context
+        .paths
+        .pod_dir("uid-user")
+        .join("volumes/v/open/id");
     assert_eq!(std::fs::read_to_string(id).expect("file"), "1234\n");
     node.delete(&worker, &pod, 1).await;
     node.clean_up();

@@ -1,7 +1,7 @@
 //! exec with and without a terminal, and attach.
 
+use corten_node_agent::runtime::container_of;
 use corten_node_agent::traits::{StreamExit, StreamRequest, TerminalSize};
-use corten_node_agent::worker::container_of;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -24,7 +24,7 @@ async fn exec_streams() {
     );
     let worker = node.start(&pod);
     node.wait(&pod, "running", is_running).await;
-    let target = container_of(&node.context.pod_dir("uid-exec"), "uid-exec", "c", 0);
+    let target = container_of(&node.context.paths.pod_dir("uid-exec"), "uid-exec", "c", 0);
     let runtime = &node.context.runtime;
 
     let request = StreamRequest {
@@ -132,7 +132,14 @@ async fn attach_streams() {
     })
     .await;
     let runtime = &node.context.runtime;
-    let of = |name| container_of(&node.context.pod_dir("uid-attach"), "uid-attach", name, 0);
+    let of = |name| {
+        container_of(
+            &node.context.paths.pod_dir("uid-attach"),
+            "uid-attach",
+            name,
+            0,
+        )
+    };
 
     let request = StreamRequest {
         stdin: true,
@@ -212,7 +219,12 @@ async fn an_attached_session_ends_with_its_input() {
     })
     .await;
     for (name, tty) in [("c", false), ("t", true)] {
-        let of = container_of(&node.context.pod_dir("uid-input"), "uid-input", name, 0);
+        let of = container_of(
+            &node.context.paths.pod_dir("uid-input"),
+            "uid-input",
+            name,
+            0,
+        );
         let request = StreamRequest {
             stdin: true,
             stdout: true,

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use corten_api::rules::pod::{condition, is_active, is_ready, is_sidecar, phase};
+use corten_api::rules::pod::{
+    RESIZE_IN_PROGRESS, condition, is_active, is_ready, is_sidecar, phase,
+};
 use corten_api::rules::qos::QosClass;
 use corten_api::rules::quantity;
 use corten_client::client::Patch;
@@ -86,7 +88,7 @@ pub(super) fn plan(
 ) -> Plan {
     let (mut plan, policy) = (Plan::nothing(), &vpa.spec.update_policy);
     let pods: Vec<&Arc<Pod>> = pods.iter().filter(|pod| is_active(pod)).collect();
-    let is_steady = |pod: &Pod| is_ready(pod) && condition(pod, "PodResizeInProgress").is_none();
+    let is_steady = |pod: &Pod| is_ready(pod) && condition(pod, RESIZE_IN_PROGRESS).is_none();
     let unsteady = pods.iter().filter(|pod| !is_steady(pod)).count();
     let mut budget = (pods.len() / 2).max(1).saturating_sub(unsteady);
     for pod in pods.iter().filter(|pod| phase(pod) == "Running") {

@@ -1,9 +1,11 @@
 //! Which container is started, restarted or probed now: init containers in order, then the rest. Pure.
 
+use corten_client::events::EventKind;
+
 use super::{PodMachine, SHOW_ERROR};
+use crate::check::ProbeKind;
 use crate::pod::container::{ContainerMachine, State};
-use crate::pod::probing::ProbeKind;
-use crate::pod::types::{Action, Now, Severity};
+use crate::pod::types::{Action, Now};
 use crate::spec::ContainerKind;
 
 impl PodMachine {
@@ -88,9 +90,9 @@ impl PodMachine {
                     let image = container.spec.image.clone().unwrap_or_default();
                     self.containers[at].backoff_reported = true;
                     let text = format!("Back-off pulling image \"{image}\"");
-                    self.report(Severity::Normal, "BackOff", text, Some(&name));
+                    self.report(EventKind::Normal, "BackOff", text, Some(&name));
                     self.report(
-                        Severity::Warning,
+                        EventKind::Warning,
                         "Failed",
                         "Error: ImagePullBackOff".to_owned(),
                         Some(&name),
@@ -122,7 +124,7 @@ impl PodMachine {
                         "Back-off restarting failed container {name} in pod {}_{}({})",
                         pod.name, pod.namespace, pod.uid
                     );
-                    self.report(Severity::Warning, "BackOff", text, Some(&name));
+                    self.report(EventKind::Warning, "BackOff", text, Some(&name));
                 }
             }
             State::Ended(_) | State::Pulling | State::Creating | State::Running(_) => {}

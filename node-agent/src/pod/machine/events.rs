@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::pod::EVICTED;
+use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{PART_RETRY, PodMachine, SetupState};
-use crate::eviction::REASON as EVICTED;
 use crate::pod::container::{CONFIG_RETRY, ContainerMachine, State};
-use crate::pod::types::{Event, Now, Severity};
+use crate::pod::types::{Event, Now};
 use crate::spec;
 
 impl PodMachine {
@@ -19,7 +20,7 @@ impl PodMachine {
 
     /// Terminates the pod on the node's initiative.
     fn end_for(&mut self, reason: &'static str, message: String) {
-        self.report(Severity::Warning, reason, message.clone(), None);
+        self.report(EventKind::Warning, reason, message.clone(), None);
         self.failed.get_or_insert((reason.to_owned(), message));
     }
 
@@ -35,7 +36,7 @@ impl PodMachine {
                     grace.or(metadata.deletion_grace_period_seconds);
             }
             Event::Rejected { reason, message } => {
-                self.report(Severity::Warning, reason.clone(), message.clone(), None);
+                self.report(EventKind::Warning, reason.clone(), message.clone(), None);
                 self.rejected = self.failed.is_none();
                 self.failed.get_or_insert((reason, message));
             }
@@ -54,7 +55,7 @@ impl PodMachine {
             Event::Resized(result) => self.resized(*result, now),
             Event::Tick => {}
             Event::Warning { reason, message } => {
-                self.report(Severity::Warning, reason, message, None);
+                self.report(EventKind::Warning, reason, message, None);
             }
             Event::VolumesReady if self.volumes == SetupState::Making => {
                 self.volumes = SetupState::Ready
@@ -65,7 +66,7 @@ impl PodMachine {
             }
             Event::VolumesGone { error: None } => self.volumes = SetupState::Gone,
             Event::VolumesGone { error: Some(cause) } => {
-                self.report(Severity::Warning, "FailedUnmount", cause, None);
+                self.report(EventKind::Warning, "FailedUnmount", cause, None);
                 self.volumes = SetupState::Absent {
                     retry_at: now.mono + PART_RETRY,
                 };
@@ -79,7 +80,7 @@ impl PodMachine {
                     retry_at: now.mono + PART_RETRY,
                 };
                 let message = format!("Failed to create pod sandbox: {message}");
-                self.report(Severity::Warning, "FailedCreatePodSandBox", message, None);
+                self.report(EventKind::Warning, "FailedCreatePodSandBox", message, None);
             }
             Event::SandboxGone { error: None } => self.sandbox = SetupState::Gone,
             Event::SandboxGone {
@@ -89,7 +90,7 @@ impl PodMachine {
                     retry_at: now.mono + PART_RETRY,
                 };
                 let message = format!("error killing pod: {message}");
-                self.report(Severity::Warning, "FailedKillPod", message, None);
+                self.report(EventKind::Warning, "FailedKillPod", message, None);
             }
             Event::VolumesReady | Event::SandboxReady { .. } | Event::SandboxFailed { .. } => {}
             other => self.take_container(other, now),
@@ -101,7 +102,7 @@ impl PodMachine {
             self.volumes = SetupState::Absent {
                 retry_at: now.mono + PART_RETRY,
             };
-            self.report(Severity::Warning, reason, message, None);
+            self.report(EventKind::Warning, reason, message, None);
         }
     }
 
@@ -112,7 +113,7 @@ impl PodMachine {
                 if let Some(at) = self.position(&container) {
                     let image = self.containers[at].spec.image.clone().unwrap_or_default();
                     let message = format!("Pulling image \"{image}\"");
-                    self.report(Severity::Normal, "Pulling", message, Some(&container));
+                    self.report(EventKind::Normal, "Pulling", message, Some(&container));
                 }
             }
             Event::ImageReady {
@@ -139,7 +140,7 @@ impl PodMachine {
                 if let Some(at) = self.current(&container, attempt) {
                     self.containers[at].wait(reason, message.clone(), CONFIG_RETRY, false, now);
                     let text = format!("Error: {message}");
-                    self.report(Severity::Warning, "Failed", text, Some(&container));
+                    self.report(EventKind::Warning, "Failed", text, Some(&container));
                 }
             }
             Event::Configured {
@@ -168,7 +169,7 @@ impl PodMachine {
                 if let Some(at) = self.current(&container, attempt) {
                     if let Some(error) = &exit.start_error {
                         let text = format!("Error: {error}");
-                        self.report(Severity::Warning, "Failed", text, Some(&container));
+                        self.report(EventKind::Warning, "Failed", text, Some(&container));
                     }
                     self.containers[at].exited(id, exit, now);
                 }

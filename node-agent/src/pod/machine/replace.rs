@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use corten_client::events::EventKind;
+
 use super::PodMachine;
-use crate::pod::types::{Now, Severity};
+use crate::pod::types::Now;
 
 /// Debounces image changes: several in a row cause one restart, and the client that made one still reads the old
 /// status. Upstream's kubelet also reports the change up to 1 s later.
@@ -28,7 +30,7 @@ impl PodMachine {
             container.again = true;
             let name = container.name().to_owned();
             let text = format!("Container {name} definition changed, will be restarted");
-            self.report(Severity::Normal, "Killing", text, Some(&name));
+            self.report(EventKind::Normal, "Killing", text, Some(&name));
             self.stop_container(at, grace, "", now);
         }
     }

@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
+use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::{PodCondition, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{PodMachine, SetupState};
 use crate::cgroup::GroupLimits;
 use crate::pod::resize::{
-    ContainerResize, ERROR, IN_PROGRESS, PENDING, Pending, Progress, Verdict, is_sized, message,
-    must_restart, same_size,
+    ContainerResize, ERROR, Pending, Progress, Verdict, is_sized, message, must_restart, same_size,
 };
-use crate::pod::types::{Action, Now, Severity};
+use crate::pod::types::{Action, Now};
 use crate::spec;
 use crate::spec::resources::of_pod;
 
@@ -124,7 +125,7 @@ impl PodMachine {
         }
         progress.error = Some(error.clone());
         let text = message("error", &self.pod, progress.generation, Some(&error));
-        self.report(Severity::Warning, "ResizeError", text, None);
+        self.report(EventKind::Warning, "ResizeError", text, None);
     }
 
     /// Records that the pod cgroup is created with the current allocation.
@@ -143,7 +144,7 @@ impl PodMachine {
             if self.is_resized(at) && must_restart(&container.spec, &container.resources) {
                 let name = container.name().to_owned();
                 let text = format!("Container {name} resize requires restart");
-                self.report(Severity::Normal, "Killing", text, Some(&name));
+                self.report(EventKind::Normal, "Killing", text, Some(&name));
                 self.containers[at].again = true;
                 self.stop_container(at, grace, "", now);
             }
@@ -198,7 +199,7 @@ impl PodMachine {
     fn resize_done(&mut self) {
         if let Some(progress) = self.resize.progress.take() {
             let text = message("completed", &self.pod, progress.generation, None);
-            self.report(Severity::Normal, "ResizeCompleted", text, None);
+            self.report(EventKind::Normal, "ResizeCompleted", text, None);
         }
     }
 
@@ -214,12 +215,12 @@ impl PodMachine {
         let pending = self.resize.pending.as_ref().map(|pending| {
             let message = Some(pending.message.clone());
             let reason = Some(pending.reason.name());
-            (PENDING, reason, message, pending.generation)
+            (RESIZE_PENDING, reason, message, pending.generation)
         });
         let progress = self.resize.progress.as_ref().map(|progress| {
             let reason = progress.error.as_ref().map(|_| ERROR);
             (
-                IN_PROGRESS,
+                RESIZE_IN_PROGRESS,
                 reason,
                 progress.error.clone(),
                 progress.generation,

@@ -1,12 +1,13 @@
 //! Applies the results of pulls, starts, hooks and probes. Pure.
 
+use corten_client::events::EventKind;
 use jiff::Timestamp;
 
 use super::{PodMachine, positive_seconds};
+use crate::check::ProbeKind;
 use crate::pod::backoff::Backoff;
 use crate::pod::container::{ContainerMachine, State};
-use crate::pod::probing::ProbeKind;
-use crate::pod::types::{Action, Now, Severity};
+use crate::pod::types::{Action, Now};
 use crate::spec::ContainerKind;
 use crate::traits::ImageRecord;
 
@@ -25,7 +26,7 @@ impl PodMachine {
             Some(how) => format!("Successfully pulled image \"{reference}\" {how}"),
             None => format!("Container image \"{reference}\" already present on machine"),
         };
-        self.report(Severity::Normal, "Pulled", message, Some(name));
+        self.report(EventKind::Normal, "Pulled", message, Some(name));
         // Do not start while the pod cgroup is being resized; a later plan retries.
         let stopping = self.stop.is_some() || self.failed.is_some() || self.resize_holds();
         let attempt = self.containers[at].restart_count;
@@ -77,9 +78,9 @@ impl PodMachine {
         } else {
             "Failed"
         };
-        self.report(Severity::Warning, failed, text, Some(name));
+        self.report(EventKind::Warning, failed, text, Some(name));
         self.report(
-            Severity::Warning,
+            EventKind::Warning,
             "Failed",
             format!("Error: {reason}"),
             Some(name),
@@ -102,13 +103,13 @@ impl PodMachine {
             self.initialized = true;
         }
         self.report(
-            Severity::Normal,
+            EventKind::Normal,
             "Created",
             "Container created".to_owned(),
             Some(name),
         );
         self.report(
-            Severity::Normal,
+            EventKind::Normal,
             "Started",
             "Container started".to_owned(),
             Some(name),
@@ -134,7 +135,7 @@ impl PodMachine {
         if failed {
             // What the hook printed may be secret, and events have more readers than pods have.
             let text = "PostStartHook failed".to_owned();
-            self.report(Severity::Warning, "FailedPostStartHook", text, Some(name));
+            self.report(EventKind::Warning, "FailedPostStartHook", text, Some(name));
             let grace = self.grace();
             self.stop_container(at, grace, "FailedPostStartHook", now);
         } else if let Some(run) = self.containers[at].run_mut() {
@@ -171,10 +172,10 @@ impl PodMachine {
         let reported = !stopping || kind == ProbeKind::Readiness;
         if !ok && reported {
             let text = format!("{} probe failed: {output}", kind.title());
-            self.report(Severity::Warning, "Unhealthy", text, Some(name));
+            self.report(EventKind::Warning, "Unhealthy", text, Some(name));
         } else if ok && !output.is_empty() && reported {
             let text = format!("{} probe warning: {output}", kind.title());
-            self.report(Severity::Warning, "ProbeWarning", text, Some(name));
+            self.report(EventKind::Warning, "ProbeWarning", text, Some(name));
         }
         let kills = kind != ProbeKind::Readiness && verdict == Some(false) && !stopping;
         if changed && kills {
@@ -188,7 +189,7 @@ impl PodMachine {
             };
             let kind = kind.title().to_lowercase();
             let text = format!("Container {name} failed {kind} probe{then}");
-            self.report(Severity::Normal, "Killing", text, Some(name));
+            self.report(EventKind::Normal, "Killing", text, Some(name));
             self.stop_container(at, grace, "", now);
         }
     }
