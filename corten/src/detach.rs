@@ -179,10 +179,10 @@ fn release_volumes(node_dir: &Path) -> Result<()> {
     if let Ok(kubelet) = node_dir.join("kubelet-dir").canonicalize() {
         // The directory itself may be an operator's mount.
         for name in ["pods", "plugins"] {
-            corten_node_agent::mounts::unmount_tree(&kubelet.join(name))?;
+            corten_node_agent::host::mounts::unmount_tree(&kubelet.join(name))?;
         }
     }
-    corten_node_agent::storage::local::detach_below(&node_dir.join("volume-dir"))
+    corten_node_agent::volumes::local::detach_below(&node_dir.join("volume-dir"))
         .context("cannot detach loop devices")
 }
 
@@ -195,7 +195,7 @@ fn links(paths: &Paths, node: &str) -> Vec<String> {
 /// Unmounts everything at and below the directories, which may be symbolic links or absent.
 pub(crate) fn unmount_below(dirs: &[&Path]) -> Result<()> {
     for dir in dirs.iter().filter_map(|dir| dir.canonicalize().ok()) {
-        corten_node_agent::mounts::unmount_tree(&dir)?;
+        corten_node_agent::host::mounts::unmount_tree(&dir)?;
     }
     Ok(())
 }

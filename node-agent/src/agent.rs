@@ -5,6 +5,8 @@ mod access;
 mod admission;
 mod allocation;
 mod build;
+pub mod cli;
+pub mod eviction;
 pub(crate) mod preemption;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -26,14 +28,14 @@ use self::admission::{Admission, Rejection};
 use self::allocation::Allocator;
 use self::preemption::Shortfall;
 use crate::config::Config;
-use crate::context::NodeContext;
-use crate::eviction::Evictor;
 use crate::node::NodeReporter;
 use crate::pod::Event;
 use crate::pod::resize::Allocation;
 use crate::server::AgentServer;
 use crate::traits::PodRef;
+use crate::worker::context::NodeContext;
 use crate::worker::{self, WorkerHandle};
+use eviction::Evictor;
 
 pub use build::{BuildError, Services, link_name};
 
@@ -156,7 +158,7 @@ fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
             None => {
                 // The crash came before the first record, so nothing was ever started in it.
                 tracing::warn!(dir = %dir.display(), "a pod directory without a record is removed");
-                if crate::mounts::below(&dir).is_empty() {
+                if crate::host::mounts::below(&dir).is_empty() {
                     let _ = std::fs::remove_dir_all(&dir);
                 }
             }

@@ -23,7 +23,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::{Value, json};
 
 use self::objects::{Key, Objects};
-use crate::spec::{self, env};
+use crate::container::spec::{self, env};
 use crate::traits::{ApiFailure, ObjectSource, PodApi, PodRef, Policies, SourceError};
 
 /// The API over the cluster client.

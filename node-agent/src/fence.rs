@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::spec::SpecError;
+use crate::container::spec::SpecError;
 use crate::supervisor::fence as deadline;
 
 /// The guarded pods of this node.

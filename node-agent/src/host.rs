@@ -1,6 +1,8 @@
 //! Facts of this host and process: capacity, limits, capabilities, addresses. Reads only; nothing is changed here.
 
 pub mod capabilities;
+pub mod mounts;
+pub mod pressure;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,8 +11,8 @@ use std::path::Path;
 use jiff::Timestamp;
 
 use crate::cgroup::{Cgroups, ContainerStats};
-use crate::pressure::Availability;
 use capabilities::CapabilityMask;
+use pressure::Availability;
 
 /// The host's features and limits; container configurations stay within them.
 #[derive(Clone, Debug)]

@@ -1,31 +1,19 @@
 //! The node agent, Corten's kubelet: runs the pods bound to its node on OCI runtimes and reports their status.
 //! Invariant: killing this process never affects a running container, unless its pod is fenced.
 
+pub mod probes;
 pub mod traits;
 
 pub mod agent;
-pub mod cli;
 pub mod config;
-pub mod context;
 pub mod devices;
-pub mod disk;
-pub mod eviction;
 pub mod fence;
-pub mod metrics;
-pub mod pressure;
-pub mod usage;
 
 pub mod api;
-pub mod check;
 pub mod host;
-pub mod log_links;
-pub mod mounts;
 pub mod node;
 pub mod paths;
 pub mod pod;
-pub mod runtime;
-pub mod sandbox;
-pub mod spec;
 pub mod worker;
 
 pub mod testing;
@@ -34,7 +22,6 @@ pub mod images;
 pub mod network;
 pub mod plugins;
 pub mod server;
-pub mod storage;
 pub mod volumes;
 
 pub use agent::{Agent, BuildError, Services, link_name};

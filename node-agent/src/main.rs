@@ -11,5 +11,5 @@ fn main() -> ExitCode {
         Some("pause") => return corten_node_agent::pause_main(args.skip(1)),
         _ => {}
     }
-    corten_node_agent::cli::agent_main()
+    corten_node_agent::agent::cli::agent_main()
 }

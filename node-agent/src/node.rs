@@ -17,8 +17,8 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::fence::Fence;
+use crate::host::pressure::Pressures;
 use crate::host::{Capacity, HostFacts};
-use crate::pressure::Pressures;
 use crate::traits::{ImageService, PodNetwork};
 
 pub use object::taints;

@@ -11,8 +11,10 @@
 
 mod atomic;
 mod content;
+pub mod csi;
 mod empty_dir;
 pub(crate) mod host_path;
+pub mod local;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -25,12 +27,12 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use nix::mount::{MsFlags, mount};
 use tokio::time::{Instant, timeout_at};
 
-use crate::spec::containers;
-use crate::storage::Storage;
+use crate::container::spec::containers;
 use crate::supervisor::record::boot_id;
 use crate::traits::{
     ObjectSource, PodRef, PreparedVolume, VolumeError, VolumeRequest, VolumeService,
 };
+use csi::Storage;
 
 use content::Payload;
 use tokens::Tokens;
@@ -221,7 +223,7 @@ impl VolumeService for Volumes {
         self.tokens.forget(&pod.uid);
         let root = pod_dir.join("volumes");
         let work = corten_base::tasks::blocking(move || {
-            crate::mounts::remove_tree(&root)
+            crate::host::mounts::remove_tree(&root)
                 .map_err(|error| format!("cannot remove {}: {error}", root.display()))
         });
         let mut done = work

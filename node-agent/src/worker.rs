@@ -2,6 +2,7 @@
 //! each action runs in a task of its own and comes back as an event. Invariant: at most one worker per pod uid.
 
 mod adopt;
+pub mod context;
 mod effects;
 mod exit;
 mod image_volumes;
@@ -25,9 +26,9 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use crate::context::NodeContext;
 use crate::pod::{Action, Event, PodMachine};
 use crate::traits::{PodRef, PodView, PreparedVolume};
+use context::NodeContext;
 
 pub use layout::{images_in_use, read_allocation, read_record, stored_pods, write_allocation};
 

@@ -235,7 +235,7 @@ pub(super) fn remove_credentials(layout: &Layout) -> std::io::Result<()> {
 
 fn remove_state(layout: &Layout) -> Result<()> {
     remove_credentials(layout)?;
-    corten_node_agent::log_links::remove(&layout.pod_log_dir(), &layout.pod_log_dir())?;
+    corten_node_agent::container::log_links::remove(&layout.pod_log_dir(), &layout.pod_log_dir())?;
     let entries = |dir| {
         std::fs::read_dir(dir)
             .into_iter()

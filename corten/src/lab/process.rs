@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 /// Deletes nothing unless all is unmounted: a mount may lead to a volume's data, and the plan is needed to try again.
 pub(super) fn remove_directory(dir: &Path) -> Result<()> {
     // First, while the files of loop devices still have their paths.
-    corten_node_agent::storage::local::detach_below(dir)?;
+    corten_node_agent::volumes::local::detach_below(dir)?;
     crate::detach::unmount_below(&[dir])?;
     std::fs::remove_dir_all(dir).context("cannot remove the lab's folder")
 }
@@ -36,7 +36,7 @@ mod tests {
             apply(&data, &pods.join(name), MsFlags::MS_BIND);
         }
         let removed = remove_directory(&lab);
-        corten_node_agent::mounts::unmount_tree(temp.path()).unwrap();
+        corten_node_agent::host::mounts::unmount_tree(temp.path()).unwrap();
         removed.unwrap();
         assert!(!lab.exists() && data.join("kept").exists());
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use corten::roles::Role;
 use corten_e2e::cluster::step;
-use corten_node_agent::mounts;
+use corten_node_agent::host::mounts;
 
 use super::mock::{Mock, NAME};
 use super::*;

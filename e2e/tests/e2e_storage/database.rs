@@ -64,8 +64,8 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     step("its host loses all processes, volume mounts and loop devices");
     cluster.lab().kill_host("h2", None)?;
     corten::detach::stop_containers(&layout.paths().cgroup_prefix())?;
-    corten_node_agent::mounts::unmount_tree(&kubelet_dir(cluster, "h2")?)?;
-    corten_node_agent::storage::local::detach_below(&layout.data_dir())?;
+    corten_node_agent::host::mounts::unmount_tree(&kubelet_dir(cluster, "h2")?)?;
+    corten_node_agent::volumes::local::detach_below(&layout.data_dir())?;
     cluster.lab().start_host("h2", None)?;
     add_row(cluster, 4)
 }
@@ -79,7 +79,7 @@ fn first_process(cluster: &Cluster) -> Result<i32> {
         .join("node/pods")
         .join(&uid);
     Ok(
-        corten_node_agent::runtime::container_of(&dir, &uid, "db", 0)
+        corten_node_agent::container::runtime::container_of(&dir, &uid, "db", 0)
             .dir
             .started()
             .context("not started")?

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use corten_base::tasks::{TaskKind, spawn};
-use corten_node_agent::{mounts, plugins};
+use corten_node_agent::host::mounts;
+use corten_node_agent::plugins;
 use corten_proto::plugins::csi::node_service_capability::{Rpc, rpc};
 use corten_proto::plugins::{csi, registration};
 use tokio::runtime::Runtime;

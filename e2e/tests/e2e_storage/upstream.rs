@@ -8,7 +8,7 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_e2e::background::Background;
 use corten_e2e::cluster::step;
 use corten_node_agent::plugins;
-use corten_node_agent::storage::local::Driver;
+use corten_node_agent::volumes::csi::local::Driver;
 
 use super::*;
 

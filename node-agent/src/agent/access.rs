@@ -6,12 +6,12 @@ use async_trait::async_trait;
 use corten_base::shutdown::Shutdown;
 
 use super::Workers;
-use crate::context::NodeContext;
-use crate::runtime::{Container, RuntimeError, container_of};
+use crate::container::runtime::{Container, RuntimeError, container_of};
 use crate::server::access::{AccessError, PodAccess};
+use crate::stats::usage::rates::{self, Rates};
+use crate::stats::usage::{self, Extra, NodeUsage};
 use crate::traits::{PodView, StreamRequest, StreamSession};
-use crate::usage::rates::{self, Rates};
-use crate::usage::{self, Extra, NodeUsage};
+use crate::worker::context::NodeContext;
 
 pub(super) struct Access {
     pub(super) context: Arc<NodeContext>,

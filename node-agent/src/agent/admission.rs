@@ -18,12 +18,12 @@ use tokio::sync::watch;
 
 use super::allocation::Allocator;
 use super::preemption::{Shortfall, is_critical};
-use crate::context::NodeContext;
+use crate::container::spec::apparmor;
+use crate::container::spec::sysctls::{self, Allowed};
 use crate::host::Capacity;
+use crate::host::pressure::Pressures;
 use crate::node::NodeReporter;
-use crate::pressure::Pressures;
-use crate::spec::apparmor;
-use crate::spec::sysctls::{self, Allowed};
+use crate::worker::context::NodeContext;
 
 /// The pause before a rejection is checked again, while the API is away.
 const RETRY: Duration = Duration::from_secs(1);

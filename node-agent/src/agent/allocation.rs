@@ -16,12 +16,12 @@ use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Workers, admission};
-use crate::context::NodeContext;
 use crate::host::Capacity;
 use crate::pod::Event;
 use crate::pod::resize::{Allocation, Pending, Reason, Verdict, message};
 use crate::traits::PodRef;
 use crate::worker;
+use crate::worker::context::NodeContext;
 
 /// How often deferred resizes are retried when no pod changes.
 pub(super) const RETRY: Duration = Duration::from_secs(10);

@@ -22,27 +22,27 @@ use tokio::sync::watch;
 
 use super::Agent;
 use super::access::Access;
+use super::eviction::Evictor;
 use crate::api::ClusterApi;
 use crate::cgroup::Cgroups;
-use crate::check::ProbeCounts;
 use crate::config::Config;
-use crate::context::NodeContext;
+use crate::container::runtime::{ContainerRuntime, OciRuntime, OciSettings, binary};
+use crate::container::sandbox::{DnsSettings, share_mounts_of};
+use crate::container::spec::sysctls::Allowed;
 use crate::devices::Devices;
-use crate::eviction::Evictor;
 use crate::host;
+use crate::host::pressure::{Limits, Pressures};
 use crate::images::{Collector, Images, ImagesConfig, Thresholds};
-use crate::metrics::certificates::Certificates;
 use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteReconciler};
 use crate::node::{NodeReporter, taints};
 use crate::paths::Paths;
-use crate::pressure::{Limits, Pressures};
-use crate::runtime::{ContainerRuntime, OciRuntime, OciSettings, binary};
-use crate::sandbox::{DnsSettings, share_mounts_of};
+use crate::probes::ProbeCounts;
 use crate::server::{AgentServer, Scrapers};
-use crate::spec::sysctls::Allowed;
-use crate::storage::Storage;
+use crate::stats::metrics::certificates::Certificates;
 use crate::traits::{ImageService, ObjectSource, PodNetwork, VolumeService};
 use crate::volumes::Volumes;
+use crate::volumes::csi::Storage;
+use crate::worker::context::NodeContext;
 
 /// Maximum concurrent image pulls.
 const PULLS: usize = 5;
@@ -260,7 +260,7 @@ fn prepare_directories(config: &Config) -> Result<(), BuildError> {
         make_private(path).map_err(fail(path))?;
     }
     // Log collectors may run as any user.
-    let links = crate::log_links::directory(&config.pod_log_dir);
+    let links = crate::container::log_links::directory(&config.pod_log_dir);
     for path in [&config.pod_log_dir, &links] {
         std::fs::create_dir_all(path).map_err(fail(path))?;
     }
@@ -458,7 +458,7 @@ fn context(
         cgroups: cgroups.clone(),
         origin: Instant::now(),
         probes: ProbeCounts::default(),
-        metrics: crate::metrics::Metrics::default(),
+        metrics: crate::stats::metrics::Metrics::default(),
         fence: crate::fence::Fence::new(&config.run_dir),
         runtime: services.runtime.clone(),
         images: services.images.clone(),

@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::{
 use super::backoff::Backoff;
 use super::probing::ProbeMachine;
 use super::types::{Exit, Now};
-use crate::check::ProbeKind;
-use crate::spec::ContainerKind;
+use crate::container::spec::ContainerKind;
+use crate::probes::ProbeKind;
 use crate::traits::ImageRecord;
 
 /// A run that has exited.

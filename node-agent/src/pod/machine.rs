@@ -21,7 +21,7 @@ use super::container::{ContainerMachine, State};
 use super::resize::Allocation;
 use super::stopping::PodStop;
 use super::types::{Action, Event, Now};
-use crate::spec::{self, ContainerKind};
+use crate::container::spec::{self, ContainerKind};
 use crate::traits::PodRef;
 
 pub use resize::{Resize, Resized};

@@ -1,10 +1,10 @@
-//! Probe timing and thresholds. Pure; `crate::check` executes the probes.
+//! Probe timing and thresholds. Pure; `crate::probes` executes the probes.
 
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Probe;
 
-use crate::check::ProbeKind;
+use crate::probes::ProbeKind;
 
 /// One probe of one run of a container.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,7 +5,7 @@ use corten_client::events::EventKind;
 
 use super::container::{ContainerMachine, State};
 use super::machine::PodMachine;
-use crate::spec::ContainerKind;
+use crate::container::spec::ContainerKind;
 
 impl PodMachine {
     /// Records the loss of the sandbox: completed init containers will run again. Has no effect on pods that are

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::cgroup::GroupLimits;
-use crate::spec::resources::group_of;
-use crate::spec::{ContainerKind, containers};
+use crate::container::spec::resources::group_of;
+use crate::container::spec::{ContainerKind, containers};
 
 /// Reason of [`RESIZE_IN_PROGRESS`] when a try has failed.
 pub const ERROR: &str = "Error";

@@ -14,7 +14,7 @@ use super::backoff;
 use super::container::{ContainerMachine, Ended, Run, State};
 use super::machine::{PodMachine, SHOW_ERROR, SetupState, TERMINATION_BY_NODE};
 use super::types::Now;
-use crate::spec::ContainerKind;
+use crate::container::spec::ContainerKind;
 
 /// Prefix of container ids.
 pub const ID_SCHEME: &str = "corten://";

@@ -8,7 +8,7 @@ use corten_client::events::EventKind;
 use super::container::{ContainerMachine, State, Stop};
 use super::machine::{PodMachine, SetupState, positive_seconds};
 use super::types::{Action, Now};
-use crate::spec::ContainerKind;
+use crate::container::spec::ContainerKind;
 
 /// After a preStop hook used up the grace period, a container still gets this long between TERM and KILL.
 const GRACE_MIN: Duration = Duration::from_secs(2);

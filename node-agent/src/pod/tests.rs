@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::types::Exit;
 use super::{Action, Event, Now, PodMachine, status};
-use crate::check::ProbeKind;
+use crate::probes::ProbeKind;
 use crate::traits::ImageRecord;
 
 /// A machine on a clock that tests move.

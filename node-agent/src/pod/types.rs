@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{LifecycleHandler, LinuxContainerUser, Pod, Prob
 
 use super::machine::Resized;
 use super::resize::{ContainerResize, Verdict};
-use crate::check::ProbeKind;
+use crate::probes::ProbeKind;
 use crate::traits::ImageRecord;
 
 /// The current monotonic and wall-clock time.

@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 
+use crate::stats::usage::{Extra, NodeUsage};
 use crate::traits::{PodView, StreamRequest, StreamSession};
-use crate::usage::{Extra, NodeUsage};
 
 /// Why a stream could not be opened.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use super::stats::{Sample, metric, number, seconds};
 use crate::cgroup::counters::{Details, DeviceIo};
-use crate::usage::{CgroupUsage, ContainerUsage, NodeUsage, PodUsage, Traffic};
+use crate::stats::usage::{CgroupUsage, ContainerUsage, NodeUsage, PodUsage, Traffic};
 
 /// Name without the prefix `container_`, help text and value. Names that end in `_total` are counters.
 type Series<T> = (&'static str, &'static str, fn(&T) -> f64);

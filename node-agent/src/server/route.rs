@@ -13,8 +13,8 @@ use super::access::{AccessError, PodAccess};
 use super::query::{Query, decode};
 use super::scrapers::{self, Peer, Scrapers};
 use super::{cadvisor, logs, port_forward, stats, upgrade};
+use crate::stats::usage::Extra;
 use crate::traits::{ContainerView, PodView, StreamRequest};
-use crate::usage::Extra;
 
 /// A streamed or buffered response body.
 pub(super) type Body = BoxBody<Bytes, std::io::Error>;

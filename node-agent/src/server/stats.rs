@@ -6,9 +6,9 @@ use std::fmt::Write;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::disk::DiskUsage;
-use crate::pressure::Availability;
-use crate::usage::{CgroupUsage, NodeUsage, PodUsage};
+use crate::host::pressure::Availability;
+use crate::stats::disk::DiskUsage;
+use crate::stats::usage::{CgroupUsage, NodeUsage, PodUsage};
 
 /// The classic Prometheus text format, the only one that most consumers support.
 pub(super) const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -208,9 +208,9 @@ fn file_system(used: DiskUsage, disk: Availability, inodes: Availability, at: &s
 mod tests {
     use super::*;
     use crate::cgroup::ContainerStats;
-    use crate::disk::PodDisk;
+    use crate::stats::disk::PodDisk;
+    use crate::stats::usage::ContainerUsage;
     use crate::traits::PodRef;
-    use crate::usage::ContainerUsage;
 
     fn usage() -> NodeUsage {
         let used = CgroupUsage {

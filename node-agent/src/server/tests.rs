@@ -105,8 +105,8 @@ impl PodAccess for TwoPods {
         })
     }
 
-    async fn usage(&self, _: crate::usage::Extra) -> crate::usage::NodeUsage {
-        crate::usage::NodeUsage::default()
+    async fn usage(&self, _: crate::stats::usage::Extra) -> crate::stats::usage::NodeUsage {
+        crate::stats::usage::NodeUsage::default()
     }
 
     fn probes(&self) -> String {

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 use super::atomic::File;
 use super::tokens::Tokens;
 use super::{fs_group, fs_user};
-use crate::spec::env::{PodFacts, field_value, resource_value};
+use crate::container::spec::env::{PodFacts, field_value, resource_value};
 use crate::traits::{ObjectSource, SourceError, VolumeRequest};
 
 /// Upstream's default mode of such files.

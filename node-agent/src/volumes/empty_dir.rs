@@ -9,7 +9,7 @@ use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, ResourceRequirements};
 
 use super::{Access, ensure_mounted, fs_group, make_once};
-use crate::spec::resources;
+use crate::container::spec::resources;
 use crate::traits::VolumeRequest;
 
 const HUGE_PAGES: &str = "HugePages";

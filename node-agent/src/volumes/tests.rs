@@ -409,7 +409,7 @@ fn volumes_in_memory_are_not_swapped_out_where_the_kernel_can_prevent_it() {
     let volume = dir.path().join("v");
     ensure_mounted(&volume, "tmpfs", None, Access::CONTENT).expect("mounted");
     let table = std::fs::read_to_string("/proc/self/mounts").expect("mounts");
-    crate::mounts::unmount_tree(dir.path()).expect("unmounted");
+    crate::host::mounts::unmount_tree(dir.path()).expect("unmounted");
     let line = table
         .lines()
         .find(|it| it.contains(&*volume.to_string_lossy()));

@@ -8,12 +8,12 @@ use corten_base::tasks::{self, TaskKind};
 
 use super::layout::{RunRecord, attempts};
 use super::{Shared, effects, exit};
+use crate::container::runtime::StartOutcome;
+use crate::container::spec::ContainerKind;
 use crate::pod::PodMachine;
 use crate::pod::container::{ContainerMachine, Ended, State};
 use crate::pod::machine::SetupState;
 use crate::pod::types::Now;
-use crate::runtime::StartOutcome;
-use crate::spec::ContainerKind;
 use crate::supervisor::record::{boot_id, read_json};
 
 /// Fills the machine from disk and follows what still runs.

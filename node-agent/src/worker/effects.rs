@@ -7,14 +7,14 @@ use corten_base::tasks::{self, TaskKind};
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, LifecycleHandler, Pod};
 use tokio::sync::mpsc;
 
+use super::context::NodeContext;
 use super::layout::SandboxRecord;
 use super::{Shared, pause, start, subpath};
-use crate::check;
-use crate::context::NodeContext;
+use crate::container::sandbox::owned::Owner;
+use crate::container::sandbox::{Sandbox, hostname, users, write_files};
+use crate::container::spec::{resources, sysctls};
 use crate::pod::{Action, Event, PodMachine};
-use crate::sandbox::owned::Owner;
-use crate::sandbox::{Sandbox, hostname, users, write_files};
-use crate::spec::{resources, sysctls};
+use crate::probes;
 use crate::supervisor::record::boot_id;
 use crate::traits::{
     ImageError, ImageRequest, NetworkRequest, PodIps, PullPolicy, PullProgress, PullSecret,
@@ -436,7 +436,7 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
     let container = shared.container(&name, attempt);
     run(&shared, async move {
         let runtime = worker.context.runtime.clone();
-        let target = check::Target {
+        let target = probes::Target {
             runtime: &*runtime,
             container: &container,
             spec: &spec,
@@ -454,7 +454,7 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
                 attempt,
             },
             Action::Probe { kind, probe, .. } => {
-                let result = check::probe(&target, &probe).await;
+                let result = probes::probe(&target, &probe).await;
                 let counts = &worker.context.probes;
                 counts.note(&worker.pod_ref, &name, kind, result.is_ok());
                 Event::Probed {
@@ -473,11 +473,11 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
 /// Runs a hook; returns false if it failed. The cause is only logged locally, because hook output may contain secrets.
 async fn run_hook(
     shared: &Shared,
-    target: &check::Target<'_>,
+    target: &probes::Target<'_>,
     hook: &LifecycleHandler,
     timeout: Option<Duration>,
 ) -> bool {
-    match check::hook(target, hook, timeout).await {
+    match probes::hook(target, hook, timeout).await {
         Ok(None) => true,
         Ok(Some(message)) => {
             let reason = "LifecycleHTTPFallback";

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Container as ContainerSpec;
 
 use super::Shared;
+use crate::container::runtime::Container;
 use crate::pod::Event;
 use crate::pod::types::Exit;
-use crate::runtime::Container;
 use crate::supervisor::record::ExitRecord;
 
 /// Longest termination message, in bytes.

@@ -37,7 +37,7 @@ pub(super) async fn setup(
             continue;
         };
         let host_path = directory(&shared.pod_dir(), &volume.name);
-        if !crate::mounts::is_mounted(&host_path)
+        if !crate::host::mounts::is_mounted(&host_path)
             && let Err(cause) = pull_and_mount(shared, pod, &volume.name, source).await
         {
             let error = VolumeError {

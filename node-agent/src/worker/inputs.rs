@@ -12,13 +12,14 @@ use serde_json::Value;
 
 use super::start::{Request, cgroup_path, previous_run};
 use super::{Shared, subpath};
-use crate::runtime::Container;
-use crate::sandbox::{hostname, users};
-use crate::spec::env::{self, EnvSources};
-use crate::spec::expand::expand_strictly;
-use crate::spec::generate::{self, ContainerInputs, PidNamespace};
-use crate::spec::mounts::{BindMount, Propagation};
-use crate::spec::{ContainerKind, SpecError, user};
+use crate::container::runtime::Container;
+use crate::container::sandbox::{hostname, users};
+use crate::container::spec::env::{self, EnvSources};
+use crate::container::spec::expand::expand_strictly;
+use crate::container::spec::generate::{self, ContainerInputs, PidNamespace};
+use crate::container::spec::mounts::{BindMount, Propagation};
+use crate::container::spec::{ContainerKind, SpecError, user};
+use crate::host;
 use crate::supervisor::record::{boot_id, read_json, write_json_durably};
 use crate::traits::SourceError;
 
@@ -82,7 +83,7 @@ pub(super) async fn configuration(
 fn pid_namespace(
     shared: &Shared,
     request: &Request,
-    sandbox: &crate::sandbox::Sandbox,
+    sandbox: &crate::container::sandbox::Sandbox,
 ) -> PidNamespace {
     let spec = request.pod.spec.as_ref();
     if spec.and_then(|s| s.host_pid) == Some(true) {
@@ -295,7 +296,7 @@ fn bind_mounts(
 fn add_block_volumes(
     shared: &Shared,
     container: &ContainerSpec,
-    devices: &mut Vec<generate::Device>,
+    devices: &mut Vec<host::Device>,
 ) -> Result<(), SpecError> {
     for wanted in container.volume_devices.iter().flatten() {
         let volume = shared.volumes.lock().get(&wanted.name).cloned();
@@ -307,7 +308,7 @@ fn add_block_volumes(
             })?;
         let path = absolute(&wanted.device_path);
         devices.retain(|device| device.path != path);
-        devices.push(generate::Device {
+        devices.push(host::Device {
             path,
             kind: 'b',
             major: nix::sys::stat::major(meta.rdev()),
@@ -346,8 +347,8 @@ fn check_propagation(host_path: &std::path::Path, wanted: Propagation) -> Result
         return Ok(());
     }
     let refuse = |cause: String| SpecError::Create(format!("mount propagation: {cause}"));
-    let found =
-        crate::mounts::propagation_of(host_path).map_err(|error| refuse(error.to_string()))?;
+    let found = crate::host::mounts::propagation_of(host_path)
+        .map_err(|error| refuse(error.to_string()))?;
     let (fits, kind) = match wanted {
         Propagation::Bidirectional => (found.shared, "shared"),
         _ => (found.shared || found.slave, "shared or slave"),

@@ -21,15 +21,15 @@ use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, PodStatus, ResourceReq
 use serde::{Deserialize, Serialize};
 
 use super::Shared;
-use crate::log_links;
+use crate::container::log_links;
+use crate::container::runtime::{Container, container_of};
+use crate::container::sandbox::Sandbox;
 use crate::pod::PodMachine;
 use crate::pod::container::State;
 use crate::pod::machine::SetupState;
 use crate::pod::resize::Allocation;
 use crate::pod::status::initial_waiting_reason;
-use crate::runtime::{Container, container_of};
-use crate::sandbox::Sandbox;
-use crate::supervisor::record::{ContainerDir, read_json, write_json, write_json_durably};
+use crate::supervisor::record::{read_json, write_json, write_json_durably};
 use crate::traits::{ContainerView, ImageRecord, PodRef, PodView};
 
 /// The sandbox as it was last set up.
@@ -197,7 +197,7 @@ pub(super) async fn erase(shared: &Shared) {
         tracing::warn!(pod = %shared.pod_ref, %error, "the pod's cgroup was not removed");
     }
     let dir = shared.pod_dir();
-    let mounted = crate::mounts::below(&dir);
+    let mounted = crate::host::mounts::below(&dir);
     if !mounted.is_empty() {
         // Deleting now would delete what is mounted: volumes of the host, in the worst case.
         tracing::error!(pod = %shared.pod_ref, ?mounted, "not deleting the pod directory: it still contains mounts");

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::Shared;
-use crate::sandbox::{Sandbox, pin};
+use crate::container::sandbox::{Sandbox, pin};
 use crate::supervisor::record::{process_start_ticks, read_json, write_json};
 
 #[derive(Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::Shared;
-use crate::spec::SpecError;
+use crate::container::spec::SpecError;
 use crate::supervisor::record::boot_id;
 use crate::traits::Policies;
 

@@ -13,10 +13,10 @@ use super::layout::{RunRecord, attempts};
 use super::start::cgroup_path;
 use crate::cgroup::resize::{Change, Step, steps, too_small};
 use crate::cgroup::{Cgroups, GroupLimits};
+use crate::container::spec::resources::{group_of, of_pod};
 use crate::pod::Event;
 use crate::pod::machine::Resized;
 use crate::pod::resize::{ContainerResize, present};
-use crate::spec::resources::{group_of, of_pod};
 use crate::supervisor::record::{read_json, write_json};
 
 /// Attempts and pause for a cgroup write. On v1 a removed cgroup briefly still counts, and conflicting limits are

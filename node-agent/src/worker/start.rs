@@ -15,10 +15,10 @@ use super::Shared;
 use super::exit::{follow, report_exit};
 use super::inputs::configuration;
 use super::layout::RunRecord;
+use crate::container::runtime::{Container, StartOutcome, StartRequest};
+use crate::container::spec::{ContainerKind, SpecError};
 use crate::pod::container::ContainerMachine;
 use crate::pod::{Event, PodMachine};
-use crate::runtime::{Container, StartOutcome, StartRequest};
-use crate::spec::{ContainerKind, SpecError};
 use crate::supervisor::record::{ContainerDir, read_json, write_json};
 use crate::traits::ImageRecord;
 

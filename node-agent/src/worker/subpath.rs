@@ -90,7 +90,7 @@ fn open_beneath(root: &Path, sub: &Path) -> io::Result<OwnedFd> {
 
 /// Unmounts every pin of a pod. Absent is fine.
 pub(super) fn unmount_all(directory: &Path) {
-    for point in crate::mounts::below(directory) {
+    for point in crate::host::mounts::below(directory) {
         let _ = umount2(&point, MntFlags::MNT_DETACH);
     }
 }

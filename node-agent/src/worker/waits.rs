@@ -165,7 +165,7 @@ fn mono(at: Timestamp, now: Now) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::ContainerKind;
+    use crate::container::spec::ContainerKind;
 
     fn at(mono: u64, wall: i64) -> Now {
         Now {

@@ -1,7 +1,7 @@
 //! Adoption of containers after an agent restart. Dropping the agent's tokio runtime simulates a kill; supervisors are
 //! separate processes and keep running.
 
-use corten_node_agent::runtime::container_of;
+use corten_node_agent::container::runtime::container_of;
 use serde_json::json;
 
 use crate::harness::{Node, first, is_running, pid_of, pod, shell};

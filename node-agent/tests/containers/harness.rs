@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_node_agent::cgroup::Cgroups;
-use corten_node_agent::context::NodeContext;
+use corten_node_agent::config::default_runtime;
+use corten_node_agent::container::runtime::{OciRuntime, OciSettings, container_of};
+use corten_node_agent::container::sandbox::{DnsSettings, share_mounts_of};
 use corten_node_agent::host;
 use corten_node_agent::paths::Paths;
 use corten_node_agent::pod::Event;
-use corten_node_agent::runtime::{OciRuntime, OciSettings, find_default};
-use corten_node_agent::sandbox::{DnsSettings, share_mounts_of};
 use corten_node_agent::testing::{
     DirectoryImage, LoopbackNetwork, MemoryApi, NoObjects, PlainVolumes, SeenEvent,
 };
+use corten_node_agent::worker::context::NodeContext;
 use corten_node_agent::worker::{self, WorkerHandle};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use serde_json::{Value, json};
@@ -77,7 +78,7 @@ impl Node {
         let prefix = format!("/corten-test-{name}-{}", std::process::id());
         let runtime = std::env::var_os("CORTEN_TEST_RUNTIME")
             .map(PathBuf::from)
-            .or_else(find_default);
+            .or_else(default_runtime);
         let runtime = runtime.expect("crun or runc must be installed");
         let settings = OciSettings {
             runtimes: [(String::new(), runtime)].into(),
@@ -115,11 +116,11 @@ impl Node {
             },
             allocatable: host::capacity(Path::new("/"), 110, &cgroups),
             host: host::facts(&cgroups, true),
-            sysctls: corten_node_agent::spec::sysctls::Allowed::default(),
+            sysctls: corten_node_agent::container::spec::sysctls::Allowed::default(),
             cgroups: cgroups.clone(),
             origin: Instant::now(),
-            probes: corten_node_agent::check::ProbeCounts::default(),
-            metrics: corten_node_agent::metrics::Metrics::default(),
+            probes: corten_node_agent::probes::ProbeCounts::default(),
+            metrics: corten_node_agent::stats::metrics::Metrics::default(),
             fence: corten_node_agent::fence::Fence::new(&dir.join("run")),
             runtime: Arc::new(OciRuntime::new(settings, cgroups)),
             images: Arc::new(DirectoryImage(dir.join("image"))),
@@ -232,7 +233,7 @@ impl Node {
                 .collect();
             assert!(left.is_empty(), "left in {sub}: {left:?}");
         }
-        corten_node_agent::mounts::unmount_tree(&self.dir).expect("unmount");
+        corten_node_agent::host::mounts::unmount_tree(&self.dir).expect("unmount");
         // A supervisor releases its lock just before it exits, so it may still be running.
         let deadline = Instant::now() + Duration::from_secs(5);
         loop {
@@ -284,7 +285,7 @@ pub fn is_running(status: &PodStatus) -> bool {
 pub fn pid_of(node: &Node, pod: &Pod, container: &str, attempt: u32) -> i32 {
     let uid = pod.metadata.uid.as_deref().expect("a uid");
     let dir = node.context.paths.pod_dir(uid);
-    worker::container_of(&dir, uid, container, attempt)
+    container_of(&dir, uid, container, attempt)
         .dir
         .started()
         .expect("a started record")

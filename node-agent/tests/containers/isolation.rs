@@ -77,7 +77,7 @@ async fn root_in_a_user_namespace_is_unprivileged_on_the_host() {
     );
     assert_eq!(status_line(pid, "Uid:"), "65536");
     let dir = node.context.paths.pod_dir("uid-users");
-    let target = corten_node_agent::runtime::container_of(&dir, "uid-users", "c", 0);
+    let target = corten_node_agent::container::runtime::container_of(&dir, "uid-users", "c", 0);
     let command = ["cat", "/proc/self/uid_map"].map(str::to_owned);
     let output = node.context.runtime.exec_sync(&target, &command, None);
     let output = output.await.expect("exec").expect("an end");

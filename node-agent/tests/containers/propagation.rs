@@ -1,6 +1,6 @@
 //! Bidirectional mounts, on a node whose directory is a shared mount as under systemd.
 
-use corten_node_agent::mounts;
+use corten_node_agent::host::mounts;
 use nix::mount::{MsFlags, mount};
 use serde_json::json;
 

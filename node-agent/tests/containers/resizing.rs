@@ -1,9 +1,10 @@
 //! In-place resize of a running container: cgroups, status, a limit below usage, and restarts.
 
+use corten_node_agent::container::runtime::container_of;
+use corten_node_agent::container::spec::resources::{group_of, of_pod};
 use corten_node_agent::pod::Event;
 use corten_node_agent::pod::resize::{Allocation, Verdict};
-use corten_node_agent::spec::resources::{group_of, of_pod};
-use corten_node_agent::worker::{self, WorkerHandle};
+use corten_node_agent::worker::WorkerHandle;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use serde_json::json;
 
@@ -48,7 +49,7 @@ fn check_groups(node: &Node, pod: &Pod, attempt: u32) {
         cgroups.as_read(&of_pod(pod, None)),
         "the pod's"
     );
-    let container = worker::container_of(&node.context.paths.pod_dir(uid), uid, "c", attempt);
+    let container = container_of(&node.context.paths.pod_dir(uid), uid, "c", attempt);
     let resources = &pod.spec.as_ref().expect("a spec").containers[0].resources;
     let wanted = group_of(resources.as_ref().expect("resources"));
     assert_eq!(

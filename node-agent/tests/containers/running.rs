@@ -252,7 +252,7 @@ async fn exec_probes_decide_readiness_and_restarts() {
         .expect("a condition");
     assert_eq!(ready.status, "True");
     let view = worker.view().expect("a view");
-    let target = corten_node_agent::runtime::container_of(
+    let target = corten_node_agent::container::runtime::container_of(
         &node.context.paths.pod_dir("uid-probe"),
         "uid-probe",
         "c",

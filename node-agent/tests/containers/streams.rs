@@ -1,6 +1,6 @@
 //! exec with and without a terminal, and attach.
 
-use corten_node_agent::runtime::container_of;
+use corten_node_agent::container::runtime::container_of;
 use corten_node_agent::traits::{StreamExit, StreamRequest, TerminalSize};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

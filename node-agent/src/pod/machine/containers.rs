@@ -3,10 +3,10 @@
 use corten_client::events::EventKind;
 
 use super::{PodMachine, SHOW_ERROR};
-use crate::check::ProbeKind;
+use crate::container::spec::ContainerKind;
 use crate::pod::container::{ContainerMachine, State};
 use crate::pod::types::{Action, Now};
-use crate::spec::ContainerKind;
+use crate::probes::ProbeKind;
 
 impl PodMachine {
     pub(super) fn plan_containers(&mut self, now: Now) {

@@ -7,9 +7,9 @@ use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{PART_RETRY, PodMachine, SetupState};
+use crate::container::spec;
 use crate::pod::container::{CONFIG_RETRY, ContainerMachine, State};
 use crate::pod::types::{Event, Now};
-use crate::spec;
 
 impl PodMachine {
     /// The container, if the event is about its current attempt.

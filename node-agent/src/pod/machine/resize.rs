@@ -11,12 +11,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{PodMachine, SetupState};
 use crate::cgroup::GroupLimits;
+use crate::container::spec;
+use crate::container::spec::resources::of_pod;
 use crate::pod::resize::{
     ContainerResize, ERROR, Pending, Progress, Verdict, is_sized, message, must_restart, same_size,
 };
 use crate::pod::types::{Action, Now};
-use crate::spec;
-use crate::spec::resources::of_pod;
 
 /// Delay before retrying a failed resize; memory usage may have dropped by then.
 const RETRY: Duration = Duration::from_secs(10);

@@ -4,11 +4,11 @@ use corten_client::events::EventKind;
 use jiff::Timestamp;
 
 use super::{PodMachine, positive_seconds};
-use crate::check::ProbeKind;
+use crate::container::spec::ContainerKind;
 use crate::pod::backoff::Backoff;
 use crate::pod::container::{ContainerMachine, State};
 use crate::pod::types::{Action, Now};
-use crate::spec::ContainerKind;
+use crate::probes::ProbeKind;
 use crate::traits::ImageRecord;
 
 impl PodMachine {

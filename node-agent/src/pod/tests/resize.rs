@@ -3,9 +3,9 @@
 use k8s_openapi::api::core::v1::{PodCondition, ResourceRequirements};
 
 use super::*;
+use crate::container::spec::resources::of_pod;
 use crate::pod::machine::Resized;
 use crate::pod::resize::{Allocation, ContainerResize, Pending, Reason, Verdict};
-use crate::spec::resources::of_pod;
 
 fn amounts(cpu: &str) -> Value {
     json!({"requests": {"cpu": cpu}, "limits": {"cpu": cpu}})

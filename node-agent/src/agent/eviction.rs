@@ -1,0 +1,259 @@
+//! Node-pressure eviction. Evicts pods that exceed their ephemeral storage limits and, while memory, disk or PIDs are
+//! low, one pod at a time. Victim selection is pure.
+
+mod limits;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corten_api::rules::pod::is_active;
+use corten_api::rules::resources::pod_request;
+use corten_base::shutdown::Shutdown;
+use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::watch;
+
+use crate::agent::Workers;
+use crate::agent::preemption::is_critical;
+use crate::host::pressure::{Gauge, Limits, Observed, Pressures, Resource};
+use crate::images::Collector;
+use crate::pod::Event;
+use crate::stats::disk::PodDisk;
+use crate::traits::PodRef;
+use crate::worker::WorkerHandle;
+use crate::worker::context::NodeContext;
+
+/// The monitoring interval, same as upstream.
+const ROUND: Duration = Duration::from_secs(10);
+/// Measuring pod disk usage takes at most 1/N of the time.
+const DISK_SHARE: u32 = 20;
+
+/// Monitors the node and evicts pods.
+pub(crate) struct Evictor {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) workers: Workers,
+    pub(crate) limits: Limits,
+    /// Publishes the node's pressure conditions.
+    pub(crate) pressures: watch::Sender<Pressures>,
+    /// Removes unused images before any pod is evicted for disk pressure.
+    pub(crate) images: Option<Arc<Collector>>,
+}
+
+/// A running pod and its usage of the scarce resource.
+struct Candidate {
+    worker: WorkerHandle,
+    pod: Arc<Pod>,
+    used: i64,
+    requested: i64,
+}
+
+impl Evictor {
+    /// Runs until `shutdown`.
+    pub(crate) async fn run(self, shutdown: Shutdown) {
+        let mut gauge = Gauge::default();
+        let mut leaving: Option<WorkerHandle> = None;
+        let mut measure_at = Instant::now();
+        loop {
+            let observed = self.observe();
+            let short = Pressures::of(&observed, &self.limits);
+            let now = self.context.now().mono;
+            let shown = gauge.shown(short, self.limits.hold, now);
+            self.pressures.send_if_modified(|known| {
+                let changed = *known != shown;
+                *known = shown;
+                changed
+            });
+            if Instant::now() >= measure_at {
+                let took = self.enforce_storage_limits().await;
+                measure_at = Instant::now() + took * DISK_SHARE;
+            }
+            // Evict one pod at a time: wait until the previous one has stopped.
+            if leaving.as_ref().is_some_and(is_quiet) {
+                leaving = None;
+            }
+            if leaving.is_none()
+                && let Some(resource) = observed.first_short(&self.limits)
+            {
+                leaving = self.reclaim(resource).await;
+            }
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => return,
+                () = tokio::time::sleep(ROUND) => {}
+            }
+        }
+    }
+
+    fn observe(&self) -> Observed {
+        let context = &self.context;
+        let allocatable = context.allocatable.get("memory").copied();
+        // Pods can also use the eviction reserve, which is what triggers an eviction.
+        let usable = allocatable.map_or(i64::MAX, |bytes| {
+            bytes.saturating_add(self.limits.memory_bytes)
+        });
+        Observed::now(
+            &context.paths.data_dir,
+            &context.cgroups,
+            &context.paths.cgroup_prefix,
+            usable,
+        )
+    }
+
+    /// Evicts every pod that exceeds its storage limits; returns how long measuring took.
+    async fn enforce_storage_limits(&self) -> Duration {
+        let begun = Instant::now();
+        for (worker, pod) in self.running() {
+            if !limits::has_any(&pod) || is_critical(&pod) {
+                continue;
+            }
+            if let Some(message) = limits::exceeded(&pod, &self.measure(&pod).await) {
+                tracing::warn!(pod = %worker.pod_ref, message, "evicting a pod over its limits");
+                worker.send(Event::OverLimit { message }).await;
+            }
+        }
+        begun.elapsed()
+    }
+
+    async fn measure(&self, pod: &Arc<Pod>) -> PodDisk {
+        let (context, pod) = (self.context.clone(), pod.clone());
+        let work = corten_base::tasks::blocking(move || PodDisk::measure(&context.paths, &pod));
+        work.await.unwrap_or_default()
+    }
+
+    /// Reclaims a resource at node level if that suffices, else by evicting a pod.
+    async fn reclaim(&self, resource: Resource) -> Option<WorkerHandle> {
+        if matches!(resource, Resource::Disk | Resource::Inodes)
+            && let Some(images) = self.images.clone()
+        {
+            let freed = tokio::task::spawn_blocking(move || images.free_all()).await;
+            tracing::info!(?freed, "disk pressure: removed unused images");
+            if self.observe().first_short(&self.limits) != Some(resource) {
+                return None;
+            }
+        }
+        let candidates = self.candidates(resource).await;
+        let pods: Vec<(&Pod, i64)> = candidates
+            .iter()
+            .map(|c| (&*c.pod, c.used.saturating_sub(c.requested)))
+            .collect();
+        let observed = self.observe();
+        let name = resource.name();
+        let Some(at) = victim(&pods) else {
+            tracing::warn!(
+                resource = name,
+                "the node is under pressure but has no evictable pod"
+            );
+            return None;
+        };
+        let chosen = &candidates[at];
+        let (available, wanted) = observed.share_of(resource, &self.limits);
+        let text = |amount: i64| resource.text(amount);
+        let message = format!(
+            "The node was low on resource: {name}. {} were available, {} are wanted. The pod used {} and requests {}.",
+            text(available),
+            text(wanted),
+            text(chosen.used),
+            text(chosen.requested),
+        );
+        tracing::warn!(pod = %PodRef::of(&chosen.pod), message, "evicting a pod");
+        self.context.metrics.operations.evicted(resource);
+        chosen.worker.send(Event::Evicted { message }).await;
+        Some(chosen.worker.clone())
+    }
+
+    /// Pods that have a running container and are not terminating.
+    fn running(&self) -> Vec<(WorkerHandle, Arc<Pod>)> {
+        let workers: Vec<WorkerHandle> = self.workers.read().values().cloned().collect();
+        let found = workers.into_iter().filter_map(|worker| {
+            let view = worker.view()?;
+            let runs = view.containers.iter().any(|container| container.running);
+            let over = !is_active(&view.pod);
+            (runs && !over).then(|| (worker, view.pod.clone()))
+        });
+        found.collect()
+    }
+
+    async fn candidates(&self, resource: Resource) -> Vec<Candidate> {
+        let mut found = Vec::new();
+        for (worker, pod) in self.running() {
+            let group = self.context.paths.pod_cgroup(&worker.pod_ref.uid);
+            let stats = || self.context.cgroups.stats(&group);
+            let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+            let (used, requested) = match resource {
+                Resource::Memory => (
+                    count(stats().memory_working_set_bytes),
+                    pod_request(&pod, "memory"),
+                ),
+                Resource::Disk => (
+                    self.measure(&pod).await.total().bytes,
+                    pod_request(&pod, "ephemeral-storage"),
+                ),
+                // Pods cannot request these resources.
+                Resource::Inodes => (self.measure(&pod).await.total().inodes, 0),
+                Resource::ProcessIds => (count(stats().pids), 0),
+            };
+            found.push(Candidate {
+                worker,
+                pod,
+                used,
+                requested,
+            });
+        }
+        found
+    }
+}
+
+fn is_quiet(worker: &WorkerHandle) -> bool {
+    worker
+        .view()
+        .is_none_or(|view| !view.containers.iter().any(|container| container.running))
+}
+
+/// Picks the pod to evict from (pod, usage above request) pairs: pods above their request first, then the lowest
+/// priority, then the largest excess. `None` if all are critical.
+fn victim(pods: &[(&Pod, i64)]) -> Option<usize> {
+    let priority = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
+    let candidates = pods
+        .iter()
+        .enumerate()
+        .filter(|(_, (pod, _))| !is_critical(pod));
+    candidates
+        .min_by_key(|(_, (pod, over))| (*over <= 0, priority(pod), std::cmp::Reverse(*over)))
+        .map(|(at, _)| at)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn pod(request: &str, priority: i32) -> Pod {
+        let container = json!({"name": "c", "resources": {"requests": {"memory": request}}});
+        serde_json::from_value(json!({"spec": {"priority": priority, "containers": [container]}}))
+            .expect("a pod")
+    }
+
+    #[test]
+    fn eviction_ranks_by_request_priority_and_excess() {
+        let (small, large) = (pod("10", 0), pod("1000", 0));
+        let (low, high) = (pod("10", -5), pod("10", 100));
+        let critical = pod("0", 2_000_000_000);
+        for (pods, expected) in [
+            // Over the request comes before within it, however much is used.
+            (vec![(&large, 900), (&small, 20)], Some(1)),
+            // Then priority.
+            (vec![(&high, 900), (&small, 20), (&low, 11)], Some(2)),
+            // Then by how much.
+            (vec![(&small, 20), (&small, 30)], Some(1)),
+            // A pod is evicted even if all are within their requests.
+            (vec![(&high, 5), (&large, 900)], Some(1)),
+            (vec![(&critical, 5000), (&high, 5)], Some(1)),
+            (vec![(&critical, 5000)], None),
+            (vec![], None),
+        ] {
+            let over = |(pod, used): (_, i64)| (pod, used - pod_request(pod, "memory"));
+            let pods: Vec<(&Pod, i64)> = pods.into_iter().map(over).collect();
+            assert_eq!(victim(&pods), expected, "{pods:?}");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Which AppArmor profile confines a container, and whether this host can do it. Pure.
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+
+/// Older pods name profiles here, by container.
+const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// What a container asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Profile {
+    Unconfined,
+    RuntimeDefault,
+    /// One that the host has loaded under this name.
+    Localhost(String),
+}
+
+impl Profile {
+    fn of_field(type_: &str, name: Option<&String>) -> Self {
+        match type_ {
+            "Unconfined" => Self::Unconfined,
+            "Localhost" => Self::Localhost(name.cloned().unwrap_or_default()),
+            _ => Self::RuntimeDefault,
+        }
+    }
+
+    fn of_annotation(value: &str) -> Self {
+        match value.split_once('/') {
+            Some(("localhost", name)) => Self::Localhost(name.to_owned()),
+            _ if value == "unconfined" => Self::Unconfined,
+            _ => Self::RuntimeDefault,
+        }
+    }
+}
+
+/// The container's own, else its annotation, else the pod's. None: nothing is asked for.
+pub fn profile(pod: &Pod, container: &Container) -> Option<Profile> {
+    let own = container.security_context.as_ref();
+    if let Some(own) = own.and_then(|context| context.app_armor_profile.as_ref()) {
+        return Some(Profile::of_field(
+            &own.type_,
+            own.localhost_profile.as_ref(),
+        ));
+    }
+    let annotations = pod.metadata.annotations.as_ref();
+    let key = format!("{ANNOTATION}{}", container.name);
+    let value = annotations.and_then(|all| all.get(&key));
+    if let Some(value) = value.filter(|value| !value.is_empty()) {
+        return Some(Profile::of_annotation(value));
+    }
+    let context = pod.spec.as_ref()?.security_context.as_ref()?;
+    let shared = context.app_armor_profile.as_ref()?;
+    let name = shared.localhost_profile.as_ref();
+    Some(Profile::of_field(&shared.type_, name))
+}
+
+/// Why this host cannot confine the pod as it asks, if it cannot.
+pub fn check(pod: &Pod, is_enabled: bool) -> Result<(), String> {
+    let containers = crate::container::spec::containers(pod);
+    let asked = containers.iter().filter_map(|(_, c)| profile(pod, c));
+    for profile in asked.filter(|profile| *profile != Profile::Unconfined) {
+        let cause = match profile {
+            _ if !is_enabled => "AppArmor is not enabled on the host",
+            Profile::Localhost(name) if name.trim().is_empty() => {
+                "invalid empty AppArmor profile name"
+            }
+            Profile::RuntimeDefault => {
+                "this version of Corten has no profile for RuntimeDefault; load one on the host and name it with the \
+                 type Localhost"
+            }
+            _ => continue,
+        };
+        return Err(format!("Cannot enforce AppArmor: {cause}"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_pod_that_cannot_be_confined_as_it_asks_is_refused() {
+        let field =
+            |type_: &str| json!({"appArmorProfile": {"type": type_, "localhostProfile": "p"}});
+        let check = |annotation: &str, of_pod: Value, own: Value, is_enabled: bool| {
+            let annotations = match annotation {
+                "" => json!({}),
+                value => json!({(format!("{ANNOTATION}c")): value}),
+            };
+            let pod: Pod = serde_json::from_value(json!({
+                "metadata": {"annotations": annotations},
+                "spec": {"securityContext": of_pod, "containers": [{"name": "c", "securityContext": own}]},
+            }))
+            .expect("a pod");
+            let found = profile(&pod, &pod.spec.as_ref().expect("a spec").containers[0]);
+            (found, super::check(&pod, is_enabled).is_ok())
+        };
+        let none = || json!({});
+        let local = || Some(Profile::Localhost("p".to_owned()));
+        assert_eq!(check("", none(), none(), false), (None, true));
+        assert_eq!(
+            check("", field("Localhost"), none(), false),
+            (local(), false)
+        );
+        assert_eq!(check("", field("Localhost"), none(), true), (local(), true));
+        assert_eq!(check("localhost/p", none(), none(), true), (local(), true));
+        let default = Some(Profile::RuntimeDefault);
+        assert_eq!(
+            check("runtime/default", none(), none(), true),
+            (default, false)
+        );
+        let free = Some(Profile::Unconfined);
+        let own = field("Unconfined");
+        assert_eq!(
+            check("runtime/default", field("Localhost"), own, false),
+            (free, true)
+        );
+    }
+}

@@ -1,0 +1,252 @@
+//! Executes probes and lifecycle hooks: exec, HTTP, TCP, gRPC and sleep. The pod state machine interprets the results.
+
+mod counts;
+mod grpc;
+mod http;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use corten_api::quote::quote;
+use k8s_openapi::api::core::v1::{
+    Container as ContainerSpec, HTTPGetAction, LifecycleHandler, Probe, TCPSocketAction,
+};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use crate::container::runtime::{Container, ContainerRuntime};
+use crate::container::spec::expand::expand_probe_command;
+
+pub use counts::ProbeCounts;
+
+/// Longest piece of output that goes into an event.
+const OUTPUT_MAX: usize = 2048;
+
+/// The container that a probe or hook targets.
+pub struct Target<'a> {
+    pub runtime: &'a dyn ContainerRuntime,
+    pub container: &'a Container,
+    pub spec: &'a ContainerSpec,
+    pub pod_ip: Option<IpAddr>,
+}
+
+/// Runs one probe. Returns an optional warning on success, and the failure message otherwise.
+pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>, String> {
+    let seconds = probe.timeout_seconds.filter(|s| *s > 0).unwrap_or(1);
+    let timeout = Duration::from_secs(u64::try_from(seconds).unwrap_or(1));
+    let work = async {
+        if let Some(exec) = &probe.exec {
+            let argv = exec.command.as_deref().unwrap_or(&[]);
+            let env = target.spec.env.as_deref().unwrap_or(&[]);
+            let argv = expand_probe_command(argv, env);
+            return command(target, &argv, Some(timeout)).await.map(|()| None);
+        }
+        if let Some(get) = &probe.http_get {
+            return http_probe(target, get, timeout).await;
+        }
+        if let Some(tcp) = &probe.tcp_socket {
+            return tcp_connect(target, tcp).await.map(|()| None);
+        }
+        if let Some(action) = &probe.grpc {
+            let host = host_of(target, None)?;
+            let port =
+                u16::try_from(action.port).map_err(|_| "the port is out of range".to_owned())?;
+            let service = action.service.as_deref().unwrap_or("");
+            return grpc::health(&host, port, service).await.map(|()| None);
+        }
+        Err("the probe names no action".to_owned())
+    };
+    // Exec probes enforce the timeout themselves, so that they can kill their process.
+    let limit = if probe.exec.is_some() {
+        timeout + Duration::from_secs(5)
+    } else {
+        timeout
+    };
+    tokio::time::timeout(limit, work)
+        .await
+        .unwrap_or_else(|_| Err(format!("timed out after {seconds}s")))
+}
+
+/// Runs one lifecycle hook; Ok with a warning, if there is one.
+pub async fn hook(
+    target: &Target<'_>,
+    handler: &LifecycleHandler,
+    timeout: Option<Duration>,
+) -> Result<Option<String>, String> {
+    let work = async {
+        if let Some(exec) = &handler.exec {
+            let argv = exec.command.as_deref().unwrap_or(&[]);
+            return command(target, argv, timeout).await.map(|()| None);
+        }
+        if let Some(get) = &handler.http_get {
+            let limit = timeout.unwrap_or(Duration::from_secs(30));
+            return http_hook(target, get, limit).await;
+        }
+        if let Some(sleep) = &handler.sleep {
+            tokio::time::sleep(Duration::from_secs(
+                u64::try_from(sleep.seconds).unwrap_or(0),
+            ))
+            .await;
+            return Ok(None);
+        }
+        if let Some(tcp) = &handler.tcp_socket {
+            return tcp_connect(target, tcp).await.map(|()| None);
+        }
+        Err("the hook names no action".to_owned())
+    };
+    match timeout {
+        Some(limit) => tokio::time::timeout(limit, work)
+            .await
+            .unwrap_or_else(|_| Err(format!("the grace period of {}s is over", limit.as_secs()))),
+        None => work.await,
+    }
+}
+
+async fn command(
+    target: &Target<'_>,
+    argv: &[String],
+    timeout: Option<Duration>,
+) -> Result<(), String> {
+    match target
+        .runtime
+        .exec_sync(target.container, argv, timeout)
+        .await
+    {
+        Ok(Some(output)) if output.code == 0 => Ok(()),
+        Ok(Some(output)) if output.output.trim().is_empty() => {
+            Err(format!("command exited with code {}", output.code))
+        }
+        Ok(Some(output)) => Err(output.output.chars().take(OUTPUT_MAX).collect()),
+        Ok(None) => {
+            let seconds = timeout.map_or(0, |limit| limit.as_secs());
+            let argv = quote(&argv.join(" "));
+            Err(format!(
+                "command timed out: {argv} timed out after {seconds}s"
+            ))
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn host_of(target: &Target<'_>, named: Option<&str>) -> Result<String, String> {
+    match named.filter(|host| !host.is_empty()) {
+        Some(host) => Ok(host.to_owned()),
+        None => target
+            .pod_ip
+            .map(|ip| ip.to_string())
+            .ok_or_else(|| "the pod has no address".to_owned()),
+    }
+}
+
+/// A port given by number or by the name of a container port.
+fn port_of(target: &Target<'_>, port: &IntOrString) -> Result<u16, String> {
+    let number = match port {
+        IntOrString::Int(number) => *number,
+        IntOrString::String(name) => {
+            let mut ports = target.spec.ports.iter().flatten();
+            let named = ports.find(|port| port.name.as_deref() == Some(name));
+            let number = named.map(|port| port.container_port);
+            number
+                .or_else(|| name.parse().ok())
+                .ok_or_else(|| format!("port {name} not found"))?
+        }
+    };
+    let valid = u16::try_from(number).ok().filter(|number| *number > 0);
+    valid.ok_or_else(|| format!("invalid port number: {number}"))
+}
+
+fn http_request(
+    target: &Target<'_>,
+    get: &HTTPGetAction,
+    agent: &'static str,
+) -> Result<http::Request, String> {
+    Ok(http::Request {
+        https: get.scheme.as_deref() == Some("HTTPS"),
+        host: host_of(target, get.host.as_deref())?,
+        port: port_of(target, &get.port)?,
+        path: get
+            .path
+            .clone()
+            .filter(|path| !path.is_empty())
+            .unwrap_or_else(|| "/".to_owned()),
+        headers: get
+            .http_headers
+            .iter()
+            .flatten()
+            .map(|header| (header.name.clone(), header.value.clone()))
+            .collect(),
+        agent,
+    })
+}
+
+/// Runs a request with a timeout, and turns failures into messages.
+async fn http_within<T>(
+    timeout: Duration,
+    request: &http::Request,
+    work: impl Future<Output = Result<T, http::Failure>>,
+) -> Result<T, String> {
+    tokio::time::timeout(timeout, work)
+        .await
+        .map_err(|_| format!("Get \"{}\": context deadline exceeded", request.url()))?
+        .map_err(|error| format!("Get \"{}\": {error}", request.url()))
+}
+
+/// Any HTTP status counts as success for a hook.
+async fn http_hook(
+    target: &Target<'_>,
+    get: &HTTPGetAction,
+    timeout: Duration,
+) -> Result<Option<String>, String> {
+    let request = http_request(target, get, "kube-lifecycle")?;
+    let in_plain_text = http_within(timeout, &request, http::send_hook(&request)).await?;
+    Ok(in_plain_text.then(|| {
+        format!(
+            "request to HTTPS lifecycle hook {} got HTTP response, retry with HTTP succeeded",
+            request.authority()
+        )
+    }))
+}
+
+async fn http_probe(
+    target: &Target<'_>,
+    get: &HTTPGetAction,
+    timeout: Duration,
+) -> Result<Option<String>, String> {
+    let request = http_request(target, get, "kube-probe")?;
+    let answer = http_within(timeout, &request, http::get(&request)).await?;
+    match answer.status {
+        200..300 => Ok(None),
+        300..400 => Ok(Some(format!(
+            "Probe terminated redirects, Response body: {}",
+            answer.body
+        ))),
+        status => Err(format!("HTTP probe failed with statuscode: {status}")),
+    }
+}
+
+async fn tcp_connect(target: &Target<'_>, tcp: &TCPSocketAction) -> Result<(), String> {
+    let host = host_of(target, tcp.host.as_deref())?;
+    let port = port_of(target, &tcp.port)?;
+    tokio::net::TcpStream::connect((host.as_str(), port))
+        .await
+        .map(drop)
+        .map_err(|error| format!("dial tcp {host}:{port}: {error}"))
+}
+
+/// Startup, liveness or readiness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProbeKind {
+    Startup,
+    Liveness,
+    Readiness,
+}
+
+impl ProbeKind {
+    /// The name used in events.
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Startup => "Startup",
+            Self::Liveness => "Liveness",
+            Self::Readiness => "Readiness",
+        }
+    }
+}

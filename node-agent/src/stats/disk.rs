@@ -1,0 +1,160 @@
+//! Measures a pod's ephemeral storage: writable layers, logs and emptyDir volumes. Read-only; blocks while it walks the
+//! files.
+
+use std::collections::{BTreeMap, HashSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::paths::Paths;
+use crate::traits::PodRef;
+
+/// Allocated bytes and inodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskUsage {
+    pub bytes: i64,
+    pub inodes: i64,
+}
+
+impl std::ops::Add for DiskUsage {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            inodes: self.inodes.saturating_add(other.inodes),
+        }
+    }
+}
+
+impl std::iter::Sum for DiskUsage {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), std::ops::Add::add)
+    }
+}
+
+/// The disk usage of one container.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ContainerDisk {
+    /// The writable layer of its latest run.
+    pub root: DiskUsage,
+    /// The logs of all its runs that are kept.
+    pub logs: DiskUsage,
+}
+
+/// The disk usage of one pod. Memory-backed volumes count as memory instead.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PodDisk {
+    pub containers: BTreeMap<String, ContainerDisk>,
+    pub volumes: BTreeMap<String, DiskUsage>,
+}
+
+impl PodDisk {
+    /// Looks at all files of a pod. Blocking.
+    pub fn measure(paths: &Paths, pod: &Pod) -> Self {
+        let reference = PodRef::of(pod);
+        let dir = paths.pod_dir(&reference.uid);
+        let logs = paths.pod_logs(&reference);
+        let containers = crate::container::spec::containers(pod)
+            .into_iter()
+            .map(|(_, spec)| {
+                let runs = dir.join("containers").join(&spec.name);
+                let latest = newest(&runs).map(|run| below(&run.join("upper")));
+                let disk = ContainerDisk {
+                    root: latest.unwrap_or_default(),
+                    logs: below(&logs.join(&spec.name)),
+                };
+                (spec.name, disk)
+            });
+        let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
+        let on_disk = volumes.filter(|volume| {
+            let empty = volume.empty_dir.as_ref();
+            empty.is_some_and(|empty| empty.medium.as_deref().unwrap_or_default().is_empty())
+        });
+        let volumes = on_disk.map(|volume| {
+            let taken = below(&dir.join("volumes").join(&volume.name));
+            (volume.name.clone(), taken)
+        });
+        Self {
+            containers: containers.collect(),
+            volumes: volumes.collect(),
+        }
+    }
+
+    pub fn total(&self) -> DiskUsage {
+        let containers = self.containers.values().map(|disk| disk.root + disk.logs);
+        containers.chain(self.volumes.values().copied()).sum()
+    }
+}
+
+/// The directory of a container's latest run.
+fn newest(runs: &Path) -> Option<std::path::PathBuf> {
+    let entries = std::fs::read_dir(runs).ok()?.flatten();
+    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    Some(runs.join(numbers.max()?.to_string()))
+}
+
+/// The usage of a directory tree, like `du -x`: symlinks are not followed and hard links count once. Files deleted
+/// meanwhile are skipped.
+pub fn below(directory: &Path) -> DiskUsage {
+    let Ok(top) = directory.symlink_metadata() else {
+        return DiskUsage::default();
+    };
+    let mut total = of(&top);
+    let mut seen: HashSet<u64> = HashSet::new();
+    let mut left = vec![directory.to_owned()];
+    while let Some(directory) = left.pop() {
+        let entries = std::fs::read_dir(&directory).into_iter().flatten();
+        for entry in entries.flatten() {
+            // This does not follow symlinks.
+            let Ok(meta) = entry.metadata() else { continue };
+            if meta.dev() != top.dev()
+                || meta.nlink() > 1 && !meta.is_dir() && !seen.insert(meta.ino())
+            {
+                continue;
+            }
+            total = total + of(&meta);
+            if meta.is_dir() {
+                left.push(entry.path());
+            }
+        }
+    }
+    total
+}
+
+fn of(meta: &std::fs::Metadata) -> DiskUsage {
+    DiskUsage {
+        // Blocks of 512 bytes, whatever the file system's are.
+        bytes: i64::try_from(meta.blocks().saturating_mul(512)).unwrap_or(i64::MAX),
+        inodes: 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_allocated_blocks_count_and_hard_links_count_once() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let root = dir.path().join("root");
+        std::fs::create_dir_all(root.join("a/b")).expect("directories");
+        let empty = below(&root);
+        assert_eq!(empty.inodes, 3);
+        let file = root.join("a/file");
+        std::fs::write(&file, vec![1; 1 << 20]).expect("a file");
+        std::fs::File::open(&file)
+            .and_then(|f| f.sync_all())
+            .expect("on disk");
+        std::fs::hard_link(&file, root.join("a/b/same")).expect("a second name");
+        std::os::unix::fs::symlink("/", root.join("link")).expect("a link");
+        let sparse = std::fs::File::create(root.join("sparse")).expect("a file");
+        sparse.set_len(1 << 40).expect("a sparse file");
+        let taken = below(&root);
+        assert_eq!(taken.inodes, 6);
+        let written = taken.bytes - empty.bytes;
+        assert!((1 << 20..2 << 20).contains(&written), "{written}");
+        assert_eq!(below(&dir.path().join("absent")), DiskUsage::default());
+    }
+}

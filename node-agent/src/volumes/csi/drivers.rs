@@ -1,0 +1,276 @@
+//! The registered CSI drivers, and what the API shows of them: the CSINode, and the Node's topology labels. Invariant:
+//! a driver can be called while the API server is away; the objects follow later.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use corten_api::rules::selector::LabelMap;
+use corten_api::rules::storage::annotation;
+use corten_client::Client;
+use corten_client::object::controller_reference;
+use corten_client::options::Patch;
+use corten_proto::plugins::csi::node_client::NodeClient;
+use corten_proto::plugins::csi::node_service_capability::rpc::Type as Capability;
+use corten_proto::plugins::csi::{NodeGetCapabilitiesRequest, NodeGetInfoRequest};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use serde_json::json;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+
+use super::{failed, text};
+use crate::plugins::{Handler, Plugin};
+
+/// The annotation of a Node with its ID for each driver, as a JSON object.
+const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
+/// How often the objects are compared, in case somebody deleted them.
+const RESYNC: Duration = Duration::from_secs(60);
+const RETRY_MIN: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+
+/// A registered driver.
+#[derive(Clone)]
+pub(super) struct Driver {
+    plugin: Plugin,
+    pub(super) capabilities: Vec<Capability>,
+    entry: CSINodeDriver,
+    topology: LabelMap,
+}
+
+/// The drivers of this node.
+pub(super) struct Drivers {
+    client: Client,
+    node: String,
+    state: watch::Sender<State>,
+}
+
+#[derive(Clone, Default)]
+struct State {
+    /// In the order of registration; of two instances of a driver the later one is used.
+    drivers: Vec<Driver>,
+    /// The annotations of the CSINode that describe the pool of local volumes.
+    pool: LabelMap,
+}
+
+impl Driver {
+    pub(super) fn node(&self) -> NodeClient<Channel> {
+        NodeClient::new(self.plugin.channel.clone())
+    }
+
+    pub(super) fn supports(&self, capability: Capability) -> bool {
+        self.capabilities.contains(&capability)
+    }
+}
+
+impl Drivers {
+    pub(super) fn new(client: &Client, node: &str) -> Self {
+        Self {
+            client: client.clone(),
+            node: node.to_owned(),
+            state: watch::Sender::default(),
+        }
+    }
+
+    pub(super) fn get(&self, name: &str) -> Result<Driver, String> {
+        let found = self
+            .state
+            .borrow()
+            .drivers
+            .iter()
+            .rfind(|it| it.plugin.name == name)
+            .cloned();
+        found.ok_or_else(|| {
+            format!("driver name {name} not found in the list of registered CSI drivers")
+        })
+    }
+
+    pub(super) fn set_pool(&self, annotations: LabelMap) {
+        self.state.send_if_modified(|state| {
+            std::mem::replace(&mut state.pool, annotations) != state.pool
+        });
+    }
+
+    pub(super) fn publish_again(&self) {
+        self.state.send_modify(|_| {});
+    }
+
+    pub(super) async fn keep_published(self: Arc<Self>) {
+        let (mut changes, mut retry) = (self.state.subscribe(), RETRY_MIN);
+        loop {
+            let state = changes.borrow_and_update().clone();
+            let pause = match self.publish(state).await {
+                Ok(()) => {
+                    retry = RETRY_MIN;
+                    RESYNC
+                }
+                Err(error) => {
+                    // The first attempts race with the registration of the Node.
+                    if retry == RETRY_MAX {
+                        tracing::warn!(error, "the CSINode was not written");
+                    }
+                    retry = (retry * 2).min(RETRY_MAX);
+                    retry
+                }
+            };
+            let _ = tokio::time::timeout(pause, changes.changed()).await;
+        }
+    }
+
+    async fn publish(&self, state: State) -> Result<(), String> {
+        let drivers: BTreeMap<_, _> = state
+            .drivers
+            .into_iter()
+            .map(|it| (it.plugin.name.clone(), it))
+            .collect();
+        let node = self
+            .client
+            .get::<Node>("", &self.node)
+            .await
+            .map_err(text)?;
+        let ids: BTreeMap<_, _> = drivers
+            .iter()
+            .map(|(name, it)| (name, &it.entry.node_id))
+            .collect();
+        let ids = json!(ids).to_string();
+        let mut labels: LabelMap = drivers
+            .values()
+            .flat_map(|it| it.topology.clone())
+            .collect();
+        labels.retain(|key, _| node.metadata.labels.iter().all(|it| !it.contains_key(key)));
+        if !labels.is_empty() || annotation(&node.metadata, NODE_IDS) != Some(&ids) {
+            let patch = Patch::Merge(
+                json!({"metadata": {"labels": labels, "annotations": {NODE_IDS: ids}}}),
+            );
+            self.client
+                .patch::<Node>("", &self.node, &patch)
+                .await
+                .map_err(text)?;
+        }
+        let shown = self
+            .client
+            .get_opt::<CSINode>("", &self.node)
+            .await
+            .map_err(text)?;
+        let mut wanted = shown.clone().unwrap_or_default();
+        let owner = OwnerReference {
+            controller: None,
+            block_owner_deletion: None,
+            ..controller_reference(&node)
+        };
+        wanted.metadata.name = Some(self.node.clone());
+        wanted.metadata.owner_references = Some(vec![owner]);
+        wanted
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .extend(state.pool);
+        let old = std::mem::take(&mut wanted.spec.drivers);
+        let entries = drivers.values().map(|it| it.entry.clone());
+        // An entry is immutable: one that differs is removed now, and added by the next attempt.
+        wanted.spec.drivers = entries
+            .filter(|new| old.iter().all(|it| it.name != new.name || it == new))
+            .collect();
+        match shown {
+            Some(shown) if shown == wanted => {}
+            Some(_) => drop(self.client.update(&wanted).await.map_err(text)?),
+            None => drop(self.client.create(&wanted).await.map_err(text)?),
+        }
+        if wanted.spec.drivers.len() < drivers.len() {
+            return Err("a driver's entry is being replaced".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Volumes would be placed by the Node's value of a label, and made for the driver's.
+    async fn check_topology(&self, topology: &LabelMap) -> Result<(), String> {
+        if topology.is_empty() {
+            return Ok(());
+        }
+        let node = self
+            .client
+            .get::<Node>("", &self.node)
+            .await
+            .unwrap_or_default();
+        let mut labels = node.metadata.labels.iter().flatten();
+        match labels.find(|(key, value)| topology.get(*key).is_some_and(|it| it != *value)) {
+            Some((key, value)) => Err(format!(
+                "the driver's topology contradicts the node's label {key}={value}"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl Handler for Drivers {
+    fn kind(&self) -> &str {
+        "CSIPlugin"
+    }
+
+    async fn register(&self, plugin: &Plugin) -> Result<(), String> {
+        if !plugin
+            .versions
+            .iter()
+            .any(|it| it.trim_start_matches('v').starts_with("1."))
+        {
+            return Err(format!(
+                "CSI 1.x is required, but the driver has {:?}",
+                plugin.versions
+            ));
+        }
+        let mut client = NodeClient::new(plugin.channel.clone());
+        let info = client
+            .node_get_info(NodeGetInfoRequest {})
+            .await
+            .map_err(failed("NodeGetInfo"))?
+            .into_inner();
+        let listed = client
+            .node_get_capabilities(NodeGetCapabilitiesRequest {})
+            .await
+            .map_err(failed("NodeGetCapabilities"))?
+            .into_inner();
+        // One invalid entry would keep the whole CSINode from being written.
+        if info.node_id.is_empty()
+            || !corten_api::names::dns1123_subdomain(&plugin.name.to_lowercase()).is_empty()
+        {
+            return Err("the driver needs a DNS name and a node ID".to_owned());
+        }
+        let topology: LabelMap = info
+            .accessible_topology
+            .into_iter()
+            .flat_map(|it| it.segments)
+            .collect();
+        self.check_topology(&topology).await?;
+        let limit = i32::try_from(info.max_volumes_per_node)
+            .ok()
+            .filter(|it| *it > 0);
+        let entry = CSINodeDriver {
+            name: plugin.name.clone(),
+            node_id: info.node_id,
+            topology_keys: (!topology.is_empty()).then(|| topology.keys().cloned().collect()),
+            allocatable: limit.map(|_| VolumeNodeResources { count: limit }),
+        };
+        let capabilities = listed
+            .capabilities
+            .iter()
+            .filter_map(|it| Some(it.rpc?.r#type()))
+            .collect();
+        self.state.send_modify(|state| {
+            state.drivers.push(Driver {
+                plugin: plugin.clone(),
+                capabilities,
+                entry,
+                topology,
+            })
+        });
+        Ok(())
+    }
+
+    async fn deregister(&self, plugin: &Plugin) {
+        self.state
+            .send_modify(|state| state.drivers.retain(|it| it.plugin.socket != plugin.socket));
+    }
+}

@@ -1,0 +1,136 @@
+//! PersistentVolumes of the types `hostPath` and `local`, which need no driver. Invariant: a device is formatted only
+//! if it is readable and has no signature of any kind.
+
+use std::io::{self, Read};
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use corten_api::rules::storage::volume;
+use k8s_openapi::api::core::v1::{PersistentVolume, Volume};
+
+use super::{ownership, request, run};
+use crate::supervisor::record::{boot_id, read_json, write_json};
+use crate::traits::{PreparedVolume, VolumeRequest};
+use crate::volumes::{directory, host_path};
+
+/// What [`prepare`] returned in this boot, if it is still there.
+pub(super) fn prepared(request: &VolumeRequest, wanted: &Volume) -> Option<PreparedVolume> {
+    let (boot, prepared): (String, PreparedVolume) = read_json(&record(request, wanted)).ok()?;
+    let path = &prepared.host_path;
+    let is_there = match path.starts_with(&request.pod_dir) {
+        true => crate::host::mounts::is_mounted(path),
+        false => path.exists(),
+    };
+    (boot == boot_id() && is_there).then_some(prepared)
+}
+
+/// Blocks. What it mounts is in the pod's directory, and is unmounted with that.
+pub(super) fn prepare(
+    request: &VolumeRequest,
+    wanted: &Volume,
+    volume: &PersistentVolume,
+) -> io::Result<PreparedVolume> {
+    let prepared = make(request, wanted, volume)?;
+    // Without the record, a restarted agent asks the API. A full disk must not keep the pod from its data.
+    let _ = std::fs::create_dir_all(directory(&request.pod_dir, ""))
+        .and_then(|()| write_json(&record(request, wanted), &(boot_id(), &prepared)));
+    Ok(prepared)
+}
+
+fn record(request: &VolumeRequest, wanted: &Volume) -> PathBuf {
+    directory(&request.pod_dir, &format!(".{}.json", wanted.name))
+}
+
+fn make(
+    request: &VolumeRequest,
+    wanted: &Volume,
+    volume: &PersistentVolume,
+) -> io::Result<PreparedVolume> {
+    let spec = volume.spec.clone().unwrap_or_default();
+    if let Some(source) = &spec.host_path {
+        return host_path::prepare(source).map_err(io::Error::other);
+    }
+    let local = spec.local.ok_or_else(|| io::Error::other("only PersistentVolumes of the types csi, local and hostPath are supported; use a CSI driver"))?;
+    let source = PathBuf::from(&local.path);
+    let meta = source
+        .metadata()
+        .map_err(|error| io::Error::other(format!("path {:?}: {error}", local.path)))?;
+    if volume::is_block(volume) {
+        return Ok(PreparedVolume {
+            host_path: source,
+            read_only: false,
+            is_file: true,
+        });
+    }
+    let target = directory(&request.pod_dir, &wanted.name);
+    // Written last, so that a restarted agent neither skips fsGroup nor applies it under running containers.
+    let complete = directory(&request.pod_dir, &format!(".{}.ready", wanted.name));
+    if !crate::host::mounts::is_mounted(&target) {
+        let mut options = spec.mount_options.unwrap_or_default();
+        if meta.file_type().is_block_device() {
+            format_if_blank(
+                &source,
+                local
+                    .fs_type
+                    .as_deref()
+                    .filter(|it| !it.is_empty())
+                    .unwrap_or("ext4"),
+            )?;
+            options.insert(0, "defaults".to_owned());
+        } else {
+            options.push("bind".to_owned());
+        }
+        std::fs::create_dir_all(&target)?;
+        run(
+            Command::new("mount")
+                .args(["-o", &options.join(",")])
+                .args([&source, &target]),
+            &[0],
+        )?;
+    }
+    if !complete.exists() && !request::is_read_only(wanted) {
+        ownership::apply(&request.pod, &target)?;
+        std::fs::write(complete, "")?;
+    }
+    Ok(PreparedVolume {
+        host_path: target,
+        read_only: false,
+        is_file: false,
+    })
+}
+
+fn format_if_blank(device: &Path, fs_type: &str) -> io::Result<()> {
+    // blkid exits with 2 both for a blank device and for one that it cannot read.
+    std::fs::File::open(device)?.read_exact(&mut vec![0; 128 << 10])?;
+    if run(Command::new("blkid").arg("-p").arg(device), &[0, 2])?.is_empty() {
+        if !fs_type.chars().all(char::is_alphanumeric) {
+            return Err(io::Error::other(format!(
+                "{fs_type:?} is no file system type"
+            )));
+        }
+        run(Command::new(format!("mkfs.{fs_type}")).arg(device), &[0])?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_restarted_agent_finds_a_host_volume_without_the_api() {
+        let dir = tempfile::tempdir().unwrap();
+        let request = crate::volumes::tests::request(&dir.path().join("pod"), json!([]));
+        let wanted = from_value(json!({"name": "v"})).unwrap();
+        let volume = from_value(json!({"spec": {"local": {"path": dir.path()}}})).unwrap();
+        assert_eq!(prepared(&request, &wanted), None);
+        let first = prepare(&request, &wanted, &volume).unwrap();
+        let again = prepared(&request, &wanted);
+        crate::host::mounts::unmount_tree(&first.host_path).unwrap();
+        assert_eq!(again, Some(first));
+        assert_eq!(prepared(&request, &wanted), None, "it was unmounted");
+    }
+}

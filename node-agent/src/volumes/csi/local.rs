@@ -1,0 +1,153 @@
+//! The built-in CSI driver `local.corten.dev`: ext4 or raw block volumes in files, through loop devices. This file
+//! connects it to the API: it publishes the pool's size and deletes reclaimed volumes.
+//!
+//! Invariant: data is deleted only for a Released volume with the policy Delete. A file that the API does not know,
+//! such as after a restore from backup, is kept and reported. A volume that has existed is never created again.
+
+mod controller;
+mod driver;
+mod inventory;
+mod loop_device;
+mod pool;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::rules::storage::local::{self, DRIVER, FINALIZER, NODE_LABEL, POOL, POOL_SIZE};
+use corten_api::rules::storage::{format_size, volume};
+use corten_base::shutdown::{Shutdown, spawn_until};
+use corten_client::cache::{Cache, CacheOptions};
+use corten_client::options::{ListOptions, Patch};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use serde_json::json;
+
+pub use driver::Driver;
+pub use loop_device::detach_below;
+
+use super::{Storage, blocking, text};
+use crate::config::Config;
+use crate::plugins::{self, Handler, Plugin};
+
+/// The key of the volume context with the size in bytes.
+pub(super) const SIZE: &str = "local.corten.dev/size";
+/// How often the pool is measured, and failed deletions are retried.
+const CHECK: Duration = Duration::from_secs(10);
+/// Changes of volumes within this time are handled together.
+const BATCH: Duration = Duration::from_millis(100);
+
+pub(super) fn start(config: &Config, storage: &Arc<Storage>, stop: &Shutdown) -> io::Result<()> {
+    // Volumes must not push the node into disk pressure.
+    let driver = Driver::new(
+        DRIVER,
+        &storage.node,
+        &config.volume_dir,
+        config.pressure_disk_percent + 1,
+    );
+    let socket = storage
+        .layout
+        .0
+        .join("plugins")
+        .join(DRIVER)
+        .join("csi.sock");
+    spawn_until(
+        "local-driver",
+        stop,
+        driver.clone().serve(plugins::listen(&socket)?),
+    );
+    let plugin = Plugin {
+        name: DRIVER.to_owned(),
+        versions: vec!["1.0.0".to_owned()],
+        channel: plugins::channel(&socket),
+        socket,
+    };
+    let own = ListOptions::default().labels(&format!("{NODE_LABEL}={}", storage.node));
+    let volumes = Cache::start(&storage.client, CacheOptions::all().select(own), stop);
+    let storage = storage.clone();
+    let inventory = inventory::keep(storage.clone(), driver.pool.clone(), volumes.clone());
+    spawn_until("local-inventory", stop, inventory);
+    spawn_until("local-volumes", stop, async move {
+        match storage.drivers.register(&plugin).await {
+            Ok(()) => follow(&storage, &driver, &volumes).await,
+            Err(error) => tracing::error!(error, "the driver for local volumes does not answer"),
+        }
+    });
+    Ok(())
+}
+
+async fn follow(storage: &Storage, driver: &Driver, volumes: &Cache<PersistentVolume>) {
+    volumes.wait_synced().await;
+    let mut published = Ok((String::new(), 0_i64));
+    loop {
+        let (revision, list) = (volumes.revision(), volumes.list());
+        for volume in &list {
+            if let Err(error) = reclaim(storage, driver, volume).await {
+                tracing::warn!(
+                    volume = volume::name(volume),
+                    error,
+                    "the volume is not deleted yet"
+                );
+            }
+        }
+        let pool = driver.pool.clone();
+        let measured = blocking(move || {
+            loop_device::check_support()?;
+            let reserved = list
+                .iter()
+                .filter(|it| local::reservation(it).is_some_and(|(_, bytes)| bytes > 0));
+            let handles = reserved.filter_map(|it| Some(volume::csi(it)?.volume_handle.as_str()));
+            Ok((pool.id()?, pool.size(handles)?))
+        });
+        let measured = measured.await;
+        let changed = match (&published, &measured) {
+            // Logs and images change the free space all the time.
+            (Ok(old), Ok(new)) => old.0 != new.0 || (old.1 - new.1).abs() > old.1 / 200,
+            (old, new) => old != new,
+        };
+        if changed {
+            // An empty size withdraws the pool.
+            let (id, size) = measured
+                .clone()
+                .map(|(id, size)| (id, format_size(size)))
+                .inspect_err(|error| tracing::warn!(error, "this node offers no local volumes"))
+                .unwrap_or_default();
+            storage
+                .drivers
+                .set_pool([(POOL.to_owned(), id), (POOL_SIZE.to_owned(), size)].into());
+            published = measured;
+        }
+        tokio::time::sleep(BATCH).await;
+        volumes
+            .wait_until(CHECK, |it| it.revision() != revision)
+            .await;
+    }
+}
+
+/// Deletes the data of a reclaimed volume, then lets its object go.
+async fn reclaim(
+    storage: &Storage,
+    driver: &Driver,
+    volume: &PersistentVolume,
+) -> Result<(), String> {
+    let meta = &volume.metadata;
+    let waits = meta.deletion_timestamp.is_some()
+        && meta.finalizers.iter().flatten().any(|it| it == FINALIZER);
+    let Some(source) = volume::csi(volume).filter(|_| waits && local::is_reclaimed(volume)) else {
+        return Ok(());
+    };
+    driver
+        .on_volume(&source.volume_handle, |it| it.delete())
+        .await
+        .map_err(crate::volumes::csi::failed("DeleteVolume"))?;
+    let patch =
+        Patch::Strategic(json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}}));
+    storage
+        .client
+        .patch::<PersistentVolume>("", volume::name(volume), &patch)
+        .await
+        .map(drop)
+        .map_err(text)
+}
+
+#[cfg(test)]
+mod tests;

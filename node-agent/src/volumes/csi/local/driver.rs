@@ -1,0 +1,333 @@
+//! The CSI node service of local volumes. It knows nothing of the Kubernetes API. Invariant: one operation per volume
+//! runs at a time, and it runs to its end even if the caller gives up.
+
+use std::collections::HashSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use corten_api::rules::storage::local::{POOL, THIN, size_for};
+use corten_proto::plugins::csi;
+use csi::node_service_capability::{Rpc, rpc};
+use csi::volume_capability::AccessType;
+use csi::volume_usage::Unit;
+use parking_lot::Mutex;
+use rustix::mount::{MountFlags, mount_bind, mount_remount};
+use tokio::net::UnixListener;
+use tonic::{Code, Request, Response, Status};
+
+use super::loop_device::LoopDevice;
+use super::pool::{Pool, Volume};
+use crate::host::mounts;
+
+pub(super) type Reply<T> = Result<Response<T>, Status>;
+
+/// The driver of one pool. Clones share it.
+#[derive(Clone)]
+pub struct Driver {
+    pub(super) name: String,
+    node: String,
+    pub(super) pool: Pool,
+    busy: Arc<Mutex<HashSet<String>>>,
+}
+
+impl Driver {
+    /// A driver for the volumes in `dir`, which leaves `headroom_percent` of the disk free.
+    pub fn new(name: &str, node: &str, dir: &Path, headroom_percent: i64) -> Self {
+        Self {
+            name: name.to_owned(),
+            node: node.to_owned(),
+            pool: Pool {
+                dir: dir.to_owned(),
+                headroom_percent,
+            },
+            busy: Arc::default(),
+        }
+    }
+
+    /// Serves CSI's identity, controller and node services until the future is dropped.
+    pub async fn serve(self, listener: UnixListener) {
+        let server = tonic::transport::Server::builder()
+            .add_service(csi::identity_server::IdentityServer::new(self.clone()))
+            .add_service(csi::controller_server::ControllerServer::new(self.clone()))
+            .add_service(csi::node_server::NodeServer::new(self));
+        if let Err(error) = server
+            .serve_with_incoming(tokio_stream::wrappers::UnixListenerStream::new(listener))
+            .await
+        {
+            tracing::error!(%error, "the driver for local volumes stopped");
+        }
+    }
+
+    /// Runs blocking work on a volume.
+    pub(super) async fn on_volume<T: Send + 'static>(
+        &self,
+        id: &str,
+        work: impl FnOnce(&Volume) -> io::Result<T> + Send + 'static,
+    ) -> Reply<T> {
+        if id.is_empty() || id.contains('/') {
+            return Err(Status::invalid_argument(
+                "the volume ID must be a file name",
+            ));
+        }
+        if !self.busy.lock().insert(id.to_owned()) {
+            return Err(Status::aborted(
+                "an earlier operation on the volume is still running",
+            ));
+        }
+        let (volume, busy) = (
+            Volume {
+                pool: self.pool.clone(),
+                name: id.to_owned(),
+            },
+            self.busy.clone(),
+        );
+        let done = tokio::task::spawn_blocking(move || {
+            let result = work(&volume);
+            busy.lock().remove(&volume.name);
+            result
+        });
+        done.await
+            .map_err(io::Error::other)?
+            .map(Response::new)
+            .map_err(|error| {
+                let code = match error.kind() {
+                    ErrorKind::NotFound => Code::NotFound,
+                    ErrorKind::AlreadyExists => Code::AlreadyExists,
+                    ErrorKind::InvalidInput => Code::InvalidArgument,
+                    ErrorKind::ResourceBusy => Code::FailedPrecondition,
+                    ErrorKind::StorageFull => Code::ResourceExhausted,
+                    _ => Code::Internal,
+                };
+                Status::new(code, error.to_string())
+            })
+    }
+}
+
+#[async_trait]
+impl csi::node_server::Node for Driver {
+    async fn node_stage_volume(
+        &self,
+        call: Request<csi::NodeStageVolumeRequest>,
+    ) -> Reply<csi::NodeStageVolumeResponse> {
+        let call = call.into_inner();
+        let (target, options) = (
+            path(&call.staging_target_path)?,
+            mount_options(call.volume_capability.as_ref())?,
+        );
+        let context = call.volume_context;
+        self.on_volume(&call.volume_id, move |volume| {
+            context
+                .get(POOL)
+                .map_or(Ok(()), |pool| volume.check_pool(pool))?;
+            if let Some(bytes) = context.get(super::SIZE).and_then(|it| it.parse().ok()) {
+                // A volume written by hand, without a pool, adopts an existing file.
+                if context.contains_key(POOL) {
+                    volume.check_not_deleted()?;
+                    volume.create(
+                        bytes,
+                        options.is_none(),
+                        context.get(THIN).is_some_and(|it| it == "true"),
+                    )?;
+                }
+                // The volume is usable at its old size; NodeExpandVolume reports the failure.
+                let _ = volume.grow(bytes);
+            }
+            volume.size()?;
+            options.map_or(Ok(()), |options| volume.mount(&target, &options))?;
+            Ok(csi::NodeStageVolumeResponse {})
+        })
+        .await
+    }
+
+    async fn node_unstage_volume(
+        &self,
+        call: Request<csi::NodeUnstageVolumeRequest>,
+    ) -> Reply<csi::NodeUnstageVolumeResponse> {
+        let target = path(&call.get_ref().staging_target_path)?;
+        self.on_volume(&call.get_ref().volume_id, move |volume| {
+            mounts::unmount_tree(&target)?;
+            volume.detach().map(|()| csi::NodeUnstageVolumeResponse {})
+        })
+        .await
+    }
+
+    async fn node_publish_volume(
+        &self,
+        call: Request<csi::NodePublishVolumeRequest>,
+    ) -> Reply<csi::NodePublishVolumeResponse> {
+        let call = call.into_inner();
+        let (target, staging) = (path(&call.target_path)?, path(&call.staging_target_path)?);
+        let block = mount_options(call.volume_capability.as_ref())?.is_none();
+        self.on_volume(&call.volume_id, move |volume| {
+            if !mounts::is_mounted(&target) {
+                if block {
+                    bind_device(volume, &target)
+                } else {
+                    bind_directory(&staging, &target)
+                }?;
+            }
+            if call.readonly {
+                // A remount drops the flags that it does not repeat.
+                let shown = rustix::fs::statvfs(&target)?.f_flag.bits() as u32;
+                let kept = MountFlags::from_bits_retain(shown)
+                    & (MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC);
+                mount_remount(&target, MountFlags::BIND | MountFlags::RDONLY | kept, "")?;
+            }
+            Ok(csi::NodePublishVolumeResponse {})
+        })
+        .await
+    }
+
+    async fn node_unpublish_volume(
+        &self,
+        call: Request<csi::NodeUnpublishVolumeRequest>,
+    ) -> Reply<csi::NodeUnpublishVolumeResponse> {
+        let target = path(&call.get_ref().target_path)?;
+        self.on_volume(&call.get_ref().volume_id, move |_| {
+            mounts::remove_point(&target).map(|()| csi::NodeUnpublishVolumeResponse {})
+        })
+        .await
+    }
+
+    async fn node_get_volume_stats(
+        &self,
+        call: Request<csi::NodeGetVolumeStatsRequest>,
+    ) -> Reply<csi::NodeGetVolumeStatsResponse> {
+        let target = path(&call.get_ref().volume_path)?;
+        self.on_volume(&call.get_ref().volume_id, move |volume| {
+            let usage = |unit: Unit, amounts: [u64; 3]| {
+                let [total, free, available] = amounts.map(u64::cast_signed);
+                csi::VolumeUsage {
+                    unit: unit.into(),
+                    total,
+                    used: total - free,
+                    available,
+                }
+            };
+            let (size, disk) = (volume.size()?, rustix::fs::statvfs(&target)?);
+            let usage = if target.is_dir() {
+                let bytes =
+                    [disk.f_blocks, disk.f_bfree, disk.f_bavail].map(|it| it * disk.f_frsize);
+                vec![
+                    usage(Unit::Bytes, bytes),
+                    usage(Unit::Inodes, [disk.f_files, disk.f_ffree, disk.f_ffree]),
+                ]
+            } else {
+                vec![usage(Unit::Bytes, [size, size, 0])]
+            };
+            Ok(csi::NodeGetVolumeStatsResponse { usage })
+        })
+        .await
+    }
+
+    async fn node_expand_volume(
+        &self,
+        call: Request<csi::NodeExpandVolumeRequest>,
+    ) -> Reply<csi::NodeExpandVolumeResponse> {
+        let (target, bytes) = (
+            path(&call.get_ref().volume_path)?,
+            size(call.get_ref().capacity_range)?,
+        );
+        self.on_volume(&call.get_ref().volume_id, move |volume| {
+            volume.grow(bytes)?;
+            if target.metadata()?.is_dir() {
+                volume.resize_mounted()?;
+            }
+            Ok(csi::NodeExpandVolumeResponse {
+                capacity_bytes: volume.size()?.cast_signed(),
+            })
+        })
+        .await
+    }
+
+    async fn node_get_capabilities(
+        &self,
+        _: Request<csi::NodeGetCapabilitiesRequest>,
+    ) -> Reply<csi::NodeGetCapabilitiesResponse> {
+        let supported = [
+            rpc::Type::StageUnstageVolume,
+            rpc::Type::GetVolumeStats,
+            rpc::Type::ExpandVolume,
+        ];
+        let capabilities = supported
+            .map(|it| csi::NodeServiceCapability {
+                rpc: Some(Rpc { r#type: it.into() }),
+            })
+            .into();
+        Ok(Response::new(csi::NodeGetCapabilitiesResponse {
+            capabilities,
+        }))
+    }
+
+    async fn node_get_info(
+        &self,
+        _: Request<csi::NodeGetInfoRequest>,
+    ) -> Reply<csi::NodeGetInfoResponse> {
+        Ok(Response::new(csi::NodeGetInfoResponse {
+            node_id: self.node.clone(),
+            ..Default::default()
+        }))
+    }
+}
+
+/// The mount options of a file system; `None` for a block volume.
+pub(super) fn mount_options(
+    capability: Option<&csi::VolumeCapability>,
+) -> Result<Option<Vec<String>>, Status> {
+    match capability.and_then(|it| it.access_type.as_ref()) {
+        Some(AccessType::Block(_)) => Ok(None),
+        Some(AccessType::Mount(it)) if matches!(it.fs_type.as_str(), "" | "ext4") => {
+            Ok(Some(it.mount_flags.clone()))
+        }
+        _ => Err(Status::invalid_argument(
+            "the capability must be a block device or ext4",
+        )),
+    }
+}
+
+/// The size in bytes of a volume for this range.
+pub(super) fn size(range: Option<csi::CapacityRange>) -> Result<u64, Status> {
+    let range = range.unwrap_or_default();
+    let size = size_for(range.required_bytes);
+    if (1..size).contains(&range.limit_bytes) {
+        return Err(Status::out_of_range(format!(
+            "the next possible size is {size} bytes"
+        )));
+    }
+    Ok(size.unsigned_abs())
+}
+
+fn path(text: &str) -> Result<PathBuf, Status> {
+    if text.is_empty() {
+        Err(Status::invalid_argument("a required path is missing"))
+    } else {
+        Ok(text.into())
+    }
+}
+
+fn bind_device(volume: &Volume, target: &Path) -> io::Result<()> {
+    let device = LoopDevice::attach(&volume.image())?;
+    // A device file does not hold the device, so its number could come to mean another volume.
+    if device.detaching {
+        return Err(io::Error::new(
+            ErrorKind::ResourceBusy,
+            "an earlier user still has the device open",
+        ));
+    }
+    device.pin()?;
+    std::fs::File::create(target)?;
+    Ok(mount_bind(&device.path, target)?)
+}
+
+fn bind_directory(staging: &Path, target: &Path) -> io::Result<()> {
+    if !mounts::is_mounted(staging) {
+        return Err(io::Error::new(
+            ErrorKind::ResourceBusy,
+            "the volume is not staged",
+        ));
+    }
+    std::fs::create_dir_all(target)?;
+    Ok(mount_bind(staging, target)?)
+}

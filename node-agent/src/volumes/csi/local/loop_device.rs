@@ -1,0 +1,155 @@
+//! Loop devices, through `losetup`. Invariant: a file has at most one device; two would be two caches of one disk.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::volumes::csi::run;
+
+/// A loop device, held open so that the kernel cannot give its number to another file.
+pub(super) struct LoopDevice {
+    pub(super) path: PathBuf,
+    /// It was detached while in use, and disappears when its last user closes it.
+    pub(super) detaching: bool,
+    _open: File,
+}
+
+impl LoopDevice {
+    /// The device of a file, if it has one.
+    pub(super) fn find(file: &Path) -> io::Result<Option<Self>> {
+        let list = || {
+            run(
+                losetup(&[
+                    "--noheadings",
+                    "--raw",
+                    "--output",
+                    "NAME,AUTOCLEAR",
+                    "--associated",
+                ])
+                .arg(file),
+                &[0],
+            )
+        };
+        let found = list()?;
+        let Some((path, autoclear)) = found.split_once(' ') else {
+            return Ok(None);
+        };
+        let (open, detaching) = (File::open(path), autoclear == "1");
+        if detaching && list()? != found {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            path: path.into(),
+            detaching,
+            _open: open?,
+        }))
+    }
+
+    /// The device of a file; a new one if it has none.
+    pub(super) fn attach(file: &Path) -> io::Result<Self> {
+        if let Some(device) = Self::find(file)? {
+            return Ok(device);
+        }
+        let attach = |direct_io| {
+            run(
+                losetup(&["--find", "--show", "--nooverlap", direct_io]).arg(file),
+                &[0],
+            )
+        };
+        // Direct I/O keeps data from being cached twice, but not every file system has it.
+        let path = attach("--direct-io=on").or_else(|_| attach("--direct-io=off"))?;
+        Ok(Self {
+            _open: File::open(&path)?,
+            path: path.into(),
+            detaching: false,
+        })
+    }
+
+    /// Makes the device as large as its file has become.
+    pub(super) fn update_size(&self) -> io::Result<()> {
+        run(losetup(&["--set-capacity"]).arg(&self.path), &[0]).map(drop)
+    }
+
+    /// Keeps the device open until [`LoopDevice::detach`], also across restarts of the agent, by a second loop device on
+    /// top of it. A container knows its device only by number, and the kernel reuses the number of one that is not open.
+    pub(super) fn pin(&self) -> io::Result<()> {
+        if !self.is_pinned()? {
+            run(losetup(&["--find", "--read-only"]).arg(&self.path), &[0])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_pinned(&self) -> io::Result<bool> {
+        Ok(Self::find(&self.path)?.is_some())
+    }
+
+    pub(super) fn detach(self) -> io::Result<()> {
+        Self::find(&self.path)?.map_or(Ok(()), Self::detach)?;
+        run(losetup(&["--detach"]).arg(&self.path), &[0]).map(drop)
+    }
+}
+
+/// Fails on a host that cannot make local volumes.
+pub(super) fn check_support() -> io::Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    for program in ["losetup", "mount", "mkfs.ext4"] {
+        if !std::env::split_paths(&path).any(|dir| dir.join(program).is_file()) {
+            return Err(io::Error::other(format!("{program} is not in PATH")));
+        }
+    }
+    File::open("/dev/loop-control")
+        .map(drop)
+        .map_err(|error| io::Error::other(format!("/dev/loop-control: {error}")))
+}
+
+/// Detaches the loop devices of all files below `dir`. One that is still mounted disappears with its last mount.
+pub fn detach_below(dir: &Path) -> io::Result<()> {
+    let Ok(dir) = dir.canonicalize() else {
+        return Ok(());
+    };
+    for entry in fs::read_dir("/sys/block").into_iter().flatten().flatten() {
+        let is_below = || {
+            fs::read_to_string(entry.path().join("loop/backing_file"))
+                .is_ok_and(|file| Path::new(&file).starts_with(&dir))
+        };
+        let path = Path::new("/dev").join(entry.file_name());
+        // Only the second look, with the device open, is reliable.
+        if is_below()
+            && let Ok(_open) = File::open(&path)
+            && is_below()
+        {
+            LoopDevice {
+                path,
+                detaching: false,
+                _open,
+            }
+            .detach()?;
+        }
+    }
+    Ok(())
+}
+
+fn losetup(args: &[&str]) -> Command {
+    let mut command = Command::new("losetup");
+    command.args(args);
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pinned_device_keeps_its_file_until_the_agent_detaches_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(1 << 20).unwrap();
+        let device = LoopDevice::attach(file.path()).unwrap();
+        device.pin().unwrap();
+        run(losetup(&["--detach"]).arg(&device.path), &[0]).unwrap();
+        drop(device);
+        let device = LoopDevice::find(file.path()).unwrap().expect("attached");
+        assert!(device.is_pinned().unwrap());
+        device.detach().unwrap();
+    }
+}

@@ -1,0 +1,351 @@
+//! The files of local volumes. Everything here blocks.
+//!
+//! ```text
+//! <pool>/<volume>.img                the data; it gets this name only once it is complete
+//! <pool>/.state/id                   tells this disk from its replacement
+//! <pool>/.state/deleted              the volumes that were deleted, one a line: they are never made again
+//! <pool>/.state/<volume>.new         the file while it is being made
+//! <pool>/.state/<volume>.created     the volume has existed, so it is never made again
+//! <pool>/.state/<volume>.growing     the file may be larger than its file system
+//! <pool>/.state/<volume>.thin        space is not reserved
+//! ```
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use rustix::fs::FallocateFlags;
+use rustix::thread::CapabilitySet;
+
+use super::loop_device::LoopDevice;
+use crate::host::mounts::{self, ignore_absent};
+use crate::volumes::csi::run;
+
+/// A new file reads as zeros, so nothing needs to be initialized. No blocks are kept for root.
+const MKFS: [&str; 10] = [
+    "-q",
+    "-F",
+    "-T",
+    "default",
+    "-b",
+    "4096",
+    "-m",
+    "0",
+    "-E",
+    "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
+];
+/// The kernel's zeroing of inode tables would punch holes into the file, and so give reserved space back.
+const MOUNT_OPTIONS: &str = "noinit_itable";
+
+/// It grows by about 40 bytes for each volume, and never shrinks, since a backup of any age may be restored.
+const DELETED: &str = "deleted";
+
+/// A directory of volumes.
+#[derive(Clone)]
+pub(super) struct Pool {
+    pub(super) dir: PathBuf,
+    /// The share of the disk that is not offered.
+    pub(super) headroom_percent: i64,
+}
+
+/// One volume, which need not exist.
+pub(super) struct Volume {
+    pub(super) pool: Pool,
+    pub(super) name: String,
+}
+
+impl Pool {
+    /// The pool's ID; an empty directory gets a new one.
+    pub(super) fn id(&self) -> io::Result<String> {
+        let path = self.state().join("id");
+        if !path.try_exists()? {
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(self.state())?;
+            let id = uuid::Uuid::new_v4().to_string();
+            let new = self.state().join(&id);
+            // Unlike a rename, a link does not replace what a concurrent call wrote.
+            let linked = fs::write(&new, id)
+                .and_then(|()| sync(&new))
+                .and_then(|()| fs::hard_link(&new, &path));
+            ignore_absent(fs::remove_file(&new))?;
+            linked.or_else(|error| if path.exists() { Ok(()) } else { Err(error) })?;
+            sync(&self.state())?;
+        }
+        Ok(fs::read_to_string(path)?.trim().to_owned())
+    }
+
+    /// The free bytes, plus those that these volumes already take; in whole MiB.
+    pub(super) fn size<'a>(&self, volumes: impl Iterator<Item = &'a str>) -> io::Result<i64> {
+        let files = volumes.flat_map(|name| {
+            let volume = Volume {
+                pool: self.clone(),
+                name: name.to_owned(),
+            };
+            volume
+                .state("new")
+                .metadata()
+                .or_else(|_| volume.image().metadata())
+        });
+        let taken: u64 = files.map(|it| it.blocks() * 512).sum();
+        let disk = rustix::fs::statvfs(&self.dir)?;
+        let headroom = (disk.f_blocks * disk.f_frsize / 100).cast_signed() * self.headroom_percent;
+        Ok(((taken + disk.f_bavail * disk.f_frsize).cast_signed() - headroom).max(0) >> 20 << 20)
+    }
+
+    /// The names of the volumes that have a file.
+    pub(super) fn names(&self) -> io::Result<BTreeSet<String>> {
+        let files = fs::read_dir(&self.dir)?.flatten();
+        let names =
+            files.filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".img")?.to_owned()));
+        Ok(names.collect())
+    }
+
+    fn state(&self) -> PathBuf {
+        self.dir.join(".state")
+    }
+}
+
+impl Volume {
+    pub(super) fn image(&self) -> PathBuf {
+        self.pool.dir.join(format!("{}.img", self.name))
+    }
+
+    pub(super) fn state(&self, what: &str) -> PathBuf {
+        self.pool.state().join(format!("{}.{what}", self.name))
+    }
+
+    /// The size in bytes. Fails with `NotFound` if the volume does not exist.
+    pub(super) fn size(&self) -> io::Result<u64> {
+        let image = self.image();
+        let meta = image.metadata().map_err(|error| {
+            io::Error::new(error.kind(), format!("{}: {error}", image.display()))
+        })?;
+        Ok(meta.len())
+    }
+
+    /// Fails unless the pool is the one that the volume was provisioned in.
+    pub(super) fn check_pool(&self, expected: &str) -> io::Result<()> {
+        let (found, dir) = (self.pool.id()?, self.pool.dir.display());
+        if found == expected {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the disk was replaced or is not mounted: the volume is in pool {expected}, but {dir} holds pool {found}. \
+             Mount the disk, or delete the claim to start with an empty volume"
+        )))
+    }
+
+    /// Fails for a volume that was deleted, and that a restore of the store has brought back.
+    pub(super) fn check_not_deleted(&self) -> io::Result<()> {
+        let list = self.pool.state().join(DELETED);
+        if self.image().try_exists()? || !list.try_exists()? {
+            return Ok(());
+        }
+        for line in BufReader::new(File::open(list)?).split(b'\n') {
+            if line? == self.name.as_bytes() {
+                let message = format!(
+                    "{} was deleted, and a restore of the store does not bring data back. \
+                     Restore the file, or delete the claim to start with an empty volume",
+                    self.image().display()
+                );
+                return Err(io::Error::new(ErrorKind::NotFound, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the volume, unless it exists or has existed.
+    pub(super) fn create(&self, bytes: u64, block: bool, thin: bool) -> io::Result<()> {
+        if self.state("created").try_exists()? {
+            return self.size().map(drop);
+        }
+        if !self.image().try_exists()? {
+            self.pool.id()?;
+            if thin {
+                self.mark("thin")?;
+            }
+            let new = self.state("new");
+            self.make(&new, bytes, block)
+                .inspect_err(|_| drop(fs::remove_file(&new)))?;
+            fs::rename(new, self.image())?;
+            sync(&self.pool.dir)?;
+        }
+        self.mark("created")
+    }
+
+    /// Grows the file and its device to at least `bytes`. The file system follows in [`Volume::resize_mounted`].
+    pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
+        let size = self.size()?;
+        if bytes > size {
+            let file = File::options().write(true).open(self.image())?;
+            // Truncating frees what a failed reservation took.
+            self.reserve(&file, bytes)
+                .inspect_err(|_| drop(file.set_len(size)))?;
+            self.mark("growing")?;
+            file.set_len(bytes)?;
+            file.sync_all()?;
+        }
+        if self.state("growing").exists()
+            && let Some(device) = LoopDevice::find(&self.image())?
+        {
+            device.update_size()?;
+        }
+        Ok(())
+    }
+
+    /// Mounts the file system, unless `target` is a mount point.
+    pub(super) fn mount(&self, target: &Path, options: &[String]) -> io::Result<()> {
+        if mounts::is_mounted(target) {
+            return Ok(());
+        }
+        let options = format!("{MOUNT_OPTIONS},{}", options.join(","));
+        if options.split(',').any(|it| it == "discard") && !self.state("thin").exists() {
+            return Err(io::Error::new(
+                ErrorKind::InvalidInput,
+                "the mount option discard gives reserved space back; use it with thin volumes",
+            ));
+        }
+        let device = LoopDevice::attach(&self.image())?;
+        // Online growth is preferred, because only it is journaled.
+        if self.state("growing").exists() && !can_resize_mounted() {
+            run(Command::new("e2fsck").arg("-fp").arg(&device.path), &[0, 1])?;
+            self.resize(&device)?;
+        }
+        // fstrim and resize2fs punch holes. On a full disk the data must still be reachable.
+        if let Err(error) = self.reserve(
+            &File::options().write(true).open(self.image())?,
+            self.size()?,
+        ) {
+            tracing::warn!(volume = self.name, %error, "the volume's space is not fully reserved");
+        }
+        run(
+            Command::new("mount")
+                .args(["-t", "ext4", "-o", &options])
+                .arg(&device.path)
+                .arg(target),
+            &[0],
+        )?;
+        // Databases refuse to initialize a directory that is not empty. e2fsck recreates this one when it needs it.
+        if fs::read_dir(target)?.take(2).count() == 1 && target.join("lost+found").exists() {
+            let _ = fs::set_permissions(target, Permissions::from_mode(0o777));
+        }
+        let _ = fs::remove_dir(target.join("lost+found"));
+        Ok(())
+    }
+
+    /// Grows the mounted file system to the size of its file.
+    pub(super) fn resize_mounted(&self) -> io::Result<()> {
+        if !self.state("growing").exists() {
+            return Ok(());
+        }
+        if !can_resize_mounted() {
+            let cause = "the node agent lacks CAP_SYS_RESOURCE, so the file system grows at the next mount; restart the pods that use it";
+            return Err(io::Error::new(ErrorKind::ResourceBusy, cause));
+        }
+        self.resize(&LoopDevice::attach(&self.image())?)?;
+        self.reserve(
+            &File::options().write(true).open(self.image())?,
+            self.size()?,
+        )
+    }
+
+    pub(super) fn detach(&self) -> io::Result<()> {
+        LoopDevice::find(&self.image())?.map_or(Ok(()), LoopDevice::detach)
+    }
+
+    /// Deletes the data. It needs no space, so it works on a full disk. A pod that was deleted by force keeps its
+    /// device until it has stopped.
+    pub(super) fn delete(&self) -> io::Result<()> {
+        if let Some(device) = LoopDevice::find(&self.image())?
+            && device.is_pinned()?
+        {
+            return Err(io::Error::new(
+                ErrorKind::ResourceBusy,
+                "a pod still has the block device",
+            ));
+        }
+        self.detach()?;
+        let files = [self.image()]
+            .into_iter()
+            .chain(["new", "growing", "thin"].map(|it| self.state(it)));
+        files.map(fs::remove_file).try_for_each(ignore_absent)?;
+        // If the list cannot grow, the mark stays, which has the same effect.
+        if self.state("created").try_exists()? && self.list_as_deleted().is_ok() {
+            fs::remove_file(self.state("created"))?;
+        }
+        Ok(())
+    }
+
+    fn list_as_deleted(&self) -> io::Result<()> {
+        let path = self.pool.state().join(DELETED);
+        let mut list = File::options().append(true).create(true).open(path)?;
+        // The line break comes first, in case a crash has cut the last entry short.
+        list.write_all(format!("\n{}", self.name).as_bytes())?;
+        list.sync_all()?;
+        sync(&self.pool.state())
+    }
+
+    fn make(&self, path: &Path, bytes: u64, block: bool) -> io::Result<()> {
+        // A new inode, because the mkfs of a killed agent may still write to the old one.
+        ignore_absent(fs::remove_file(path))?;
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        file.set_len(bytes)?;
+        if !block {
+            run(Command::new("mkfs.ext4").args(MKFS).arg(path), &[0])?;
+        }
+        self.reserve(&file, bytes)?;
+        file.sync_all()
+    }
+
+    fn reserve(&self, file: &File, bytes: u64) -> io::Result<()> {
+        let missing = bytes.saturating_sub(file.metadata()?.blocks() * 512);
+        if missing == 0 || self.state("thin").exists() {
+            return Ok(());
+        }
+        let disk = rustix::fs::fstatvfs(file)?;
+        // An attempt that cannot succeed would fill the disk for a moment, which the store or other pods may share.
+        if missing > disk.f_bavail * disk.f_frsize {
+            return Err(io::Error::new(
+                ErrorKind::StorageFull,
+                format!(
+                    "{} has no room for {missing} more bytes",
+                    self.pool.dir.display()
+                ),
+            ));
+        }
+        Ok(rustix::fs::fallocate(
+            file,
+            FallocateFlags::KEEP_SIZE,
+            0,
+            bytes,
+        )?)
+    }
+
+    fn resize(&self, device: &LoopDevice) -> io::Result<()> {
+        run(Command::new("resize2fs").arg(&device.path), &[0])?;
+        fs::remove_file(self.state("growing"))
+    }
+
+    fn mark(&self, what: &str) -> io::Result<()> {
+        fs::write(self.state(what), "")?;
+        sync(&self.pool.state())
+    }
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+fn can_resize_mounted() -> bool {
+    rustix::thread::capabilities(None)
+        .is_ok_and(|it| it.effective.contains(CapabilitySet::SYS_RESOURCE))
+}

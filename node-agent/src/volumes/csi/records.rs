@@ -1,0 +1,240 @@
+//! The kubelet directory, in the layout that CSI drivers expect, and the records that make unmounting possible.
+//!
+//! ```text
+//! plugins/kubernetes.io/csi/<driver>/<sha256 of handle>/{vol_data.json,globalmount}     once per node
+//! pods/<uid>/volumes/kubernetes.io~csi/<volume>/{vol_data.json,mount}                   once per pod
+//! ```
+//!
+//! Invariant: a record is written before the driver is called, and removed only after the opposite call succeeded.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::path::{Path, PathBuf};
+
+use corten_api::rules::storage::{claim_name, local};
+use k8s_openapi::api::core::v1::Volume;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::config::Config;
+use crate::host::mounts::{self, ignore_absent};
+use crate::supervisor::record::{boot_id, read_json, write_json, write_json_durably};
+use crate::traits::{PreparedVolume, VolumeRequest};
+
+const RECORD: &str = "vol_data.json";
+const STAGING: &str = "plugins/kubernetes.io/csi";
+const POD_VOLUMES: &str = "volumes/kubernetes.io~csi";
+
+/// The kubelet directory.
+pub(super) struct Layout(pub(super) PathBuf);
+
+/// A directory with a record and a mount point.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct VolumeDir {
+    pub(super) path: PathBuf,
+    pub(super) mount: PathBuf,
+}
+
+/// The content of `vol_data.json`. Some drivers read the first two fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Record {
+    pub(super) driver_name: String,
+    pub(super) volume_handle: String,
+    /// `None` for an inline volume.
+    pub(super) claim: Option<String>,
+    pub(super) attached: bool,
+    pub(super) block: bool,
+    pub(super) read_only: bool,
+    pub(super) republish: bool,
+    pub(super) published: Option<Published>,
+}
+
+/// A completed mount.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Published {
+    boot_id: String,
+    /// A driver may also fill a plain directory.
+    is_mount_point: bool,
+}
+
+impl Layout {
+    pub(super) fn create(config: &Config) -> io::Result<Self> {
+        let root = std::path::absolute(config.resolved_kubelet_dir())?;
+        if std::os::unix::net::UnixStream::connect(root.join("pod-resources/kubelet.sock")).is_ok()
+        {
+            return Err(io::Error::other(
+                "a running kubelet uses it; stop it, or set kubelet_dir",
+            ));
+        }
+        for name in ["plugins", "plugins_registry", "pods"] {
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o750)
+                .create(root.join(name))?;
+        }
+        // `corten down` and `corten reset` find the directories by these links.
+        for (name, target) in [("kubelet-dir", &root), ("volume-dir", &config.volume_dir)] {
+            let link = config.data_dir.join(name);
+            if fs::read_link(&link).ok().as_ref() != Some(target) {
+                ignore_absent(fs::remove_file(&link))?;
+                symlink(target, link)?;
+            }
+        }
+        Ok(Self(root))
+    }
+
+    /// Makes the directory a shared mount, so that the mounts of drivers in containers reach the host.
+    pub(super) fn share(&self) -> io::Result<()> {
+        match mounts::propagation_of(&self.0)?.shared {
+            true => Ok(()),
+            false => crate::container::sandbox::share_mounts_of(&self.0),
+        }
+    }
+
+    /// The volume's directory for the whole node. It also identifies the volume.
+    pub(super) fn staging(&self, record: &Record) -> PathBuf {
+        self.0
+            .join(STAGING)
+            .join(&record.driver_name)
+            .join(hex::encode(Sha256::digest(&record.volume_handle)))
+    }
+
+    pub(super) fn staged(&self) -> Vec<VolumeDir> {
+        entries(&self.0.join(STAGING))
+            .iter()
+            .flat_map(|driver| entries(driver))
+            .map(VolumeDir::of_node)
+            .collect()
+    }
+
+    /// The parent of the directories of a pod's volumes.
+    pub(super) fn pod_volumes(&self, uid: &str) -> PathBuf {
+        self.0.join("pods").join(uid).join(POD_VOLUMES)
+    }
+
+    pub(super) fn pod_uids(&self) -> Vec<String> {
+        entries(&self.0.join("pods"))
+            .iter()
+            .filter_map(|it| Some(it.file_name()?.to_str()?.to_owned()))
+            .collect()
+    }
+
+    pub(super) fn of_pod(&self, uid: &str) -> Vec<VolumeDir> {
+        entries(&self.pod_volumes(uid))
+            .into_iter()
+            .map(VolumeDir::of_pod)
+            .collect()
+    }
+
+    /// The volume directories of all pods, each with its staging directory; `None` where the record is lost.
+    pub(super) fn uses(&self) -> Vec<(VolumeDir, Option<PathBuf>)> {
+        let dirs = self
+            .pod_uids()
+            .into_iter()
+            .flat_map(|uid| self.of_pod(&uid));
+        dirs.map(|dir| (dir.clone(), dir.record().map(|it| self.staging(&it))))
+            .collect()
+    }
+
+    /// A pod's volume, if it is mounted.
+    pub(super) fn published(
+        &self,
+        request: &VolumeRequest,
+        wanted: &Volume,
+    ) -> Option<(VolumeDir, Record)> {
+        let claim = claim_name(&request.pod, wanted);
+        self.of_pod(&request.pod_ref.uid)
+            .into_iter()
+            .find_map(|dir| {
+                let record = dir.record().filter(|it| it.claim == claim)?;
+                ((claim.is_some() || dir.path.ends_with(&wanted.name)) && dir.is_published())
+                    .then_some((dir, record))
+            })
+    }
+}
+
+impl VolumeDir {
+    pub(super) fn of_pod(path: PathBuf) -> Self {
+        Self {
+            mount: path.join("mount"),
+            path,
+        }
+    }
+
+    pub(super) fn of_node(path: PathBuf) -> Self {
+        Self {
+            mount: path.join("globalmount"),
+            path,
+        }
+    }
+
+    /// The mount point, as CSI calls name it.
+    pub(super) fn target(&self) -> String {
+        self.mount.to_string_lossy().into_owned()
+    }
+
+    pub(super) fn record(&self) -> Option<Record> {
+        read_json(&self.path.join(RECORD)).ok()
+    }
+
+    pub(super) fn write(&self, record: &Record) -> io::Result<()> {
+        fs::create_dir_all(&self.path)?;
+        // A power loss undoes all that the local driver did, so its records need not survive one.
+        match record.driver_name.as_str() {
+            local::DRIVER => write_json(&self.path.join(RECORD), record),
+            _ => write_json_durably(&self.path.join(RECORD), record),
+        }
+    }
+
+    /// The state to record after a successful mount.
+    pub(super) fn observe(&self) -> Published {
+        Published {
+            boot_id: boot_id(),
+            is_mount_point: mounts::is_mounted(&self.mount),
+        }
+    }
+
+    /// Whether a mount was completed, and has been undone neither by a reboot nor by hand.
+    pub(super) fn is_published(&self) -> bool {
+        self.record()
+            .and_then(|it| it.published)
+            .is_some_and(|it| it == self.observe())
+    }
+
+    /// Unmounts what a driver has left, and removes the directory. Fails if the mount point then still has content.
+    pub(super) fn remove(&self) -> io::Result<()> {
+        mounts::remove_point(&self.mount).map_err(|error| {
+            io::Error::other(format!("cannot remove {}: {error}", self.target()))
+        })?;
+        // The record, and the temporary files of interrupted writes.
+        for file in entries(&self.path)
+            .iter()
+            .filter(|it| it.to_string_lossy().contains(RECORD))
+        {
+            fs::remove_file(file)?;
+        }
+        ignore_absent(fs::remove_dir(&self.path))
+    }
+}
+
+impl Record {
+    pub(super) fn prepared(&self, dir: &VolumeDir) -> PreparedVolume {
+        PreparedVolume {
+            host_path: dir.mount.clone(),
+            read_only: self.read_only,
+            is_file: self.block,
+        }
+    }
+}
+
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path())
+        .collect()
+}

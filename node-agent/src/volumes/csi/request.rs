@@ -1,0 +1,324 @@
+//! What a CSI driver is told about a volume: its capability and context, and who applies `fsGroup`. Pure.
+
+use std::collections::HashMap;
+
+use corten_api::rules::storage::{local, pod_claims, volume};
+use corten_proto::plugins::csi::VolumeCapability;
+use corten_proto::plugins::csi::node_service_capability::rpc::Type as Capability;
+use corten_proto::plugins::csi::volume_capability::access_mode::Mode;
+use corten_proto::plugins::csi::volume_capability::{
+    AccessMode, AccessType, BlockVolume, MountVolume,
+};
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, SecretReference,
+    Volume,
+};
+use k8s_openapi::api::storage::v1::CSIDriverSpec;
+use sha2::{Digest, Sha256};
+
+use crate::traits::VolumeRequest;
+
+/// A persistent or inline CSI volume, as one pod uses it.
+#[derive(Default)]
+pub(super) struct Source {
+    /// The name of the PersistentVolume, or of the inline volume in the pod.
+    pub(super) name: String,
+    pub(super) csi: CSIPersistentVolumeSource,
+    /// `None` for an inline volume.
+    pub(super) claim: Option<Box<PersistentVolumeClaim>>,
+    pub(super) size_bytes: i64,
+    pub(super) block: bool,
+    pub(super) read_only: bool,
+    access_modes: Vec<String>,
+    mount_options: Vec<String>,
+}
+
+impl Source {
+    /// `None` if the volume has no CSI source.
+    pub(super) fn persistent(
+        request: &VolumeRequest,
+        claim: &PersistentVolumeClaim,
+        volume: &PersistentVolume,
+    ) -> Option<Self> {
+        let csi = volume::csi(volume)?.clone();
+        // A claim that the pod names twice is published once.
+        let mut uses =
+            pod_claims(&request.pod).filter(|(_, name)| Some(name) == claim.metadata.name.as_ref());
+        Some(Self {
+            name: volume::name(volume).to_owned(),
+            claim: Some(Box::new(claim.clone())),
+            size_bytes: volume::capacity(volume),
+            block: volume::is_block(volume),
+            read_only: csi.read_only == Some(true) || uses.all(|(it, _)| is_read_only(it)),
+            access_modes: volume::access_modes(volume).to_vec(),
+            mount_options: volume
+                .spec
+                .as_ref()?
+                .mount_options
+                .clone()
+                .unwrap_or_default(),
+            csi,
+        })
+    }
+
+    /// `None` if the volume has no CSI source.
+    pub(super) fn inline(request: &VolumeRequest, wanted: &Volume) -> Option<Self> {
+        let (inline, pod) = (wanted.csi.clone()?, &request.pod_ref);
+        let csi = CSIPersistentVolumeSource {
+            driver: inline.driver,
+            volume_handle: format!(
+                "csi-{:x}",
+                Sha256::digest(format!("{}{}", pod.uid, wanted.name))
+            ),
+            fs_type: inline.fs_type,
+            volume_attributes: inline.volume_attributes,
+            node_publish_secret_ref: inline.node_publish_secret_ref.map(|it| SecretReference {
+                name: Some(it.name),
+                namespace: Some(pod.namespace.clone()),
+            }),
+            ..CSIPersistentVolumeSource::default()
+        };
+        Some(Self {
+            name: wanted.name.clone(),
+            csi,
+            read_only: inline.read_only == Some(true),
+            ..Self::default()
+        })
+    }
+
+    /// Whoever may create a pod chooses the attributes of an inline volume, so a driver must opt in to them.
+    pub(super) fn check_lifecycle(&self, driver: &CSIDriverSpec) -> Result<(), String> {
+        let mode = if self.claim.is_some() {
+            "Persistent"
+        } else {
+            "Ephemeral"
+        };
+        let supported = driver
+            .volume_lifecycle_modes
+            .as_ref()
+            .map_or(self.claim.is_some(), |it| it.iter().any(|it| it == mode));
+        supported.then_some(()).ok_or_else(|| {
+            format!(
+                "volume mode {mode:?} not supported by driver {}",
+                self.csi.driver
+            )
+        })
+    }
+
+    pub(super) fn capability(
+        &self,
+        capabilities: &[Capability],
+        fs_group: Option<u32>,
+    ) -> VolumeCapability {
+        let counts_writers = capabilities.contains(&Capability::SingleNodeMultiWriter);
+        let mode = match self.access_modes.first().map(String::as_str) {
+            Some("ReadOnlyMany") => Mode::MultiNodeReaderOnly,
+            Some("ReadWriteMany") => Mode::MultiNodeMultiWriter,
+            Some("ReadWriteOncePod") if counts_writers => Mode::SingleNodeSingleWriter,
+            _ if counts_writers => Mode::SingleNodeMultiWriter,
+            _ => Mode::SingleNodeWriter,
+        };
+        let group = fs_group.filter(|_| capabilities.contains(&Capability::VolumeMountGroup));
+        let mount = MountVolume {
+            fs_type: self.csi.fs_type.clone().unwrap_or_default(),
+            mount_flags: self.mount_options.clone(),
+            volume_mount_group: group.map(|it| it.to_string()).unwrap_or_default(),
+        };
+        VolumeCapability {
+            access_mode: Some(AccessMode { mode: mode.into() }),
+            access_type: Some(if self.block {
+                AccessType::Block(BlockVolume {})
+            } else {
+                AccessType::Mount(mount)
+            }),
+        }
+    }
+
+    /// The volume context. The local driver also learns the size, because it creates a volume when it is first staged.
+    pub(super) fn context(&self) -> HashMap<String, String> {
+        let mut context: HashMap<_, _> = self
+            .csi
+            .volume_attributes
+            .clone()
+            .into_iter()
+            .flatten()
+            .collect();
+        if self.csi.driver == local::DRIVER {
+            context.insert(
+                crate::volumes::csi::local::SIZE.to_owned(),
+                self.size_bytes.to_string(),
+            );
+        }
+        context
+    }
+
+    /// The context entries for drivers with `podInfoOnMount`.
+    pub(super) fn pod_info(&self, request: &VolumeRequest) -> [(String, String); 5] {
+        let pod = &request.pod_ref;
+        [
+            ("pod.name", pod.name.as_str()),
+            ("pod.namespace", &pod.namespace),
+            ("pod.uid", &pod.uid),
+            ("serviceAccount.name", service_account(&request.pod)),
+            (
+                "ephemeral",
+                if self.claim.is_none() {
+                    "true"
+                } else {
+                    "false"
+                },
+            ),
+        ]
+        .map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value.to_owned()))
+    }
+
+    /// Whether the agent changes the group of the volume's files.
+    pub(super) fn takes_fs_group(
+        &self,
+        driver: &CSIDriverSpec,
+        capabilities: &[Capability],
+    ) -> bool {
+        let single_node = self.claim.is_none()
+            || self
+                .access_modes
+                .iter()
+                .any(|it| it.starts_with("ReadWriteOnce"));
+        let by_policy = match driver.fs_group_policy.as_deref() {
+            Some("None") => false,
+            Some("File") => true,
+            _ => single_node && self.csi.fs_type.as_ref().is_some_and(|it| !it.is_empty()),
+        };
+        by_policy
+            && !self.block
+            && !self.read_only
+            && !capabilities.contains(&Capability::VolumeMountGroup)
+    }
+}
+
+pub(super) fn service_account(pod: &Pod) -> &str {
+    pod.spec
+        .as_ref()
+        .and_then(|it| it.service_account_name.as_deref())
+        .unwrap_or("default")
+}
+
+pub(super) fn is_read_only(wanted: &Volume) -> bool {
+    wanted
+        .persistent_volume_claim
+        .as_ref()
+        .is_some_and(|it| it.read_only == Some(true))
+}
+
+/// Checks that containers mount file systems and map block devices. The error is upstream's text.
+pub(super) fn check_mode(pod: &Pod, name: &str, block: bool) -> Result<(), String> {
+    for (_, container) in crate::container::spec::containers(pod) {
+        if block
+            && container
+                .volume_mounts
+                .iter()
+                .flatten()
+                .any(|it| it.name == name)
+        {
+            return Err(format!(
+                "volume {name} has volumeMode Block, but is specified in volumeMounts"
+            ));
+        }
+        if !block
+            && container
+                .volume_devices
+                .iter()
+                .flatten()
+                .any(|it| it.name == name)
+        {
+            return Err(format!(
+                "volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
+            ));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn access_mode_and_fs_group_follow_what_the_driver_supports() {
+        for (asked, supported, policy, mode, chown) in [
+            (
+                "ReadWriteOnce",
+                Capability::Unknown,
+                None,
+                Mode::SingleNodeWriter,
+                true,
+            ),
+            (
+                "ReadWriteOnce",
+                Capability::VolumeMountGroup,
+                Some("File"),
+                Mode::SingleNodeWriter,
+                false,
+            ),
+            (
+                "ReadWriteOnce",
+                Capability::SingleNodeMultiWriter,
+                Some("None"),
+                Mode::SingleNodeMultiWriter,
+                false,
+            ),
+            (
+                "ReadWriteOncePod",
+                Capability::SingleNodeMultiWriter,
+                None,
+                Mode::SingleNodeSingleWriter,
+                true,
+            ),
+            (
+                "ReadWriteMany",
+                Capability::Unknown,
+                None,
+                Mode::MultiNodeMultiWriter,
+                false,
+            ),
+            (
+                "ReadOnlyMany",
+                Capability::Unknown,
+                Some("File"),
+                Mode::MultiNodeReaderOnly,
+                true,
+            ),
+        ] {
+            let mut source = Source {
+                access_modes: vec![asked.to_owned()],
+                claim: Some(Box::default()),
+                ..Source::default()
+            };
+            source.csi.fs_type = Some("ext4".to_owned());
+            let driver = CSIDriverSpec {
+                fs_group_policy: policy.map(str::to_owned),
+                ..CSIDriverSpec::default()
+            };
+            assert_eq!(
+                source
+                    .capability(&[supported], None)
+                    .access_mode
+                    .unwrap()
+                    .mode(),
+                mode
+            );
+            assert_eq!(
+                source.takes_fs_group(&driver, &[supported]),
+                chown,
+                "{asked} {supported:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_inline_volume_needs_a_driver_that_opted_in() {
+        let mut driver = CSIDriverSpec::default();
+        assert!(Source::default().check_lifecycle(&driver).is_err());
+        driver.volume_lifecycle_modes = Some(vec!["Ephemeral".to_owned()]);
+        assert!(Source::default().check_lifecycle(&driver).is_ok());
+    }
+}

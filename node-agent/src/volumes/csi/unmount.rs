@@ -1,0 +1,156 @@
+//! Unpublishes and unstages CSI volumes from their records alone, and reports `volumesInUse`. Invariant: a volume is
+//! reported as in use from before it is staged until after it is unstaged.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::rules::storage::unique_name;
+use corten_client::options::Patch;
+use corten_proto::plugins::csi::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest};
+use k8s_openapi::api::core::v1::Node;
+use serde_json::json;
+
+use super::records::{Record, VolumeDir};
+use super::{Storage, blocking, failed, text};
+
+/// How often volumes without a pod are looked for.
+const CLEANUP: Duration = Duration::from_secs(30);
+
+impl Storage {
+    /// Unmounts all CSI volumes of a pod. One that fails does not hold up the others.
+    pub(crate) async fn teardown(&self, uid: &str) -> Result<(), String> {
+        let mut result = Ok(());
+        for dir in self.layout.of_pod(uid) {
+            result = result.and(Box::pin(self.unpublish(dir)).await);
+        }
+        for parent in self.layout.pod_volumes(uid).ancestors().take(3) {
+            let _ = std::fs::remove_dir(parent);
+        }
+        result
+    }
+
+    /// Cleans up after crashes and lost records, and repeats reports that failed.
+    pub(super) async fn keep_clean(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(CLEANUP).await;
+            let mut result = Ok(());
+            for uid in self.layout.pod_uids() {
+                if self
+                    .pods_dir
+                    .join(&uid)
+                    .try_exists()
+                    .is_ok_and(|exists| !exists)
+                {
+                    result = result.and(self.teardown(&uid).await);
+                }
+            }
+            result = result.and(self.unstage_unused().await);
+            if let Err(error) = result.and(self.report_in_use().await) {
+                tracing::warn!(error, "unused volumes are not cleaned up yet");
+            }
+        }
+    }
+
+    pub(super) async fn report_in_use(&self) -> Result<(), String> {
+        let _reporting = self.reporting.lock().await;
+        let records = self
+            .layout
+            .staged()
+            .into_iter()
+            .filter_map(|dir| dir.record());
+        let names: BTreeSet<String> = records
+            .filter(|it| it.attached)
+            .map(|it| unique_name(&it.driver_name, &it.volume_handle))
+            .collect();
+        // A restore or a new registration changes the list behind this agent, so it is read each time.
+        let node: Node = self.client.get("", &self.node).await.map_err(text)?;
+        let shown = node.status.and_then(|status| status.volumes_in_use);
+        if BTreeSet::from_iter(shown.unwrap_or_default()) != names {
+            let patch = Patch::Merge(json!({"status": {"volumesInUse": names}}));
+            self.client
+                .patch_status::<Node>("", &self.node, &patch)
+                .await
+                .map_err(text)?;
+        }
+        Ok(())
+    }
+
+    async fn unpublish(&self, dir: VolumeDir) -> Result<(), String> {
+        let Some(record) = dir.record() else {
+            tracing::warn!(dir = %dir.path.display(), "a volume's record is lost; unmounting it without its driver");
+            self.stats.forget(&dir);
+            blocking(move || dir.remove()).await?;
+            return self.unstage_unused().await;
+        };
+        let staging = VolumeDir::of_node(self.layout.staging(&record));
+        let _lock = self.lock(staging.path.clone()).await;
+        self.stats.forget(&dir);
+        let call = NodeUnpublishVolumeRequest {
+            volume_id: record.volume_handle.clone(),
+            target_path: dir.target(),
+        };
+        let answer = self
+            .drivers
+            .get(&record.driver_name)?
+            .node()
+            .node_unpublish_volume(call)
+            .await;
+        done_or_gone(answer).map_err(failed("NodeUnpublishVolume"))?;
+        let mut others = self.layout.uses();
+        others.retain(|(other, _)| *other != dir);
+        if !may_be_used(&staging, &others) {
+            self.unstage(staging, Some(record)).await?;
+        }
+        blocking(move || dir.remove()).await
+    }
+
+    async fn unstage_unused(&self) -> Result<(), String> {
+        let (mut result, uses) = (Ok(()), self.layout.uses());
+        let mut unused = self.layout.staged();
+        unused.retain(|staging| !may_be_used(staging, &uses));
+        for staging in unused {
+            let _lock = self.lock(staging.path.clone()).await;
+            if !may_be_used(&staging, &self.layout.uses()) {
+                let record = staging.record();
+                result = result.and(self.unstage(staging, record).await);
+            }
+        }
+        result
+    }
+
+    async fn unstage(&self, staging: VolumeDir, record: Option<Record>) -> Result<(), String> {
+        if let Some(record) = &record {
+            let driver = self.drivers.get(&record.driver_name)?;
+            let call = NodeUnstageVolumeRequest {
+                volume_id: record.volume_handle.clone(),
+                staging_target_path: self.staging_target(&driver, record),
+            };
+            if !call.staging_target_path.is_empty() {
+                done_or_gone(driver.node().node_unstage_volume(call).await)
+                    .map_err(failed("NodeUnstageVolume"))?;
+            }
+        }
+        blocking(move || staging.remove()).await?;
+        if record.is_some_and(|it| it.attached) {
+            self.report_in_use().await?;
+        }
+        Ok(())
+    }
+}
+
+/// A mount whose record is lost could be of any volume.
+fn may_be_used(staging: &VolumeDir, uses: &[(VolumeDir, Option<std::path::PathBuf>)]) -> bool {
+    uses.iter().any(|(dir, volume)| match volume {
+        Some(volume) => *volume == staging.path,
+        None => crate::host::mounts::is_mounted(&dir.mount),
+    })
+}
+
+/// A volume that no longer exists must not keep its pod from being deleted.
+fn done_or_gone<T>(answer: tonic::Result<T>) -> tonic::Result<()> {
+    match answer {
+        Err(status) if status.code() != tonic::Code::NotFound => Err(status),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,70 @@
+//! What every pod worker shares: services, paths and facts of the node.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+
+use crate::cgroup::Cgroups;
+use crate::container::runtime::ContainerRuntime;
+use crate::container::sandbox::DnsSettings;
+use crate::container::spec::env::PodFacts;
+use crate::container::spec::sysctls::Allowed;
+use crate::devices::Devices;
+use crate::fence::Fence;
+use crate::host::{Capacity, HostFacts};
+use crate::paths::Paths;
+use crate::pod::types::Now;
+use crate::probes::ProbeCounts;
+use crate::stats::metrics::Metrics;
+use crate::traits::{ImageService, ObjectSource, PodApi, PodNetwork, VolumeService};
+
+/// Settings and services of this node.
+pub struct NodeContext {
+    pub node_name: String,
+    pub host_ips: Vec<IpAddr>,
+    pub paths: Paths,
+    pub pod_pids_limit: Option<i64>,
+    /// For the process that holds a shared PID namespace: the supervisors' binary.
+    pub binary: PathBuf,
+    pub dns: DnsSettings,
+    pub allocatable: Capacity,
+    pub host: HostFacts,
+    /// The sysctls that pods may set.
+    pub sysctls: Allowed,
+    pub cgroups: Cgroups,
+    pub origin: Instant,
+    pub probes: ProbeCounts,
+    pub metrics: Metrics,
+    pub fence: Arc<Fence>,
+    pub runtime: Arc<dyn ContainerRuntime>,
+    pub images: Arc<dyn ImageService>,
+    pub volumes: Arc<dyn VolumeService>,
+    /// `None` in tests that have no API server.
+    pub devices: Option<Arc<Devices>>,
+    pub network: Arc<dyn PodNetwork>,
+    pub objects: Arc<dyn ObjectSource>,
+    pub api: Arc<dyn PodApi>,
+}
+
+impl NodeContext {
+    /// Both clocks; the monotonic one starts an hour in, so that "ten minutes ago" is always representable.
+    pub fn now(&self) -> Now {
+        Now {
+            mono: self.origin.elapsed() + Duration::from_secs(3600),
+            wall: Timestamp::now(),
+        }
+    }
+
+    /// The node and address values for the downward API.
+    pub fn pod_facts(&self, pod_ips: Vec<IpAddr>) -> PodFacts {
+        PodFacts {
+            node_name: self.node_name.clone(),
+            host_ips: self.host_ips.clone(),
+            pod_ips,
+            allocatable: self.allocatable.clone(),
+        }
+    }
+}
