@@ -3,9 +3,10 @@
 
 mod networks;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
+use anyhow::{Context, Result, bail};
 use corten_api::rules::ip::{Family, PerFamily};
 use corten_client::ClientConfig;
 
@@ -99,7 +100,7 @@ impl HostSettings {
     /// A host may lack the second family: its pods then reach other nodes through the tunnel.
     fn node_ips(&self) -> PerFamily<IpAddr> {
         let detect = |family| {
-            crate::host::address(family)
+            crate::cluster::address(family)
                 .ok()
                 .filter(|ip| !self.networks.contains(*ip))
         };
@@ -279,5 +280,23 @@ impl HostSettings {
             ingress_dir: Some(self.run_dir.join("ingress")),
             ..corten_proxy::Config::default()
         }
+    }
+}
+
+/// The source address of the default route. Nothing is sent: connecting a UDP socket only picks a route.
+pub(crate) fn address(family: Family) -> Result<IpAddr> {
+    let socket = UdpSocket::bind((family.unspecified(), 0))?;
+    // Addresses for documentation, RFC 5737 and RFC 3849.
+    socket
+        .connect((family.choose("192.0.2.1", "2001:db8::1"), 9))
+        .with_context(|| {
+            format!(
+                "this machine has no default route for {family}; give its address with --node-ip"
+            )
+        })?;
+    let is_link_local = |ip| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    match socket.local_addr()?.ip() {
+        ip if !ip.is_loopback() && !ip.is_unspecified() && !is_link_local(ip) => Ok(ip),
+        _ => bail!("cannot find this machine's address; give it with --node-ip"),
     }
 }

@@ -4,6 +4,7 @@
 pub mod backups;
 pub mod certificates;
 pub mod config;
+pub mod context;
 pub mod daemon;
 pub mod layout;
 pub(crate) mod members;
@@ -14,16 +15,17 @@ pub mod render;
 pub mod units;
 mod vip;
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use corten_api::rules::ip::{Family, PerFamily};
+use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use nix::unistd::{Uid, gethostname};
 
+use crate::cluster::address;
 use crate::cluster::{HostSettings, NetworkFlags, Networks, ports};
 use crate::pki::{Pki, ServerNames};
 
@@ -188,24 +190,6 @@ pub(crate) fn addresses(
     Ok(PerFamily::single(primary).with(given.of(family.other())))
 }
 
-/// The source address of the default route. Nothing is sent: connecting a UDP socket only picks a route.
-pub(crate) fn address(family: Family) -> Result<IpAddr> {
-    let socket = UdpSocket::bind((family.unspecified(), 0))?;
-    // Addresses for documentation, RFC 5737 and RFC 3849.
-    socket
-        .connect((family.choose("192.0.2.1", "2001:db8::1"), 9))
-        .with_context(|| {
-            format!(
-                "this machine has no default route for {family}; give its address with --node-ip"
-            )
-        })?;
-    let is_link_local = |ip| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    match socket.local_addr()?.ip() {
-        ip if !ip.is_loopback() && !ip.is_unspecified() && !is_link_local(ip) => Ok(ip),
-        _ => bail!("cannot find this machine's address; give it with --node-ip"),
-    }
-}
-
 /// The host name in lower case, as a node is named by default.
 pub(crate) fn name() -> Result<String> {
     Ok(gethostname()?.to_string_lossy().to_lowercase())
@@ -226,7 +210,7 @@ pub(crate) fn remove_path(path: &Path) -> std::io::Result<()> {
 }
 
 /// Sleeps for `interval`; returns false as soon as `shutdown` fires.
-async fn tick(interval: Duration, shutdown: &Shutdown) -> bool {
+pub(crate) async fn tick(interval: Duration, shutdown: &Shutdown) -> bool {
     tokio::time::timeout(interval, shutdown.wait())
         .await
         .is_err()

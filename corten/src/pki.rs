@@ -40,6 +40,8 @@ pub(crate) const SHARED_FILES: [&str; 9] = [
     "service-account.key",
     "encryption.key",
 ];
+/// Upstream's group for scrapers.
+pub(crate) const MONITORING: &str = "system:monitoring";
 /// A DNS name that only members' certificates have. The store's CA also signs the API server's client certificate,
 /// which must not authenticate as a peer.
 pub(crate) const STORE_MEMBER: &str = "member.store.corten.internal";

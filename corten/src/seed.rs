@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use crate::host::config::ClusterConfig;
 
+/// The ConfigMap in `kube-system` that holds the state of an upgrade.
+pub(crate) const UPGRADE: &str = "corten-upgrade";
 /// The namespace of tokens and published settings.
 pub const NAMESPACE: &str = "kube-system";
 /// The group of `admin.kubeconfig`.
@@ -73,7 +75,7 @@ fn objects() -> Vec<Value> {
     let read = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [CONFIG_MAP], "verbs": ["get"]});
     let metadata = json!({"namespace": NAMESPACE, "name": "corten:cluster-config"});
     objects.extend(grant(&metadata, &read, "Group", "system:bootstrappers"));
-    let upgrade = crate::upgrade::objects::NAME;
+    let upgrade = UPGRADE;
     let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [upgrade], "verbs": ["get", "list", "watch"]});
     let metadata = json!({"namespace": NAMESPACE, "name": "corten:upgrade"});
     objects.extend(grant(&metadata, &watch, "Group", "system:nodes"));

@@ -24,7 +24,7 @@ mod reporter;
 use corten_client::cache::{Cache, CacheOptions};
 use corten_client::client::ListOptions;
 
-use crate::host::daemon::Context;
+use crate::host::context::Context;
 
 /// The host daemon's part in upgrades. Runs until shutdown.
 pub async fn run(context: Context) {

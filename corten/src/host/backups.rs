@@ -10,7 +10,7 @@ use corten_store_backup::{Credentials, Location, S3, S3Options, Secret, Source, 
 use jiff::Timestamp;
 
 use super::config::{HostConfig, Installation, Stage};
-use super::daemon::Context;
+use super::context::Context;
 use super::{probe, tick};
 use crate::backup::{self, Figures, Job, parse_period};
 use crate::cluster::{ports, url};

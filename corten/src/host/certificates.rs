@@ -17,11 +17,11 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use self::request::Api;
 use super::config::{HostConfig, Installation};
-use super::daemon::Context;
+use super::context::Context;
 use super::tick;
 use crate::certificates::{expiry, renewal_reason_without_ca};
 use crate::cluster::{ports, url};
-use crate::pki::{self, CA, NODE_CA, ServerNames};
+use crate::pki::{self, CA, MONITORING, NODE_CA, ServerNames};
 use crate::seed::{ADMINS, SERVERS};
 
 /// File name of a server daemon's client certificate.
@@ -120,7 +120,7 @@ pub(crate) fn issue(installation: &Installation) -> Result<()> {
     pki.client("scheduler", "system:kube-scheduler", &[])?;
     pki.client("controllers", "system:kube-controller-manager", &[])?;
     pki.client(HOST, &format!("corten:host:{}", host.name), &[SERVERS])?;
-    pki.client("monitoring", "corten:monitoring", &[super::metrics::GROUP])?;
+    pki.client("monitoring", "corten:monitoring", &[MONITORING])?;
     pki.client("admin", "kubernetes-admin", &[ADMINS])?;
     pki.client(SUPER_ADMIN, "kubernetes-super-admin", &["system:masters"])?;
     pki.issue_by(CA, NODE_CLIENT, node_client(host))?;

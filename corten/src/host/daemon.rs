@@ -11,29 +11,14 @@ use anyhow::{Context as _, Result};
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use corten_client::Client;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::config::{Installation, Manager};
+use super::context::Context;
 use super::layout::Layout;
-use super::units::{self, Children, Unit, Units};
+use super::units::{self, Children, Unit};
 use super::{backups, certificates, members, vip};
 use crate::cluster::ports;
-
-/// What each task of the daemon is given.
-#[derive(Clone)]
-pub struct Context {
-    /// The host's settings as they were at the daemon's start.
-    pub installation: Arc<Installation>,
-    /// Starts and stops the host's units.
-    pub units: Arc<dyn Units>,
-    /// The API, with the daemon's identity.
-    pub client: Client,
-    /// The daemon's health checks and metrics.
-    pub admin: AdminServer,
-    /// Fires at SIGTERM.
-    pub shutdown: Shutdown,
-}
 
 /// Runs until `shutdown`. SIGHUP re-executes the daemon from its link, which also reads the settings again.
 pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {

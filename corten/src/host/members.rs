@@ -9,7 +9,7 @@ use anyhow::Result;
 use corten_proto::etcd::etcdserverpb::Member;
 
 use super::config::Installation;
-use super::daemon::Context;
+use super::context::Context;
 use super::tick;
 use crate::membership;
 

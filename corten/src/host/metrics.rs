@@ -23,13 +23,12 @@ use tokio_rustls::server::TlsStream;
 
 use super::certificates::NODE_SERVING;
 use super::config::Installation;
-use super::daemon::Context;
+use super::context::Context;
 use super::units::Unit;
 use super::{probe, tick};
 use crate::cluster::ports;
+use crate::pki::MONITORING;
 
-/// Upstream's group for scrapers.
-pub(super) const GROUP: &str = "system:monitoring";
 /// Prometheus keeps one connection for each of the seven units.
 const CONNECTIONS_MAX: usize = 128;
 /// Frees the slots of vanished scrapers, and has certificates checked again.
@@ -56,7 +55,7 @@ async fn listen(context: &Context) -> Result<()> {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Some((stream, peer)) = listener.next().await {
         if !is_scraper(&stream) {
-            tracing::warn!(%peer, "metrics refused: the client certificate is not in {GROUP}");
+            tracing::warn!(%peer, "metrics refused: the client certificate is not in {MONITORING}");
             continue;
         }
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
@@ -75,7 +74,12 @@ async fn listen(context: &Context) -> Result<()> {
 fn is_scraper(stream: &TlsStream<TcpStream>) -> bool {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let identity = chain.first().and_then(|leaf| peer_identity(leaf).ok());
-    identity.is_some_and(|identity| identity.organizations.iter().any(|group| group == GROUP))
+    identity.is_some_and(|identity| {
+        identity
+            .organizations
+            .iter()
+            .any(|group| group == MONITORING)
+    })
 }
 
 async fn serve(stream: TlsStream<TcpStream>, installation: Arc<Installation>) {

@@ -12,7 +12,7 @@ use corten_proxy::announce::{
 };
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::daemon::Context;
+use super::context::Context;
 use super::{probe, tick};
 use crate::cluster::{ports, url};
 use crate::roles::Role;

@@ -87,7 +87,7 @@ pub(super) fn controllers(plane: &ControlPlane) -> corten_controllers::Config {
 
 /// All addresses of the pod: probes and scrapes come from outside it.
 pub(crate) fn listen(port: u16) -> SocketAddr {
-    let family = crate::host::address(Family::V6).map_or(Family::V4, Family::of);
+    let family = crate::cluster::address(Family::V6).map_or(Family::V4, Family::of);
     (family.unspecified(), port).into()
 }
 

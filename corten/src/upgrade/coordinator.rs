@@ -18,7 +18,7 @@ use super::objects::{self, NAME, NAMESPACE, Record};
 use super::plan::{Decision, View, plan};
 use super::state::{Host, Phase, Status};
 use crate::cluster::{ports, url};
-use crate::host::daemon::Context;
+use crate::host::context::Context;
 
 /// Between two decisions while units are moving, and otherwise. A change of the record is acted on at once.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use corten_api::rules::node::CONTROL_PLANE;
+use corten_api::rules::node::is_ready;
 use corten_client::Client;
 use corten_client::client::{ListOptions, Patch};
 use jiff::SignedDuration;
@@ -18,7 +19,7 @@ use super::state::{Host, OnFailure, Report, Request, Status};
 /// The ConfigMap's namespace.
 pub const NAMESPACE: &str = "kube-system";
 /// The ConfigMap's name.
-pub const NAME: &str = "corten-upgrade";
+pub const NAME: &str = crate::seed::UPGRADE;
 /// A node may write only its own Node, and so only its own report.
 const REPORT: &str = "corten.dev/host-report";
 /// Keeps sums of timeouts far from overflow.
@@ -141,14 +142,6 @@ pub(super) fn host(node: &Node) -> Option<Host> {
         ready: is_ready(node),
         report,
     })
-}
-
-pub(super) fn is_ready(node: &Node) -> bool {
-    let mut conditions = node
-        .status
-        .iter()
-        .flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 pub(super) async fn publish(client: &Client, node: &str, report: &Report) -> Result<()> {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::objects::{self, NAME, NAMESPACE, Record};
 use super::state::{Outcome, Report, Step};
 use super::{executor, gates};
-use crate::host::daemon::Context;
+use crate::host::context::Context;
 use crate::host::units::Unit;
 use crate::host::{probe, releases};
 use crate::roles::Role;

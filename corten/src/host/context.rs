@@ -1,0 +1,25 @@
+//! What the tasks of the host daemon share.
+
+use std::sync::Arc;
+
+use corten_base::admin::AdminServer;
+use corten_base::shutdown::Shutdown;
+use corten_client::Client;
+
+use super::config::Installation;
+use super::units::Units;
+
+/// What each task of the daemon is given.
+#[derive(Clone)]
+pub struct Context {
+    /// The host's settings as they were at the daemon's start.
+    pub installation: Arc<Installation>,
+    /// Starts and stops the host's units.
+    pub units: Arc<dyn Units>,
+    /// The API, with the daemon's identity.
+    pub client: Client,
+    /// The daemon's health checks and metrics.
+    pub admin: AdminServer,
+    /// Fires at SIGTERM.
+    pub shutdown: Shutdown,
+}
