@@ -16,9 +16,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use corten::cluster::NetworkFlags;
-use corten::host::{self, Paths};
-use corten::roles::{self, Role};
-use corten::{apply, bench, detach, status, up};
+use corten::cluster::roles::{self, Role};
+use corten::dev::{apply, bench, status, up};
+use corten::host::{self, Paths, detach};
 use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
@@ -114,7 +114,7 @@ enum Verb {
     /// Run a role in a pod of the Helm chart.
     Hosted(Box<corten::hosted::Hosted>),
     /// Manage certificates, store members and the join token of a release of the Helm chart.
-    Keeper(Box<corten::keeper::Options>),
+    Keeper(Box<corten::hosted::keeper::Options>),
     /// Run one role with a configuration file, as its own binary does.
     Role {
         /// The role to run.
@@ -173,7 +173,7 @@ const NOT_RETAINED: u8 = 3;
 
 fn exit_code(error: &anyhow::Error) -> ExitCode {
     match error.downcast_ref() {
-        Some(corten::backup::Failure::NotRetained(..)) => ExitCode::from(NOT_RETAINED),
+        Some(corten::cluster::backup::Failure::NotRetained(..)) => ExitCode::from(NOT_RETAINED),
         _ => ExitCode::FAILURE,
     }
 }
@@ -196,7 +196,7 @@ async fn run_async(
         Verb::Restore(restore) => Box::pin(restore.run(given)).await,
         Verb::RecoverQuorum(recover) => Box::pin(recover.run(given)).await,
         Verb::Hosted(hosted) => Box::pin(hosted.run(telemetry, given)).await,
-        Verb::Keeper(options) => Box::pin(corten::keeper::run(*options, telemetry)).await,
+        Verb::Keeper(options) => Box::pin(corten::hosted::keeper::run(*options, telemetry)).await,
         Verb::Up {
             paths,
             node_ip,

@@ -1,7 +1,13 @@
 //! Derives each role's configuration from the host's address, its directories and the store's members. Shared, so that
 //! `up` and `lab` configure roles alike.
 
+pub mod backup;
+pub mod certificates;
+pub(crate) mod https;
+pub mod membership;
 mod networks;
+pub mod pki;
+pub mod roles;
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -10,7 +16,7 @@ use anyhow::{Context, Result, bail};
 use corten_api::rules::ip::{Family, PerFamily};
 use corten_client::ClientConfig;
 
-use crate::pki::{Pki, STORE_MEMBER};
+use pki::{Pki, STORE_MEMBER};
 
 pub use networks::{NetworkFlags, Networks, Stack};
 

@@ -5,15 +5,15 @@ pub mod backups;
 pub mod certificates;
 pub mod config;
 pub mod context;
-pub mod daemon;
+pub mod detach;
 pub mod layout;
-pub(crate) mod members;
-mod metrics;
 pub mod probe;
+pub mod release;
 pub mod releases;
 pub mod render;
+pub mod seed;
+pub mod token;
 pub mod units;
-mod vip;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -25,9 +25,8 @@ use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use nix::unistd::{Uid, gethostname};
 
-use crate::cluster::address;
-use crate::cluster::{HostSettings, NetworkFlags, Networks, ports};
-use crate::pki::{Pki, ServerNames};
+use crate::cluster::pki::{Pki, ServerNames};
+use crate::cluster::{HostSettings, NetworkFlags, Networks, address, ports};
 
 const DATA_DIR: &str = "/var/lib/corten";
 const NETWORKS_FILE: &str = "networks.toml";

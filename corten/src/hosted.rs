@@ -1,9 +1,10 @@
 //! `corten hosted`: the entry points of the pods of `helm/corten`.
 //!
 //! Each computes its role's settings from the release's name and the mounted Secret; the role's own flags override them. Only
-//! the [`keeper`](crate::keeper) calls the management cluster's API. See docs/decisions/0017-hosted-control-plane.md.
+//! the [`keeper`](crate::hosted::keeper) calls the management cluster's API. See docs/decisions/0017-hosted-control-plane.md.
 
 mod check;
+pub mod keeper;
 pub(crate) mod members;
 pub(crate) mod settings;
 mod store;

@@ -3,6 +3,8 @@
 //! Invariant: every step can be repeated and `host.toml` records the stage, so a verb that was killed continues when it is
 //! run again.
 
+pub mod bundle;
+pub mod encryption;
 pub mod init;
 pub mod join;
 pub mod member;

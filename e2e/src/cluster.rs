@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use corten::cluster::Stack;
-use corten::lab::{Lab, Shape};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
+use corten::dev::lab::{Lab, Shape};
 use serde_json::Value;
 
 use crate::registry::Registry;

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use corten::cluster::Stack;
-use corten::lab::Shape;
+use corten::dev::lab::Shape;
 
 use crate::cluster::{Cluster, step};
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_e2e::cluster::{Cluster, step};
 use futures::{StreamExt, TryStreamExt};

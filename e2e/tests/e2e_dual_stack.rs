@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use corten::cluster::Stack;
-use corten::lab::Shape;
+use corten::dev::lab::Shape;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::tools;
 use corten_e2e::wait::until;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten::lab::Shape;
-use corten::roles::Role;
+use corten::cluster::roles::Role;
+use corten::dev::lab::Shape;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::web;
 use corten_e2e::wait::until;

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::{Recipe, web};
 use corten_e2e::wait::until;

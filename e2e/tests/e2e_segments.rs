@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use corten::lab::Shape;
+use corten::dev::lab::Shape;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::tools;
 

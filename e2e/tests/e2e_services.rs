@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::background::Background;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::tools;

@@ -104,7 +104,7 @@ fn crash(machine: &Machine) -> Result<()> {
         .parse()?;
     sh(&format!("kill -9 {pid}"))?;
     until("it is gone", Duration::from_secs(10), || {
-        if corten::detach::is_alive(pid) {
+        if corten::host::detach::is_alive(pid) {
             Err("alive".into())
         } else {
             Ok(())

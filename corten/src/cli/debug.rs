@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use corten::backup::parse_period;
-use corten::bundle;
+use corten::cluster::backup::parse_period;
 use corten::host::config::Installation;
 use corten::host::layout::Layout;
+use corten::install::bundle;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Verb {

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::Subcommand;
-use corten::backup::parse_period;
+use corten::cluster::backup::parse_period;
+use corten::cluster::roles::Role;
+use corten::daemon;
 use corten::host::config::{Installation, Kind};
 use corten::host::layout::Layout;
 use corten::host::units::Unit;
-use corten::host::{self, certificates, daemon, probe, releases, render};
-use corten::install::{init, join, member, reset};
-use corten::roles::Role;
-use corten::{encryption, token};
+use corten::host::{self, certificates, probe, releases, render, token};
+use corten::install::{encryption, init, join, member, reset};
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 

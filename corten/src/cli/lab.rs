@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use corten::cluster::Stack;
-use corten::detach;
-use corten::lab::{Lab as Cluster, Shape};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
+use corten::dev::lab::{Lab as Cluster, Shape};
+use corten::host::detach;
 use corten_base::telemetry::TelemetryConfig;
 
 /// Without a subcommand: create the lab if needed, and start all stopped roles.

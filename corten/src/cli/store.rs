@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
-use corten::backup::{self, Figures, Job};
+use corten::cluster::backup::{self, Figures, Job};
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use corten::host::config::Installation;
 use corten::host::layout::Layout;
-use corten::release::Version;
+use corten::host::release::Version;
 use corten::upgrade::objects::{self, Record};
 use corten::upgrade::plan;
 use corten::upgrade::state::{Host, ORDER, Phase, Status};

@@ -12,9 +12,9 @@ use jiff::Timestamp;
 use super::config::{HostConfig, Installation, Stage};
 use super::context::Context;
 use super::{probe, tick};
-use crate::backup::{self, Figures, Job, parse_period};
+use crate::cluster::backup::{self, Figures, Job, parse_period};
+use crate::cluster::roles::Role;
 use crate::cluster::{ports, url};
-use crate::roles::Role;
 
 const STORE_POLL: Duration = Duration::from_millis(500);
 
@@ -77,7 +77,7 @@ fn directory(path: PathBuf) -> Location {
     Location::Directory(path)
 }
 
-pub(super) async fn run(context: Context) {
+pub(crate) async fn run(context: Context) {
     if context.installation.cluster.backup.enabled
         && let Err(error) = Box::pin(schedule(&context)).await
     {

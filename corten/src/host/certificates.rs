@@ -18,11 +18,11 @@ use prometheus_client::metrics::gauge::Gauge;
 use self::request::Api;
 use super::config::{HostConfig, Installation};
 use super::context::Context;
+use super::seed::{ADMINS, SERVERS};
 use super::tick;
-use crate::certificates::{expiry, renewal_reason_without_ca};
+use crate::cluster::certificates::{expiry, renewal_reason_without_ca};
+use crate::cluster::pki::{self, CA, MONITORING, NODE_CA, ServerNames};
 use crate::cluster::{ports, url};
-use crate::pki::{self, CA, MONITORING, NODE_CA, ServerNames};
-use crate::seed::{ADMINS, SERVERS};
 
 /// File name of a server daemon's client certificate.
 pub(crate) const HOST: &str = "host";
@@ -36,7 +36,7 @@ pub(crate) const SUPER_ADMIN: &str = "super-admin";
 /// Time between checks, and between attempts after a failure; less when certificates are short-lived.
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-pub(super) async fn run(context: Context) {
+pub(crate) async fn run(context: Context) {
     let gauges = Family::<[(&str, String); 1], Gauge>::default();
     context.admin.with_registry(|registry| {
         let help = "When each certificate of this host expires, in Unix time";
@@ -183,7 +183,7 @@ fn node_serving(host: &HostConfig) -> CertRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::renewal_reason;
+    use crate::cluster::certificates::renewal_reason;
 
     fn server(dir: &tempfile::TempDir) -> Installation {
         let installation = Installation::example(dir.path());

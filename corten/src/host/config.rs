@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
 use super::units::{Children, Systemd, Unit, Units};
-use crate::backup::parse_period;
+use crate::cluster::backup::parse_period;
+use crate::cluster::membership::StoreAdmin;
+use crate::cluster::pki::Pki;
+use crate::cluster::roles::Role;
 use crate::cluster::{Member, Networks, ports, url};
-use crate::membership::StoreAdmin;
-use crate::pki::Pki;
-use crate::roles::Role;
 
 /// Below this the last third of a certificate's life is too short for a renewal and the roles' reload.
 const LIFETIME_MIN: Duration = Duration::from_secs(60);

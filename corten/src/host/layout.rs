@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::Paths;
 use super::units::Unit;
-use crate::roles::Role;
+use crate::cluster::roles::Role;
 
 /// The directories of a host made by `corten init` or `corten join`.
 #[derive(Clone, Debug, clap::Args)]

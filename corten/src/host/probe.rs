@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::config::Installation;
 use super::units::Unit;
 use crate::cluster::ports;
-use crate::roles::Role;
+use crate::cluster::roles::Role;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,7 +41,8 @@ pub async fn get_within(
         .transpose()?;
     let request = http::Request::get(format!("{scheme}://{}{path}", SocketAddr::new(ip, port)))
         .body(Bytes::new())?;
-    let response = tokio::time::timeout(timeout, Box::pin(crate::https::send(request, tls))).await;
+    let response =
+        tokio::time::timeout(timeout, Box::pin(crate::cluster::https::send(request, tls))).await;
     let response = response.context("no response")??;
     let body = String::from_utf8_lossy(response.body()).into_owned();
     let failed = || {

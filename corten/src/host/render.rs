@@ -17,7 +17,7 @@ use toml::{Table, Value};
 use super::certificates::{NODE_CLIENT, NODE_SERVING};
 use super::config::{Installation, Stage};
 use crate::cluster::HostSettings;
-use crate::roles::Role;
+use crate::cluster::roles::Role;
 
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
 /// An API server that is not ready by then opens its port all the same, so that /readyz can say why.

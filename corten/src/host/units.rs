@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use async_trait::async_trait;
 
 use super::config::{Installation, Manager, Stage};
-use crate::roles::Role;
+use crate::cluster::roles::Role;
 
 pub use children::Children;
 pub(crate) use systemd::Systemd;
@@ -83,7 +83,7 @@ pub trait Units: Send + Sync {
 }
 
 /// Called by a unit's own process as it starts. Fails when the unit must not run, or runs already.
-pub(super) fn register(installation: &Installation, unit: Unit) -> Result<()> {
+pub(crate) fn register(installation: &Installation, unit: Unit) -> Result<()> {
     match (installation.host.stage, installation.host.manager) {
         (Stage::Enrolling, _) => bail!("`corten join` was interrupted; run it again"),
         (Stage::Leaving, _) => bail!("`corten reset` was interrupted; run it again"),

@@ -8,7 +8,7 @@ use corten_proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use tonic::transport::Channel;
 
 use super::{ControlPlane, MEMBERS_MAX, tls};
-use crate::membership::StoreAdmin;
+use crate::cluster::membership::StoreAdmin;
 
 /// Longer than an election. A deleted pod's address may drop packets instead of refusing them.
 const TIMEOUT: Duration = Duration::from_secs(3);

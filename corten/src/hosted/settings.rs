@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use corten_api::rules::ip::Family;
 
 use super::{ADVERTISE, ControlPlane, secret_file};
+use crate::cluster::pki::STORE_MEMBER;
 use crate::cluster::ports;
-use crate::pki::STORE_MEMBER;
 
 /// A member that founds a cluster alone, unless its data directory holds one.
 pub(super) fn store(plane: &ControlPlane, ordinal: u8) -> corten_store::Config {
@@ -79,7 +79,7 @@ pub(super) fn controllers(plane: &ControlPlane) -> corten_controllers::Config {
         cluster_signing_key_file: file("ca.key"),
         cluster_signing_kubelet_serving_cert_file: file("node-ca.crt"),
         cluster_signing_kubelet_serving_key_file: file("node-ca.key"),
-        cluster_signing_duration: Some(crate::keeper::CERTIFICATE_LIFETIME.as_secs()),
+        cluster_signing_duration: Some(crate::hosted::keeper::CERTIFICATE_LIFETIME.as_secs()),
         service_account_private_key_file: file("service-account.key"),
         ..corten_controllers::Config::default()
     }

@@ -10,11 +10,11 @@ use ipnet::IpNet;
 
 use super::{HostOptions, Progress, STEP_TIMEOUT, preflight, retry};
 use crate::cluster::NetworkFlags;
+use crate::cluster::pki::Pki;
+use crate::cluster::roles::Role;
 use crate::host::certificates::{self, SUPER_ADMIN};
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
-use crate::pki::Pki;
-use crate::roles::Role;
-use crate::seed;
+use crate::host::seed;
 
 /// The flags of `corten init`. They win over a `cluster.toml` that is there already.
 #[derive(Clone, Debug, clap::Args)]

@@ -16,12 +16,12 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde_json::json;
 
 use super::{HostOptions, Progress, STEP_TIMEOUT, preflight, retry};
-use crate::certificates::expiry;
+use crate::cluster::certificates::expiry;
 use crate::host::certificates::request::{self, Api};
 use crate::host::certificates::{self, NODE_CLIENT};
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
-use crate::seed::{CONFIG_KEY, CONFIG_MAP, NAMESPACE};
-use crate::token::{BootstrapClient, JoinToken};
+use crate::host::seed::{CONFIG_KEY, CONFIG_MAP, NAMESPACE};
+use crate::host::token::{BootstrapClient, JoinToken};
 
 /// The flags of `corten join`.
 #[derive(Clone, Debug, clap::Args)]

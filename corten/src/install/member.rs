@@ -8,8 +8,8 @@ use corten_proto::etcd::etcdserverpb::Member;
 use k8s_openapi::api::core::v1::Node;
 
 use super::{STEP_TIMEOUT, retry};
+use crate::cluster::membership;
 use crate::host::config::Installation;
-use crate::membership;
 
 /// A removal is retried for this long, which covers an election; a refusal that lasts is reported.
 pub(super) const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);

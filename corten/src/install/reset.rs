@@ -14,12 +14,11 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::member::REMOVE_TIMEOUT;
 use super::{Progress, retry};
-use crate::detach;
+use crate::cluster::membership::{self, peer_ip};
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Manager, Stage};
 use crate::host::layout::Layout;
-use crate::host::remove_path;
 use crate::host::units::Systemd;
-use crate::membership::{self, peer_ip};
+use crate::host::{detach, remove_path};
 
 /// A host is reset even when the API cannot be reached for this long.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
@@ -160,7 +159,7 @@ fn keep_keys(installation: &Installation, progress: Progress<'_>) -> Result<()> 
     let name = format!("pki.before-reset-{}", jiff::Timestamp::now().as_second());
     let kept = installation.layout.config_dir().join(name);
     std::fs::create_dir_all(&kept)?;
-    for name in crate::pki::SHARED_FILES {
+    for name in crate::cluster::pki::SHARED_FILES {
         let path = installation.pki().path(name);
         if path.exists() {
             std::fs::copy(path, kept.join(name))?;

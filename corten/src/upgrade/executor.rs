@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use super::gates::{self, Containers};
 use super::state::{Outcome, Request, Step};
-use crate::backup;
+use crate::cluster::backup;
 use crate::host::config::Installation;
 use crate::host::layout::Layout;
+use crate::host::release::{self, Version};
 use crate::host::units::Unit;
 use crate::host::{backups, releases};
-use crate::release::{self, Version};
 
 /// An executor that died this often will not succeed on another try.
 const STARTS_MAX: u32 = 5;
@@ -224,7 +224,7 @@ async fn runs(installation: &Installation, unit: Unit, version: Version) -> bool
 /// Collects the executor whose PID is in the lock file. A daemon that was re-executed no longer knows its children.
 fn reap(lock: &File) -> std::io::Result<()> {
     match std::io::read_to_string(lock)?.parse() {
-        Ok(pid) if !crate::detach::is_alive(pid) => lock.set_len(0),
+        Ok(pid) if !crate::host::detach::is_alive(pid) => lock.set_len(0),
         _ => Ok(()),
     }
 }

@@ -13,11 +13,11 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
 use tokio::time::{Instant, sleep};
 
 use super::state::Step;
+use crate::cluster::roles::Role;
 use crate::host::config::Installation;
 use crate::host::probe;
+use crate::host::release::Version;
 use crate::host::units::Unit;
-use crate::release::Version;
-use crate::roles::Role;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const API_TIMEOUT: Duration = Duration::from_secs(5);

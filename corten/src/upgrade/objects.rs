@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use corten_api::rules::node::CONTROL_PLANE;
-use corten_api::rules::node::is_ready;
+use corten_api::rules::node::{CONTROL_PLANE, is_ready};
 use corten_client::Client;
 use corten_client::client::{ListOptions, Patch};
 use jiff::SignedDuration;
@@ -19,7 +18,7 @@ use super::state::{Host, OnFailure, Report, Request, Status};
 /// The ConfigMap's namespace.
 pub const NAMESPACE: &str = "kube-system";
 /// The ConfigMap's name.
-pub const NAME: &str = crate::seed::UPGRADE;
+pub const NAME: &str = crate::host::seed::UPGRADE;
 /// A node may write only its own Node, and so only its own report.
 const REPORT: &str = "corten.dev/host-report";
 /// Keeps sums of timeouts far from overflow.

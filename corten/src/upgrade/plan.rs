@@ -13,9 +13,9 @@ use anyhow::{Result, bail, ensure};
 use jiff::Timestamp;
 
 use super::state::{Host, ORDER, OnFailure, Phase, Request, Status, Step};
+use crate::cluster::roles::Role;
+use crate::host::release::Version;
 use crate::host::units::Unit;
-use crate::release::Version;
-use crate::roles::Role;
 
 /// How long a host may stay silent about a step, beyond what its gates may take.
 const SILENCE_MAX: Duration = Duration::from_secs(120);

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use super::objects::{self, NAME, NAMESPACE, Record};
 use super::state::{Outcome, Report, Step};
 use super::{executor, gates};
+use crate::cluster::roles::Role;
 use crate::host::context::Context;
 use crate::host::units::Unit;
 use crate::host::{probe, releases};
-use crate::roles::Role;
 
 /// Between two looks at the local files while this host has a step, and otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
@@ -86,7 +86,7 @@ impl Reporter<'_> {
             self.probe().await;
         }
         self.report.outcome = outcome;
-        self.report.staged = crate::release::staged(&installation.layout);
+        self.report.staged = crate::host::release::staged(&installation.layout);
         for unit in installation.all_units() {
             let version = releases::active(&installation.layout, unit)?.parse()?;
             self.report.units.insert(unit.name().to_owned(), version);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::roles::Role;
+use crate::host::release::Version;
 use crate::host::units::Unit;
-use crate::release::Version;
-use crate::roles::Role;
 
 /// The order of an upgrade; a rollback reverses it. No role is ever newer than the one that it is a client of.
 pub const ORDER: [Unit; 7] = [

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use anyhow::{Result, bail};
+use corten::dev::lab::Shape;
 use corten::host::layout::Layout;
-use corten::lab::Shape;
 
 use super::{Cluster, step};
 

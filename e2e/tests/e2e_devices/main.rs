@@ -5,8 +5,8 @@ mod driver;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use corten::lab::Shape;
-use corten::roles::Role;
+use corten::cluster::roles::Role;
+use corten::dev::lab::Shape;
 use corten_e2e::cluster::Cluster;
 use corten_e2e::image::web;
 use corten_e2e::wait::until;

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::background::Background;
 use corten_e2e::cluster::step;
 use corten_e2e::load::Load;
@@ -50,7 +50,7 @@ pub(crate) fn no_request_fails(shop: &Shop) -> Result<()> {
             .status()?
             .success()
     );
-    corten::detach::wait_gone(pid.parse()?, LIMIT)?;
+    corten::host::detach::wait_gone(pid.parse()?, LIMIT)?;
     let answer = shop.fetch(node, 443, "/")?;
     ensure!(answer == "web", "{answer}");
     Ok(())

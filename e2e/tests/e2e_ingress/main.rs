@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use corten::cluster::Stack;
-use corten::lab::Shape;
+use corten::dev::lab::Shape;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::Recipe;
 use corten_e2e::wait::until;

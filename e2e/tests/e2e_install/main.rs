@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::cluster::step;
 use corten_e2e::wait::until;
 use corten_e2e::{Cluster, image};

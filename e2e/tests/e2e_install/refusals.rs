@@ -1,7 +1,7 @@
 //! Bad input to `init` and `join`: each case is refused with its reason, and leaves the host as it was.
 
 use anyhow::{Result, ensure};
-use corten::token::JoinToken;
+use corten::host::token::JoinToken;
 use corten_base::pki::Authority;
 use corten_e2e::Cluster;
 use corten_e2e::cluster::step;

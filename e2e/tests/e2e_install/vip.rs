@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::Cluster;
 use corten_e2e::cluster::step;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use corten::token::JoinToken;
+use corten::host::token::JoinToken;
 use corten_e2e::Cluster;
 use corten_e2e::image::web;
 use corten_e2e::machine::output;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::Cluster;
 use corten_e2e::cluster::step;
 use corten_e2e::machine::output;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::cluster::{Cluster, step};
 
 use crate::{TIMED_OUT, eventually, from_outside, kubectl, shows};

@@ -1,7 +1,7 @@
 //! Only the frontend reaches the backend, whichever way it takes and whatever happens to the rules.
 
 use anyhow::{Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::background::Background;
 use corten_e2e::cluster::{Cluster, step};
 

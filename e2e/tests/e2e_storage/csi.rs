@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::cluster::step;
 use corten_node_agent::host::mounts;
 

@@ -63,9 +63,9 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
 
     step("its host loses all processes, volume mounts and loop devices");
     cluster.lab().kill_host("h2", None)?;
-    corten::detach::stop_containers(&layout.paths().cgroup_prefix())?;
+    corten::host::detach::stop_containers(&layout.paths().cgroup_prefix())?;
     corten_node_agent::host::mounts::unmount_tree(&kubelet_dir(cluster, "h2")?)?;
-    corten_node_agent::volumes::local::detach_below(&layout.data_dir())?;
+    corten_node_agent::volumes::csi::local::detach_below(&layout.data_dir())?;
     cluster.lab().start_host("h2", None)?;
     add_row(cluster, 4)
 }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use corten::lab::Shape;
+use corten::dev::lab::Shape;
 use corten_e2e::cluster::Cluster;
 use corten_e2e::image::web;
 use corten_e2e::machine::sh;

@@ -10,7 +10,7 @@ mod workload;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use corten::roles::Role;
+use corten::cluster::roles::Role;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::wait::until;
 

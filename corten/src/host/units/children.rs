@@ -15,10 +15,9 @@ use corten_base::shutdown::Shutdown;
 use nix::sys::signal::Signal;
 
 use super::{RESTART_DELAY, STOP_TIMEOUT, Unit, Units};
-use crate::detach;
+use crate::cluster::roles::Role;
 use crate::host::layout::Layout;
-use crate::host::{remove_path, tick};
-use crate::roles::Role;
+use crate::host::{detach, remove_path, tick};
 
 const POLL: Duration = Duration::from_millis(250);
 /// A log is rotated at this size, and one older file is kept.

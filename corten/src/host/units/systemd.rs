@@ -9,9 +9,9 @@ use async_trait::async_trait;
 use corten_base::pki::write_public;
 
 use super::{RESTART_DELAY, STOP_TIMEOUT, Unit, Units};
+use crate::cluster::roles::Role;
 use crate::host::layout::Layout;
 use crate::host::remove_path;
-use crate::roles::Role;
 
 /// The units of a host with systemd.
 pub(crate) struct Systemd;

@@ -8,14 +8,14 @@ use anyhow::{Context, Result, ensure};
 use corten_proto::etcd::etcdserverpb::Member;
 use k8s_openapi::api::core::v1::Node;
 
+use crate::cluster::membership::{self, peer_ip};
+use crate::cluster::roles::Role;
 use crate::cluster::{ports, url};
+use crate::daemon::members::LEARNER_TIMEOUT;
 use crate::host::certificates;
 use crate::host::config::{HostConfig, Installation, Stage};
-use crate::host::members::LEARNER_TIMEOUT;
+use crate::host::token::{self, BootstrapClient, JoinToken, keys};
 use crate::install::{self, Progress, STEP_TIMEOUT, retry};
-use crate::membership::{self, peer_ip};
-use crate::roles::Role;
-use crate::token::{self, BootstrapClient, JoinToken, keys};
 
 /// More voters slow every write down and add little.
 const MEMBERS_MAX: usize = 5;

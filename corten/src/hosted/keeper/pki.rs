@@ -11,9 +11,9 @@ use jiff::Timestamp;
 use super::CERTIFICATE_LIFETIME;
 use super::address::Address;
 use super::management::Data;
-use crate::certificates::renewal_reason;
+use crate::cluster::certificates::renewal_reason;
+use crate::cluster::pki::{FRONT_PROXY_CA, STORE_MEMBER};
 use crate::hosted::{ControlPlane, MEMBERS_MAX};
-use crate::pki::{FRONT_PROXY_CA, STORE_MEMBER};
 
 /// Suffix of the administrator's Secret, and the key of the kubeconfig in it.
 pub(super) const KUBECONFIG: &str = "kubeconfig";
@@ -185,7 +185,7 @@ pub(super) fn kubeconfig(plane: &ControlPlane, address: &Address, data: &Data) -
         get(data, "admin.crt")?,
         get(data, "admin.key")?,
     ];
-    crate::pki::kubeconfig_of(&address.url(), &plane.name, &plane.object("admin"), pems)
+    crate::cluster::pki::kubeconfig_of(&address.url(), &plane.name, &plane.object("admin"), pems)
 }
 
 pub(super) fn get<'a>(data: &'a Data, key: &str) -> Result<&'a str> {

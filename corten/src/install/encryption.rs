@@ -11,11 +11,11 @@ use corten_apiserver::storage::crypt::Census;
 use http::{Method, Request};
 use serde_json::Value;
 
-use crate::cluster::{Member, ports, url};
+use crate::cluster::{Member, https, membership, ports, url};
 use crate::host::certificates::SUPER_ADMIN;
 use crate::host::config::Installation;
+use crate::host::token;
 use crate::install::Progress;
-use crate::{https, membership, token};
 
 /// Longer than the API server's own limit, so that its error arrives.
 const TIMEOUT: Duration = Duration::from_secs(70);

@@ -9,8 +9,8 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Stack;
+use crate::cluster::roles::Role;
 use crate::host::layout::Layout;
-use crate::roles::Role;
 
 /// Hosts of one lab; more would not fit one machine's memory anyway.
 const HOSTS_MAX: u8 = 20;

@@ -12,10 +12,10 @@ use corten_proxy::announce::{
 };
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::context::Context;
-use super::{probe, tick};
+use crate::cluster::roles::Role;
 use crate::cluster::{ports, url};
-use crate::roles::Role;
+use crate::host::context::Context;
+use crate::host::{probe, tick};
 
 /// How often readiness and the Lease are read; a planned handover takes about this long.
 const POLL: Duration = Duration::from_millis(250);

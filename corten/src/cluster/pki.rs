@@ -15,7 +15,7 @@ use corten_base::tls::{TlsFiles, check_pair};
 use jiff::Timestamp;
 use rand::RngCore;
 
-use crate::certificates::renewal_reason;
+use super::certificates::renewal_reason;
 
 /// File name of the cluster CA, without extension.
 pub(crate) const CA: &str = "ca";

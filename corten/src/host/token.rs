@@ -20,9 +20,9 @@ use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::seed::{self, JOINING_NODES, NAMESPACE};
 use crate::cluster::{ports, url};
 use crate::host::config::{Installation, Kind};
-use crate::seed::{self, JOINING_NODES, NAMESPACE};
 
 pub(crate) use client::BootstrapClient;
 
@@ -135,7 +135,7 @@ pub async fn create_node(
 /// On a server: creates a token, and publishes this host's `cluster.toml` for those who join with it.
 pub async fn create(installation: &Installation, kind: Kind, ttl: Duration) -> Result<JoinToken> {
     let members = installation.store().members().await?;
-    installation.save_members(&crate::membership::addresses(&members))?;
+    installation.save_members(&crate::cluster::membership::addresses(&members))?;
     let client = installation.client()?;
     seed::publish(&client, &installation.cluster).await?;
     let mut servers = installation.servers();

@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::Secret;
 use super::address::Address;
 use super::management::Data;
 use crate::host::config::ClusterConfig;
+use crate::host::token::{self, JoinToken};
 use crate::hosted::ControlPlane;
-use crate::token::{self, JoinToken};
 
 /// A token is replaced after half of this, so one that was just read is valid for at least the other half.
 const TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -72,6 +72,6 @@ async fn seed(plane: &ControlPlane) -> Result<Client> {
         networks: plane.networks(),
         ..ClusterConfig::default()
     };
-    crate::seed::apply(&client, &cluster).await?;
+    crate::host::seed::apply(&client, &cluster).await?;
     Ok(client)
 }

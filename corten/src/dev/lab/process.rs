@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 /// Deletes nothing unless all is unmounted: a mount may lead to a volume's data, and the plan is needed to try again.
 pub(super) fn remove_directory(dir: &Path) -> Result<()> {
     // First, while the files of loop devices still have their paths.
-    corten_node_agent::volumes::local::detach_below(dir)?;
-    crate::detach::unmount_below(&[dir])?;
+    corten_node_agent::volumes::csi::local::detach_below(dir)?;
+    crate::host::detach::unmount_below(&[dir])?;
     std::fs::remove_dir_all(dir).context("cannot remove the lab's folder")
 }
 

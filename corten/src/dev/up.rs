@@ -13,8 +13,8 @@ use k8s_openapi::api::core::v1::Node;
 use tokio::task::JoinHandle;
 
 use crate::cluster::HostSettings;
+use crate::cluster::pki::kubeconfig;
 use crate::host::Paths;
-use crate::pki::kubeconfig;
 
 /// Startup time limit, including the initialization at a first start.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,12 +8,12 @@ use corten_base::pki::write_public;
 use nix::sys::signal::Signal;
 
 use super::{Host, Lab, STOP_TIMEOUT};
+use crate::cluster::roles::Role;
 use crate::cluster::{DISK_LEFT_PERCENT, DISK_USED_PERCENT, Stack};
-use crate::detach;
 use crate::host::config::{HostConfig, Stage};
+use crate::host::detach;
 use crate::host::layout::Layout;
 use crate::host::units::{Children, Unit};
-use crate::roles::Role;
 
 impl Lab {
     /// The directories of a host.

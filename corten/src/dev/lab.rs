@@ -26,7 +26,7 @@ use nix::sys::signal::Signal;
 
 use crate::cluster::Stack;
 use crate::host::units::Children;
-use crate::roles::Role;
+use crate::cluster::roles::Role;
 
 pub use plan::{Host, Plan, Shape};
 
@@ -277,7 +277,7 @@ impl Lab {
             keep(self.kill_host(&host.name, None));
         }
         for host in &self.plan.hosts {
-            keep(crate::detach::stop_containers(
+            keep(crate::host::detach::stop_containers(
                 &self.plan.cgroup_prefix(host),
             ));
         }

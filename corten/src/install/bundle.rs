@@ -16,10 +16,10 @@ use anyhow::{Context, Result};
 use futures::future::join_all;
 use jiff::Timestamp;
 
+use crate::cluster::roles::Role;
 use crate::host::config::Installation;
 use crate::host::units::Unit;
 use crate::host::{certificates, probe, releases};
-use crate::roles::Role;
 
 /// Time between the two samples of the metrics, which together give rates.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);

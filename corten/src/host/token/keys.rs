@@ -18,9 +18,9 @@ use serde_json::json;
 
 use super::{BootstrapClient, JoinToken};
 use crate::cluster::Member;
+use crate::cluster::pki::SHARED_FILES;
 use crate::host::config::{ClusterConfig, Installation};
-use crate::pki::SHARED_FILES;
-use crate::seed::{self, NAMESPACE};
+use crate::host::seed::{self, NAMESPACE};
 
 /// Annotation with the address of the host that uses the token.
 const CLAIMED_BY: &str = "corten.dev/claimed-by";

@@ -3,6 +3,10 @@
 //!
 //! Invariant: it starts without the API, and killing it stops no role.
 
+pub(crate) mod members;
+mod metrics;
+mod vip;
+
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
@@ -13,12 +17,12 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::config::{Installation, Manager};
-use super::context::Context;
-use super::layout::Layout;
-use super::units::{self, Children, Unit};
-use super::{backups, certificates, members, vip};
 use crate::cluster::ports;
+use crate::host::config::{Installation, Manager};
+use crate::host::context::Context;
+use crate::host::layout::Layout;
+use crate::host::units::{self, Children, Unit};
+use crate::host::{backups, certificates};
 
 /// Runs until `shutdown`. SIGHUP re-executes the daemon from its link, which also reads the settings again.
 pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
@@ -71,7 +75,7 @@ fn start_tasks(context: &Context) {
     spawn(
         "metrics",
         TaskKind::Background,
-        Box::pin(super::metrics::run(context.clone())),
+        Box::pin(metrics::run(context.clone())),
     );
     spawn(
         "certificates",

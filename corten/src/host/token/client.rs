@@ -107,7 +107,10 @@ impl BootstrapClient {
             )
             .header(header::CONTENT_TYPE, "application/json")
             .body(body.clone())?;
-        let sending = Box::pin(crate::https::send(request, Some(Arc::clone(&self.tls))));
+        let sending = Box::pin(crate::cluster::https::send(
+            request,
+            Some(Arc::clone(&self.tls)),
+        ));
         let response = tokio::time::timeout(TIMEOUT, sending)
             .await
             .context("no response")??;

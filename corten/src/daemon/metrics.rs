@@ -21,13 +21,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::server::TlsStream;
 
-use super::certificates::NODE_SERVING;
-use super::config::Installation;
-use super::context::Context;
-use super::units::Unit;
-use super::{probe, tick};
+use crate::cluster::pki::MONITORING;
 use crate::cluster::ports;
-use crate::pki::MONITORING;
+use crate::host::certificates::NODE_SERVING;
+use crate::host::config::Installation;
+use crate::host::context::Context;
+use crate::host::units::Unit;
+use crate::host::{probe, tick};
 
 /// Prometheus keeps one connection for each of the seven units.
 const CONNECTIONS_MAX: usize = 128;

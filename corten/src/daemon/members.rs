@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use corten_proto::etcd::etcdserverpb::Member;
 
-use super::config::Installation;
-use super::context::Context;
-use super::tick;
-use crate::membership;
+use crate::cluster::membership;
+use crate::host::config::Installation;
+use crate::host::context::Context;
+use crate::host::tick;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// `corten join` starts the member within a second of adding it.

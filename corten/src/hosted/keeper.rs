@@ -50,7 +50,7 @@ pub struct Options {
     #[arg(long)]
     address: Option<String>,
     /// How long after an upgrade the store's cluster level is held, as in 24h.
-    #[arg(long, default_value = "24h", value_parser = crate::backup::parse_period)]
+    #[arg(long, default_value = "24h", value_parser = crate::cluster::backup::parse_period)]
     soak: Duration,
     /// The store's data is deleted with its StatefulSet, so the record that the cluster exists must be too.
     #[arg(long)]
@@ -177,7 +177,7 @@ impl Keeper {
             self.management.save(&secret, None).await?;
         } else if !secret.data.contains_key("front-proxy-ca.crt") {
             // The cluster was founded by an older release.
-            pki::add_ca(&mut secret.data, crate::pki::FRONT_PROXY_CA)?;
+            pki::add_ca(&mut secret.data, crate::cluster::pki::FRONT_PROXY_CA)?;
             self.management.save(&secret, None).await?;
         }
         Ok(secret.data)
