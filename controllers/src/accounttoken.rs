@@ -22,8 +22,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::{Map, json};
 
-use crate::app::Starter;
-use crate::rootca::Bundle;
+use crate::root_certificates::Bundle;
+use crate::starter::Starter;
 
 /// Index of Secrets by the account that they name, as `NAMESPACE/NAME`.
 pub const BY_ACCOUNT: &str = "account";

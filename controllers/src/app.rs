@@ -1,9 +1,7 @@
 //! The controller manager: the list of controllers, their configuration and leader election. Every replica keeps its
 //! caches and queues current; only the leader reconciles.
 
-mod accounts;
 mod node_metrics;
-mod starter;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,9 +21,8 @@ use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use crate::config::{Config, ValidatedConfig};
-use crate::rootca::RootCertificates;
-use starter::Credentials;
-pub(crate) use starter::Starter;
+use crate::root_certificates::RootCertificates;
+use crate::starter::{Credentials, Starter};
 
 /// Every controller, in alphabetical order; the order has no effect.
 const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[

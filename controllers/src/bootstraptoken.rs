@@ -12,7 +12,7 @@ use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 
-use crate::app::Starter;
+use crate::starter::Starter;
 
 struct TokenCleaner {
     secrets: Cache<Secret>,

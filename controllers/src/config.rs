@@ -11,7 +11,8 @@ use corten_client::ClientConfig;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::signing::VALID_FOR;
+/// The default and maximum certificate lifetime. Same as upstream.
+pub const VALID_FOR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The controllers' configuration. Every field is a flag and a key of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, Args)]

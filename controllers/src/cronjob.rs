@@ -27,8 +27,8 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
-use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
+use crate::starter::Starter;
 use window::ScheduleWindow;
 
 /// Added to the scheduled time to allow for clock skew. Same as upstream.

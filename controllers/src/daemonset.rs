@@ -33,10 +33,10 @@ use serde_json::json;
 
 pub use self::failures::FailedPods;
 use self::placement::{Placement, Verdict};
-use crate::app::Starter;
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
 use crate::pods::{self, BY_CONTROLLER};
+use crate::starter::Starter;
 
 /// The controller and the caches that it reads.
 pub struct DaemonSets {

@@ -27,8 +27,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
+use crate::starter::Starter;
 use sets::Sets;
 
 /// The controller and the caches that it reads.

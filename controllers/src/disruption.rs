@@ -19,8 +19,8 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
-use crate::app::Starter;
 use crate::autoscaler::targets::Reader;
+use crate::starter::Starter;
 pub use expected::Scale;
 
 const NAME: &str = "disruption-controller";

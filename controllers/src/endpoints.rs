@@ -12,8 +12,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::app::Starter;
 use crate::services::{self, HEADLESS_LABEL};
+use crate::starter::Starter;
 
 /// Marks what this controller made, and may remove with its Service.
 pub const MANAGED_BY_LABEL: &str = "endpoints.kubernetes.io/managed-by";

@@ -23,9 +23,10 @@ use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::app::Starter;
+use crate::names::truncated;
+use crate::pods;
 use crate::services::{self, HEADLESS_LABEL};
-use crate::{pods, truncated};
+use crate::starter::Starter;
 
 /// Names the Service of a slice.
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";

@@ -26,10 +26,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-pub use graph::{Graph, Kind, Node};
+pub use graph::{Graph, Node};
 use verdict::{Owner, Verdict};
 
-use crate::app::Starter;
+use crate::starter::Starter;
 
 /// The controller's name, in logs and events.
 pub const NAME: &str = "garbage-collector-controller";

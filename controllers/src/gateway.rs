@@ -21,8 +21,8 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Secret, Service};
 use serde_json::{Value, json};
 
 use self::conditions::{Conditions, write_status};
-use crate::app::Starter;
 use crate::ingress::{addresses, affects_addresses};
+use crate::starter::Starter;
 
 const CLASS_DEFINITION: &str = "gatewayclasses.gateway.networking.k8s.io";
 /// The API's limit for `status.addresses`.

@@ -158,7 +158,10 @@ impl History {
         labels.insert(K::HASH_LABEL.to_owned(), hash.clone());
         ControllerRevision {
             metadata: ObjectMeta {
-                name: Some(format!("{}-{hash}", crate::truncated(base, PREFIX_MAX))),
+                name: Some(format!(
+                    "{}-{hash}",
+                    crate::names::truncated(base, PREFIX_MAX)
+                )),
                 namespace: meta.namespace.clone(),
                 labels: Some(labels),
                 // `rollout history` shows the change cause out of these.

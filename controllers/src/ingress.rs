@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::json;
 
-use crate::app::Starter;
+use crate::starter::Starter;
 
 struct IngressStatus {
     ingresses: Cache<Ingress>,

@@ -44,8 +44,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 pub use self::backoff::Failures;
 pub(crate) use self::conditions::finished;
-use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
+use crate::starter::Starter;
 
 /// Keeps a finished pod until it is counted.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";

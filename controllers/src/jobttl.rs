@@ -10,8 +10,8 @@ use corten_client::runner::{Action, Controller, Plan};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 
-use crate::app::Starter;
 use crate::job::finished;
+use crate::starter::Starter;
 
 /// The controller and the cache that it reads.
 pub struct JobTtl {

@@ -3,11 +3,15 @@
 //! Invariant: controllers keep no durable state and interact only through API objects.
 
 pub mod app;
+mod claims;
 pub mod config;
 mod finalizer;
 mod history;
+mod names;
 mod ownership;
+pub mod root_certificates;
 mod services;
+mod starter;
 
 pub mod accounttoken;
 mod autoscaler;
@@ -42,8 +46,3 @@ mod volumes;
 
 pub use app::Controllers;
 pub use config::Config;
-
-/// The first `max` bytes of a text at most, never half a character.
-pub(crate) fn truncated(text: &str, max: usize) -> &str {
-    &text[..text.floor_char_boundary(max)]
-}

@@ -27,8 +27,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::app::Starter;
 use crate::endpointslice::SERVICE_LABEL;
+use crate::starter::Starter;
 use assign::NodeInfo;
 use recent::Recent;
 use request::{Port, Request};

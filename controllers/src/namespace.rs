@@ -21,8 +21,8 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::json;
 
-use crate::app::Starter;
 use crate::custom_kinds::CustomKinds;
+use crate::starter::Starter;
 
 const NAME: &str = "namespace-controller";
 

@@ -13,35 +13,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
-use crate::app::Starter;
+use crate::claims::{BY_CLAIM, claims_of};
 use crate::finalizer;
+use crate::starter::Starter;
 
-/// The index of pods by the claims that they name; see [`claims_of`].
-pub const BY_CLAIM: &str = "claim";
 const CLAIM: &str = "kubernetes.io/pvc-protection";
 const VOLUME: &str = "kubernetes.io/pv-protection";
 const CLASS: &str = "kubernetes.io/vac-protection";
-
-/// The claims that a pod on a node uses, as `namespace/name`: its own, and those made for its ephemeral volumes.
-pub fn claims_of(pod: &Pod) -> Vec<String> {
-    if pod
-        .spec
-        .as_ref()
-        .is_none_or(|spec| spec.node_name.is_none())
-    {
-        // An unscheduled pod mounts nothing, and the node agent rejects a terminating claim.
-        return Vec::new();
-    }
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    // The node has confirmed the deletion. In the foreground, the pod then waits for the claims that it owns.
-    let metadata = &pod.metadata;
-    let over =
-        metadata.deletion_timestamp.is_some() && metadata.deletion_grace_period_seconds == Some(0);
-    let used =
-        rules::storage::pod_claims(pod).filter(|(volume, _)| !over || volume.ephemeral.is_none());
-    used.map(|(_, name)| format!("{namespace}/{name}"))
-        .collect()
-}
 
 /// The inputs of one plan: the object, and whether somebody uses it.
 pub struct View<K> {
@@ -114,7 +92,7 @@ impl Claims {
 
     /// Keys to enqueue for a changed pod: all claims that it names, whether or not it still uses them.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        crate::volumes::claims_of_pod(change.object())
+        crate::claims::claims_of_pod(change.object())
     }
 }
 

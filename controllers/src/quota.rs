@@ -23,8 +23,8 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::app::Starter;
 use crate::garbage::Graph;
+use crate::starter::Starter;
 
 /// Period of the full recount, which releases charges for objects that were never stored. Upstream uses five minutes.
 const RECOUNT: Duration = Duration::from_secs(60);

@@ -18,8 +18,8 @@ use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 
 pub use self::replicated::Replicated;
-use crate::app::Starter;
 use crate::pods::{self, BY_CONTROLLER};
+use crate::starter::Starter;
 
 /// Maximum pod creates, and deletes, per reconcile. Same as upstream.
 const BURST: usize = 500;

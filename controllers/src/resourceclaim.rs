@@ -15,7 +15,7 @@ use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 
 use self::generate::Generate;
 use self::release::Release;
-use crate::app::Starter;
+use crate::starter::Starter;
 
 /// Claims by the UIDs of their consumers and of the pod that owns them.
 const BY_POD: &str = "pod";

@@ -13,8 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use serde_json::json;
 
-use crate::app::Starter;
 use crate::finalizer;
+use crate::starter::Starter;
 
 /// The finalizer, same as upstream.
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";

@@ -20,10 +20,8 @@ use k8s_openapi::api::certificates::v1::{
 };
 use serde_json::json;
 
-use crate::app::Starter;
+use crate::starter::Starter;
 
-/// The default and maximum certificate lifetime. Same as upstream.
-pub const VALID_FOR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The minimum lifetime. Certificates are backdated by half of it.
 const VALID_FOR_MIN: Duration = Duration::from_secs(10 * 60);
 const NODES: &str = "system:nodes";

@@ -31,10 +31,10 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use self::rollout::{PodRevision, Rollout};
-use crate::app::Starter;
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
 use crate::pods::{self, BY_CONTROLLER};
+use crate::starter::Starter;
 
 /// Claims by their name.
 type Claims = BTreeMap<String, Arc<PersistentVolumeClaim>>;

@@ -23,8 +23,8 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment};
 use serde_json::{Value, json};
 
-use crate::app::Starter;
-use crate::protection::{BY_CLAIM, claims_of};
+use crate::claims::{BY_CLAIM, claims_of};
+use crate::starter::Starter;
 
 /// Unbound claims and unreserved volumes, by class name.
 const UNBOUND: &str = "unbound";
@@ -121,13 +121,6 @@ fn node_of(pod: &Pod) -> Option<&str> {
         .node_name
         .as_deref()
         .filter(|name| !name.is_empty())
-}
-
-pub(crate) fn claims_of_pod(pod: &Pod) -> Vec<ObjectName> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    storage::pod_claims(pod)
-        .map(|(_, name)| ObjectName::new(namespace, name))
-        .collect()
 }
 
 fn name_of<K: Object>(change: &Change<K>) -> String {

@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use serde_json::json;
 
 use super::{account_of, annotation};
-use crate::app::Starter;
+use crate::starter::Starter;
 
 /// The interval between reconciles.
 const PERIOD: Duration = Duration::from_secs(24 * 3600);

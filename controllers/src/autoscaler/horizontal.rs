@@ -34,7 +34,7 @@ use self::decision::{Decision, Observation, SelectorError};
 use self::metric::Reading;
 use super::message_of;
 use super::targets::{Reader, Workload, select};
-use crate::app::Starter;
+use crate::starter::Starter;
 
 const NAME: &str = "horizontal-pod-autoscaler";
 

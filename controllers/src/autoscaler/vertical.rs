@@ -37,7 +37,7 @@ use self::model::Model;
 use self::objects::{Recommendations, Vpa};
 use super::targets::{Reader, group_kind, select};
 use super::{message_of, set_condition};
-use crate::app::Starter;
+use crate::starter::Starter;
 
 const NAME: &str = "vertical-pod-autoscaler";
 

@@ -23,8 +23,8 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{certificate, conditions};
-use crate::app::Starter;
 use crate::signing;
+use crate::starter::Starter;
 
 const NAME: &str = "certificatesigningrequest-approving-controller";
 

@@ -14,7 +14,7 @@ use x509_parser::parse_x509_certificate;
 use x509_parser::pem::parse_x509_pem;
 
 use super::{certificate, conditions};
-use crate::app::Starter;
+use crate::starter::Starter;
 
 /// How long an issued, denied or failed request is kept. Same as upstream.
 const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);

@@ -48,7 +48,7 @@ pub(super) fn create(deployment: &Deployment, sets: &mut Sets, size: i32, plan: 
         .unwrap_or(0);
     let hash = hash(&spec.template, collisions);
     let base = deployment.metadata.name.as_deref().unwrap_or_default();
-    let name = format!("{}-{hash}", crate::truncated(base, 242));
+    let name = format!("{}-{hash}", crate::names::truncated(base, 242));
     if sets.old.iter().any(|set| set.name() == name) {
         // The name is taken by another template: count the collision, the next run has another hash.
         plan.push(count_collision(deployment));

@@ -13,8 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::app::Starter;
 use crate::pods::{self, DISRUPTION_TARGET};
+use crate::starter::Starter;
 
 /// How long after the condition a deletion may still come. Same as upstream.
 const STALE_AFTER: SignedDuration = SignedDuration::from_mins(2);

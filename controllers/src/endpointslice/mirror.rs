@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::endpoint::{Group, family_of};
 use super::{MANAGED_BY_LABEL, SERVICE_LABEL, managed_by, place, set_name};
-use crate::app::Starter;
+use crate::starter::Starter;
 
 /// This controller's label value, same as upstream.
 pub const MANAGED_BY: &str = "endpointslicemirroring-controller.k8s.io";

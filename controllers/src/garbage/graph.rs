@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use crate::custom_kinds::CustomKinds;
+use crate::custom_kinds::Kind;
 
 /// Index of objects by the uids of their owners.
 const BY_OWNER: &str = "owner";
@@ -32,44 +33,11 @@ impl fmt::Display for Node {
     }
 }
 
-/// A collected kind with its metadata cache.
-pub struct Kind {
-    /// Unique within the process. For a built-in kind, its index in the graph.
-    pub id: usize,
-    /// The kind's name. Group and resource are in the cache's target.
-    pub kind: String,
-    /// Whether objects live in a namespace.
-    pub namespaced: bool,
-    /// The objects.
-    pub cache: MetaCache,
-}
-
 /// The collected kinds.
 #[derive(Clone, Default)]
 pub struct Graph {
     pub(crate) built_in: Arc<[Arc<Kind>]>,
     pub(crate) custom: CustomKinds,
-}
-
-impl Kind {
-    pub(crate) fn new(id: usize, kind: &str, namespaced: bool, cache: MetaCache) -> Arc<Self> {
-        let cache = cache
-            .with_index(BY_OWNER, owners_of)
-            .with_index(BY_OWNER_GROUP, owner_groups_of);
-        Arc::new(Self {
-            id,
-            kind: kind.to_owned(),
-            namespaced,
-            cache,
-        })
-    }
-
-    fn node(&self, object: &PartialObject) -> Node {
-        Node {
-            kind: self.id,
-            name: ObjectName::of(object),
-        }
-    }
 }
 
 fn group_of(reference: &OwnerReference) -> &str {

@@ -101,7 +101,7 @@ impl NewPod<'_> {
         let name = self.job.metadata.name.as_deref().unwrap_or_default();
         pod.spec.get_or_insert_default().hostname = Some(format!("{name}-{index}"));
         let suffix = format!("-{index}-");
-        let base = crate::truncated(name, PREFIX_MAX - suffix.len());
+        let base = crate::names::truncated(name, PREFIX_MAX - suffix.len());
         pod.metadata.generate_name = Some(format!("{base}{suffix}"));
     }
 

@@ -19,8 +19,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 
 use super::{BY_NODE, node_of, taints};
-use crate::app::Starter;
 use crate::pods;
+use crate::starter::Starter;
 pub use first_seen::FirstSeen;
 
 /// The controller and the caches that it reads.

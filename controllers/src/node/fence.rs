@@ -28,7 +28,7 @@ use serde_json::json;
 
 use super::lifecycle::LEASE_NAMESPACE;
 use super::{BY_NODE, node_of, podgc, taints};
-use crate::app::Starter;
+use crate::starter::Starter;
 
 const NAME: &str = "node-fencing-controller";
 

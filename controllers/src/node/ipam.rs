@@ -18,7 +18,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
-use crate::app::Starter;
+use crate::starter::Starter;
 
 /// How often a node that has found no free range is tried again: pods of deleted nodes go without a change of any Node.
 const RETRY: Duration = Duration::from_secs(30);

@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{BY_NODE, condition_status, node_of};
-use crate::app::Starter;
+use crate::starter::Starter;
 pub use heartbeats::Heartbeats;
 
 /// Where nodes renew their leases.

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{condition_status, node_of, taints};
-use crate::app::Starter;
 use crate::pods;
+use crate::starter::Starter;
 
 /// The interval between reconciles.
 const PERIOD: Duration = Duration::from_secs(20);

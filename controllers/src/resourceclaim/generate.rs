@@ -163,7 +163,7 @@ fn instantiate(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> Reso
     let mut metadata = template.spec.metadata.clone().unwrap_or_default();
     metadata.generate_name = Some(format!(
         "{}-",
-        crate::truncated(&prefix, PREFIX_BYTES_MAX).trim_end_matches('.')
+        crate::names::truncated(&prefix, PREFIX_BYTES_MAX).trim_end_matches('.')
     ));
     metadata.namespace.clone_from(&pod.metadata.namespace);
     metadata.owner_references = Some(vec![owner]);

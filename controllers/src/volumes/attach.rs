@@ -17,10 +17,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    BY_CLAIM, BY_NODE, BY_VOLUME, Storage, attached_volume, claim_key, claim_of, claims_of_pod,
-    key, name_of, node_of,
+    BY_CLAIM, BY_NODE, BY_VOLUME, Storage, attached_volume, claim_key, claim_of, key, name_of,
+    node_of,
 };
-use crate::app::Starter;
+use crate::claims::claims_of_pod;
+use crate::starter::Starter;
 
 /// How long a node that is not ready keeps a mounted volume after its last pod has gone; upstream's value.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(6 * 60);

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use super::{BY_NODE, Storage, attached_volume, name_of};
-use crate::app::Starter;
+use crate::starter::Starter;
 
 struct Attached(Storage);
 

@@ -19,10 +19,11 @@ use serde_json::json;
 
 use super::local::{self, Pool};
 use super::{
-    BY_CLAIM, BY_VOLUME, Storage, UNBOUND, claim_key, claim_of, claims_of_pod, if_same,
-    if_unchanged, name_of, node_of,
+    BY_CLAIM, BY_VOLUME, Storage, UNBOUND, claim_key, claim_of, if_same, if_unchanged, name_of,
+    node_of,
 };
-use crate::app::Starter;
+use crate::claims::claims_of_pod;
+use crate::starter::Starter;
 
 /// The annotations that hand a claim to an external provisioner.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";

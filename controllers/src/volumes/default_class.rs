@@ -9,7 +9,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::json;
 
 use super::Storage;
-use crate::app::Starter;
+use crate::starter::Starter;
 
 const CLASS: &str = "local";
 

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod};
 
 use super::Storage;
-use crate::app::Starter;
+use crate::starter::Starter;
 
 /// How often a pod looks whether a foreign claim has freed the name.
 const RETRY: Duration = Duration::from_secs(10);

@@ -14,8 +14,8 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
 use super::{BY_CLAIM, BY_NODE, Storage, claim_key, claim_of, if_unchanged, name_of};
-use crate::app::Starter;
 use crate::finalizer;
+use crate::starter::Starter;
 
 pub(super) struct Reclaimer(pub(super) Storage);
 

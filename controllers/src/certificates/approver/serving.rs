@@ -12,8 +12,8 @@ use k8s_openapi::api::certificates::v1::{
 use k8s_openapi::api::core::v1::Node;
 
 use super::{Approver, RETRY, conditions};
-use crate::app::Starter;
 use crate::signing::{self, NODE_PREFIX};
+use crate::starter::Starter;
 
 const NAME: &str = "kubelet-serving-approving-controller";
 

@@ -1,5 +1,7 @@
 //! What a controller's `start` function receives besides the caches: configuration, credentials and a prepared runner.
 
+mod accounts;
+
 use std::sync::Arc;
 
 use corten_base::admin::Loops;
@@ -14,7 +16,7 @@ use corten_client::runner::{Metrics, Reconciler, Runner};
 use tokio::task::JoinHandle;
 
 use crate::config::ValidatedConfig;
-use crate::rootca::RootCertificates;
+use crate::root_certificates::RootCertificates;
 
 /// Connects controllers to the process's leader election, metrics, events and shutdown.
 pub(crate) struct Starter {
@@ -23,13 +25,13 @@ pub(crate) struct Starter {
     pub(crate) config: ValidatedConfig,
     pub(crate) credentials: Credentials,
     pub(crate) shutdown: Shutdown,
-    pub(super) leadership: Leadership,
-    pub(super) metrics: Metrics,
-    pub(super) loops: Loops,
+    pub(crate) leadership: Leadership,
+    pub(crate) metrics: Metrics,
+    pub(crate) loops: Loops,
     /// The host name that events report.
-    pub(super) host: String,
+    pub(crate) host: String,
     /// One task per controller; they exit after shutdown.
-    pub(super) running: Vec<JoinHandle<()>>,
+    pub(crate) running: Vec<JoinHandle<()>>,
 }
 
 /// Certificates and keys from the configured files. A controller that needs a missing one does not start.
@@ -44,7 +46,7 @@ impl Starter {
     /// The client of the controller with this name, which acts as its ServiceAccount.
     pub(crate) fn client_of(&self, controller: &'static str) -> Client {
         let client = self.client.clone();
-        match super::accounts::of(controller) {
+        match accounts::of(controller) {
             Some(account) => client.as_controller(account),
             None => client,
         }

@@ -1,0 +1,36 @@
+//! Which PersistentVolumeClaims a pod uses, for the controllers that bind, attach and protect them. Pure.
+
+use corten_api::rules::storage;
+use corten_client::ObjectName;
+use k8s_openapi::api::core::v1::Pod;
+
+/// The index of pods by the claims that they name; see [`claims_of`].
+pub(crate) const BY_CLAIM: &str = "claim";
+
+/// The claims that a pod on a node uses, as `namespace/name`: its own, and those made for its ephemeral volumes.
+pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
+    if pod
+        .spec
+        .as_ref()
+        .is_none_or(|spec| spec.node_name.is_none())
+    {
+        // An unscheduled pod mounts nothing, and the node agent rejects a terminating claim.
+        return Vec::new();
+    }
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    // The node has confirmed the deletion. In the foreground, the pod then waits for the claims that it owns.
+    let metadata = &pod.metadata;
+    let over =
+        metadata.deletion_timestamp.is_some() && metadata.deletion_grace_period_seconds == Some(0);
+    let used = storage::pod_claims(pod).filter(|(volume, _)| !over || volume.ephemeral.is_none());
+    used.map(|(_, name)| format!("{namespace}/{name}"))
+        .collect()
+}
+
+/// All claims that the pod names.
+pub(crate) fn claims_of_pod(pod: &Pod) -> Vec<ObjectName> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    storage::pod_claims(pod)
+        .map(|(_, name)| ObjectName::new(namespace, name))
+        .collect()
+}
