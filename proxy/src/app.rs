@@ -23,7 +23,7 @@ use crate::dns::{
     self, BY_ADDRESS, BY_CLUSTER_IP, Upstreams, Zone, addresses_of, cluster_ip_of, system_resolvers,
 };
 use crate::host;
-use crate::sync::{BY_SERVICE, Sync, service_of};
+use crate::services::sync::{BY_SERVICE, Sync, service_of};
 
 /// Why the proxy could not start.
 #[derive(Debug, thiserror::Error)]
@@ -98,7 +98,7 @@ impl Proxy {
     }
 
     /// Registers the client's metrics, and the durations of syncs from 1 ms to 16 s.
-    fn register_metrics(&self) -> crate::sync::Durations {
+    fn register_metrics(&self) -> crate::services::sync::Durations {
         let histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
         let (apply, programming) = (histogram(), histogram());
         self.admin.with_registry(|registry| {
@@ -106,7 +106,7 @@ impl Proxy {
             registry.register("kubeproxy_sync_proxy_rules_duration_seconds", "Time to compute and apply the Service rules", apply.clone());
             registry.register("kubeproxy_network_programming_duration_seconds", "Time from the watch event of a Service or EndpointSlice until its rules are in the kernel", programming.clone());
         });
-        crate::sync::Durations { apply, programming }
+        crate::services::sync::Durations { apply, programming }
     }
 
     /// Runs until `shutdown`. Rules stay in the kernel afterwards.
@@ -135,7 +135,7 @@ impl Proxy {
             let options = CacheOptions::all()
                 .index(BY_SERVICE, service_of)
                 .index(BY_ADDRESS, addresses_of)
-                .strip(crate::model::strip_slice);
+                .strip(crate::services::model::strip_slice);
             let slices = Cache::<EndpointSlice>::start(&self.client, options, &shutdown);
             self.start_dns(&services, &slices, &shutdown).await?;
             let (synced, seen) = watch::channel(false);

@@ -8,7 +8,7 @@ use corten_client::ClientConfig;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::ruleset::Scope;
+use crate::services::ruleset::Scope;
 
 /// The proxy's configuration. Every field is a flag and a key of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, Args)]

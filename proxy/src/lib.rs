@@ -8,21 +8,14 @@
 //!
 //! Invariant: what the kernel holds is the rule set of one moment; every change is one nft transaction.
 
-pub mod affinity;
 pub mod announce;
 pub mod app;
 pub mod config;
-pub mod conntrack;
 pub mod dns;
-pub mod health;
-pub mod hints;
 pub mod host;
 pub mod ingress;
-pub mod model;
 pub mod nft;
 pub mod policy;
-pub mod ruleset;
-pub mod sync;
 
 pub use app::Proxy;
 pub use config::Config;

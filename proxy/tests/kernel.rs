@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use corten_api::rules::ip::Family;
 use corten_base::command::run;
-use corten_proxy::conntrack::{self, Context, Flow};
-use corten_proxy::model::{Model, service_ports};
-use corten_proxy::ruleset::{Ruleset, Scope, Table, compute, diff, full};
-use corten_proxy::{affinity, host, nft};
+use corten_proxy::services::affinity;
+use corten_proxy::services::conntrack::{self, Context, Flow};
+use corten_proxy::services::model::{Model, service_ports};
+use corten_proxy::services::ruleset::{Ruleset, Scope, Table, compute, diff, full};
+use corten_proxy::{host, nft};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};

@@ -23,7 +23,7 @@ use corten_node_agent::volumes::Volumes;
 use corten_node_agent::volumes::csi::Storage;
 use corten_node_agent::{Agent, Services};
 use corten_proxy::announce::Announcer;
-use corten_proxy::sync::{BY_SERVICE, service_of};
+use corten_proxy::services::sync::{BY_SERVICE, service_of};
 use corten_sim_platform::files;
 use corten_sim_platform::net::HostId;
 use k8s_openapi::api::core::v1::Service;
@@ -96,7 +96,8 @@ impl ProxyCaches {
             let key = corten_client::ObjectName::of(&**service).to_string();
             let slices = self.slices.by_index(BY_SERVICE, &key);
             let slices: Vec<&EndpointSlice> = slices.iter().map(|slice| &**slice).collect();
-            let ports = corten_proxy::model::service_ports(service, &slices, "", Family::V4);
+            let ports =
+                corten_proxy::services::model::service_ports(service, &slices, "", Family::V4);
             let all = ports.iter().flat_map(|(_, port)| &port.endpoints);
             (key, all.filter(|it| it.ready).map(|it| it.ip).collect())
         };

@@ -15,7 +15,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
-use crate::sync::{BY_SERVICE, service_of};
+use crate::services::sync::{BY_SERVICE, service_of};
 
 /// Index of Services by cluster address.
 pub const BY_CLUSTER_IP: &str = "clusterIP";

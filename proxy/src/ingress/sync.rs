@@ -34,7 +34,7 @@ use super::routes::backends::PodNetwork;
 use super::routes::{Need, Routes, Warning};
 use super::secrets::Secrets;
 use super::supervisor::{Applied, Supervisor};
-use crate::sync::BY_SERVICE;
+use crate::services::sync::BY_SERVICE;
 
 /// Without changes, how often the process is checked and taken ports are tried again.
 const HEARTBEAT: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::*;
 use crate::dns::zone::tests::namespaces;
 use crate::dns::zone::{BY_ADDRESS, BY_CLUSTER_IP, addresses_of, cluster_ip_of};
-use crate::sync::{BY_SERVICE, service_of};
+use crate::services::sync::{BY_SERVICE, service_of};
 
 fn zone(endpoints: u8) -> Zone {
     let service = serde_json::from_value(

@@ -17,7 +17,7 @@ use corten_api::rules::ip::Family;
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 
-use crate::model::{Endpoint, Model, PortName, Protocol, ServicePort};
+use super::model::{Endpoint, Model, PortName, Protocol, ServicePort};
 
 pub use render::{Table, diff, full};
 

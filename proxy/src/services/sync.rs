@@ -17,13 +17,11 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 use tokio::time::Interval;
 
-use crate::affinity;
-use crate::conntrack;
-use crate::health::{self, HealthPorts};
-use crate::host;
-use crate::model::{Model, PortName, SERVICE_NAME_LABEL, is_skipped, service_ports};
-use crate::nft;
-use crate::ruleset::{Ruleset, Scope, Table, compute, diff, full};
+use super::health::{self, HealthPorts};
+use super::model::{Model, PortName, SERVICE_NAME_LABEL, is_skipped, service_ports};
+use super::ruleset::{Ruleset, Scope, Table, compute, diff, full};
+use super::{affinity, conntrack};
+use crate::{host, nft};
 
 /// Index of slices by their Service, as `namespace/name`.
 pub const BY_SERVICE: &str = "service";
@@ -321,14 +319,15 @@ impl Sync {
             .by_index(BY_SERVICE, &format!("{}/{}", name.namespace, name.name));
         let slices: Vec<&EndpointSlice> = slices.iter().map(|slice| &**slice).collect();
         let own = self.nodes.get("", &self.node);
-        let place = crate::hints::Topology {
+        let place = crate::services::hints::Topology {
             node: &self.node,
             zone: own.as_deref().and_then(zone).unwrap_or_default(),
         };
         let ports: BTreeMap<_, _> = service_ports(&service, &slices, &self.node, family)
             .into_iter()
             .map(|(name, mut port)| {
-                port.preferred = crate::hints::preferred(&slices, &name.port, family, place);
+                port.preferred =
+                    crate::services::hints::preferred(&slices, &name.port, family, place);
                 (name, port)
             })
             .collect();

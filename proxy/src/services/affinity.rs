@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use corten_base::command::run;
 use serde_json::Value;
 
-use crate::ruleset::{Ruleset, Table};
+use super::ruleset::{Ruleset, Table};
 
 /// Client addresses by set name, each with the seconds since its last connection.
 pub type AffinityEntries = BTreeMap<String, Vec<(IpAddr, u64)>>;

@@ -9,8 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 use corten_api::rules::ip::Family;
 use corten_base::command::{CommandError, run};
 
-use crate::model::{Model, PortName, Protocol, ServicePort};
-use crate::ruleset::Scope;
+use super::model::{Model, PortName, Protocol, ServicePort};
+use super::ruleset::Scope;
 
 /// A UDP conntrack entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

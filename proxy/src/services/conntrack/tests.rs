@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::model::service_ports;
+use crate::services::model::service_ports;
 
 /// The model of Service `10.96.0.3`, port 53 at node port 30053, with these endpoints at port 5001.
 fn model(protocol: &str, endpoints: serde_json::Value) -> Model {

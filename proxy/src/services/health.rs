@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::model::Model;
+use super::model::Model;
 
 /// Header with the number of local endpoints, for weighted load balancing.
 const WEIGHT: &str = "x-load-balancing-endpoint-weight";
@@ -179,7 +179,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::model::{Endpoint, PortName, Protocol, ServicePort};
+    use crate::services::model::{Endpoint, PortName, Protocol, ServicePort};
 
     fn model(health_port: u16, endpoints: Vec<Endpoint>) -> Model {
         let port = |name: &str, number| {

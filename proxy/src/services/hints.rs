@@ -38,7 +38,7 @@ pub fn preferred(
     family: Family,
     place: Topology<'_>,
 ) -> Option<BTreeSet<SocketAddr>> {
-    let endpoints = crate::model::listed(slices, port, family);
+    let endpoints = crate::services::model::listed(slices, port, family);
     let is_ready = |endpoint: &Endpoint| {
         let conditions = endpoint.conditions.as_ref();
         conditions.is_none_or(|conditions| conditions.ready.unwrap_or(true))

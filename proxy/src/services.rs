@@ -1,0 +1,15 @@
+//! Services as nftables verdict maps.
+//!
+//! ```text
+//!  Service, EndpointSlice, Node ── caches ── model ── ruleset (pure) ── diff ── nft -f -
+//! ```
+//!
+//! Invariant: what the kernel holds is the rule set of one moment; every change is one nft transaction.
+
+pub mod affinity;
+pub mod conntrack;
+pub mod health;
+pub mod hints;
+pub mod model;
+pub mod ruleset;
+pub mod sync;
