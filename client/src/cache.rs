@@ -9,12 +9,7 @@
 //! reflector.
 
 mod caches;
-mod changes;
-mod progress;
 mod reflector;
-mod started;
-mod store;
-mod untyped;
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -22,16 +17,16 @@ use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 
+pub use crate::store::changes::{Change, Changes};
+pub use crate::store::started::Contents;
+use crate::store::untyped::{
+    AnyCache, AnyObject, Decoded, IndexFn, Options, downcast, downcast_mut, downcast_ref,
+};
 pub use caches::Caches;
-pub(crate) use changes::AnyChange;
-pub use changes::{Change, Changes};
-pub use started::Contents;
-pub(crate) use started::Started;
-pub(crate) use untyped::AnyCache;
-use untyped::{AnyObject, Decoded, IndexFn, Options, downcast, downcast_mut, downcast_ref};
 
-use crate::client::{Client, ListOptions};
+use crate::client::Client;
 use crate::object::{Cached, Object, ObjectName, PartialObject, Revision, Target};
+use crate::options::ListOptions;
 
 /// Which objects to cache and how to index them.
 pub struct CacheOptions<T> {
@@ -87,6 +82,13 @@ impl CacheOptions<PartialObject> {
             object.metadata.labels = None;
             object.metadata.annotations = None;
         })
+    }
+}
+
+impl Client {
+    /// What the running caches of this client and its clones hold now. It copies the name of every object.
+    pub fn cached(&self) -> Vec<Contents> {
+        self.caches.contents()
     }
 }
 

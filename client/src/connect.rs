@@ -3,7 +3,7 @@
 //! before the next one is tried.
 
 mod link;
-mod live;
+pub(crate) mod live;
 
 use std::io;
 use std::path::PathBuf;

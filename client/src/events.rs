@@ -18,9 +18,10 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::client::{Client, Patch};
+use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::object::{Object, reference};
+use crate::options::Patch;
 use correlate::{Correlator, Decision};
 
 /// Tasks that write events, so that one slow call does not hold up all.

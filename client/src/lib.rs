@@ -13,12 +13,15 @@ pub mod events;
 pub mod leader;
 mod metrics;
 pub mod object;
+pub mod options;
 mod outage;
 pub mod queue;
 pub mod raw;
 pub mod rest;
 pub mod runner;
 pub mod servers;
+mod store;
+pub mod typed;
 pub mod watch;
 
 #[cfg(test)]

@@ -11,9 +11,10 @@ use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::client::{CONTROLLER_HEADER, Client, DeleteOptions, ListOptions, Patch, stub};
+use crate::client::{CONTROLLER_HEADER, Client, stub};
 use crate::error::{Error, Result};
 use crate::object::{PartialObject, Revision, Target};
+use crate::options::{DeleteOptions, ListOptions, Patch};
 
 /// Items of one page; large enough to need few round trips, small enough not to hold the server's snapshot long.
 const PAGE_LIMIT: i64 = 2_000;

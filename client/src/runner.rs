@@ -29,12 +29,13 @@ use own_writes::OwnWrites;
 pub use reconciler::{Controller, Reconciler, Run, Step};
 use workers::{Source, Workers};
 
-use crate::cache::{AnyChange, Cache, Change};
+use crate::cache::{Cache, Change};
 use crate::client::Client;
 use crate::events::Recorder;
 use crate::leader::Leadership;
 use crate::object::Cached;
 use crate::queue::{RetryPolicy, WorkQueue};
+use crate::store::changes::AnyChange;
 
 /// How long a worker waits for a cache to catch up. The key is then retried with back-off.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(10);

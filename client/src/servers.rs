@@ -6,14 +6,16 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use corten_base::shutdown::Shutdown;
 use futures::future::BoxFuture;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::cache::{Cache, CacheOptions};
-use crate::client::{Client, ListOptions};
+use crate::client::Client;
+use crate::connect::live::read_servers;
+use crate::options::ListOptions;
 
 /// Keeps `file` up to date until `shutdown`. The client must be allowed to watch EndpointSlices, as nodes are.
 pub fn follow(client: Client, file: PathBuf, shutdown: Shutdown) -> BoxFuture<'static, ()> {
@@ -30,7 +32,7 @@ pub fn follow(client: Client, file: PathBuf, shutdown: Shutdown) -> BoxFuture<'s
             };
             let Some(change) = change else { return };
             let urls = ready_urls(change.object());
-            if urls.is_empty() || urls == read(&file).await {
+            if urls.is_empty() || urls == read_servers(&file).await {
                 continue;
             }
             match corten_base::pki::write_public(&file, &(urls.join("\n") + "\n")) {
@@ -39,14 +41,6 @@ pub fn follow(client: Client, file: PathBuf, shutdown: Shutdown) -> BoxFuture<'s
             }
         }
     })
-}
-
-/// The lines of `file`; none if it is missing or unreadable, since the configured servers remain.
-pub(crate) async fn read(file: &Path) -> Vec<String> {
-    let file = file.to_owned();
-    let text = corten_base::tasks::blocking(move || std::fs::read_to_string(file)).await;
-    let text = text.ok().and_then(Result::ok).unwrap_or_default();
-    text.lines().map(str::to_owned).collect()
 }
 
 fn ready_urls(slice: &EndpointSlice) -> Vec<String> {

@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_proto::corten::api::v1 as wire;
 
-use crate::client::{Client, ListOptions, stub};
+use crate::client::{Client, stub};
 use crate::connect::{Connected, Link};
 use crate::error::{Error, Result};
 use crate::object::{Revision, Target};
+use crate::options::ListOptions;
 
 /// How long the server may take to accept a watch.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,8 +43,20 @@ pub struct WatchStream {
     connected: Connected,
 }
 
+impl Client {
+    /// Starts a watch: the current state first when `from` is `None`, else only what follows that revision.
+    pub async fn watch(
+        &self,
+        target: &Target,
+        options: &ListOptions,
+        from: Option<Revision>,
+    ) -> Result<WatchStream> {
+        WatchStream::open(self, target, options, from).await
+    }
+}
+
 impl WatchStream {
-    pub(crate) async fn open(
+    async fn open(
         client: &Client,
         target: &Target,
         options: &ListOptions,

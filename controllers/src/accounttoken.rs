@@ -16,7 +16,7 @@ use corten_api::account_token::{ACCOUNT_NAME, ACCOUNT_UID, Claims, SECRET_TYPE};
 use corten_base::jwt::Keys;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};

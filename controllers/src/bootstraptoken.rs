@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches};
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;

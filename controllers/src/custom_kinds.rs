@@ -20,6 +20,8 @@ use parking_lot::RwLock;
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use crate::cached_kind::Kind;
+
 /// The ID of the first custom kind; those below are left to built-in kinds.
 const FIRST_ID: usize = 1 << 16;
 /// The API server allows 250 streams on a connection.
@@ -262,35 +264,3 @@ impl Cached for Definition {
     }
 }
 
-/// A collected kind with its metadata cache.
-pub struct Kind {
-    /// Unique within the process. For a built-in kind, its index in the graph.
-    pub id: usize,
-    /// The kind's name. Group and resource are in the cache's target.
-    pub kind: String,
-    /// Whether objects live in a namespace.
-    pub namespaced: bool,
-    /// The objects.
-    pub cache: MetaCache,
-}
-
-impl Kind {
-    pub(crate) fn new(id: usize, kind: &str, namespaced: bool, cache: MetaCache) -> Arc<Self> {
-        let cache = cache
-            .with_index(BY_OWNER, owners_of)
-            .with_index(BY_OWNER_GROUP, owner_groups_of);
-        Arc::new(Self {
-            id,
-            kind: kind.to_owned(),
-            namespaced,
-            cache,
-        })
-    }
-
-    fn node(&self, object: &PartialObject) -> Node {
-        Node {
-            kind: self.id,
-            name: ObjectName::of(object),
-        }
-    }
-}

@@ -1,7 +1,7 @@
 //! Patches that add or remove one finalizer and preserve the others.
 
-use corten_client::client::Patch;
 use corten_client::object::Object;
+use corten_client::options::Patch;
 use corten_client::runner::Action;
 use serde_json::json;
 

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_client::cache::Caches;
-use corten_client::client::{DeleteOptions, Patch, Propagation};
 use corten_client::events::{EventKind, Recorder};
+use corten_client::options::{DeleteOptions, Patch, Propagation};
 use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{Client, Error, PartialObject, Result};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};

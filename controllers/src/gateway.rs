@@ -13,7 +13,7 @@ use corten_api::rules::gateway::{self, Fault, GROUP, Resolved, ResolvedListener,
 use corten_api::rules::ingress::{CLASS, CONTROLLER, SECRET_TYPE, key_pair, service_port};
 use corten_base::tls::check_pair;
 use corten_client::cache::{Cache, Caches, MetaCache};
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use corten_client::{ObjectName, Target};
 use jiff::Timestamp;

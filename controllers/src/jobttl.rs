@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
-use corten_client::client::{DeleteOptions, Propagation};
+use corten_client::options::{DeleteOptions, Propagation};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;

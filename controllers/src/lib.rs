@@ -3,6 +3,7 @@
 //! Invariant: controllers keep no durable state and interact only through API objects.
 
 pub mod app;
+pub mod cached_kind;
 mod claims;
 pub mod config;
 mod finalizer;

@@ -18,7 +18,7 @@ use corten_api::rules::host_port;
 use corten_api::rules::load_balancer::{ADDRESS, LEASE_LABEL, LEASE_NAMESPACE};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_client::runner::{Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use corten_api::kinds;
 use corten_client::cache::{Cache, Caches, Change};
-use corten_client::client::{DeleteOptions, ListOptions, Patch};
+use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use corten_client::queue::RetryPolicy;
 use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{Client, Error, ObjectName, PartialObject, Result, Target};
@@ -207,7 +207,7 @@ impl Namespaces {
                 let scope = target.clone().in_namespace(namespace);
                 let all = ListOptions::namespace(namespace);
                 let background = DeleteOptions::default()
-                    .propagation(corten_client::client::Propagation::Background);
+                    .propagation(corten_client::options::Propagation::Background);
                 self.client
                     .delete_collection_raw(&scope, &all, &background)
                     .await?;

@@ -189,7 +189,7 @@ impl Controller for ServiceCidrs {
 #[cfg(test)]
 mod tests {
     use corten_client::cache::CacheOptions;
-    use corten_client::client::Patch;
+    use corten_client::options::Patch;
     use serde_json::Value;
 
     use super::*;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use corten_api::rules::ip::PerFamily;
 use corten_client::Client;
-use corten_client::client::DeleteOptions;
+use corten_client::options::DeleteOptions;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::cluster::Networks;

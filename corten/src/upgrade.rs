@@ -22,7 +22,7 @@ pub mod objects;
 mod reporter;
 
 use corten_client::cache::{Cache, CacheOptions};
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 
 use crate::host::context::Context;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use corten_api::rules::ip::pod_cidrs;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions, Changes};
-use corten_client::client::{ListOptions, Patch};
+use corten_client::options::{ListOptions, Patch};
 use corten_client::{Client, Error};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use serde_json::json;

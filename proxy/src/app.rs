@@ -148,7 +148,7 @@ impl Proxy {
             });
             let own = format!("metadata.name={}", self.node);
             let own = CacheOptions::all()
-                .select(corten_client::client::ListOptions::default().fields(&own));
+                .select(corten_client::options::ListOptions::default().fields(&own));
             let sync = Sync {
                 table: config.table().to_owned(),
                 node: self.node.clone(),

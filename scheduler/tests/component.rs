@@ -4,12 +4,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::Duration;
 
-use corten_apiserver::User;
-use corten_apiserver::{Config as ServerConfig, Server};
+use corten_apiserver::{Config as ServerConfig, Server, User};
 use corten_base::pki::{self, Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use corten_client::client::{DeleteOptions, ListOptions, Patch};
+use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use corten_client::{Client, Error};
 use corten_scheduler::{Config, Scheduler};
 use k8s_openapi::api::core::v1::{Event, Namespace, Node, Pod, ServiceAccount};

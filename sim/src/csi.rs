@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions};
-use corten_client::client::{DeleteOptions, Patch};
+use corten_client::options::{DeleteOptions, Patch};
 use corten_client::{Client, Error, Object, ObjectName, Target};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::VolumeAttachment;

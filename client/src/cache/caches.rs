@@ -8,9 +8,11 @@ use std::sync::Arc;
 use corten_base::shutdown::Shutdown;
 use parking_lot::Mutex;
 
-use super::{AnyCache, Cache, CacheOptions, MetaCache};
-use crate::client::{Client, ListOptions};
+use super::{Cache, CacheOptions, MetaCache};
+use crate::client::Client;
 use crate::object::{Cached, Object, Target};
+use crate::options::ListOptions;
+use crate::store::untyped::AnyCache;
 
 /// A cheap handle; clones share the caches.
 #[derive(Clone)]

@@ -10,12 +10,12 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use tokio::sync::watch;
 
-use super::changes::Delivery;
-use super::untyped::{AnyCache, DecodeFn, Decoded};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::object::{ObjectName, Revision};
 use crate::outage::Outage;
+use crate::store::changes::Delivery;
+use crate::store::untyped::{AnyCache, DecodeFn, Decoded};
 use crate::watch::RawEvent;
 
 /// First and longest wait before a watch is opened again.

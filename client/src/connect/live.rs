@@ -39,7 +39,7 @@ pub(super) async fn candidates(
 }
 
 async fn listed(file: &Path) -> Vec<Server> {
-    let urls = crate::servers::read(file).await;
+    let urls = read_servers(file).await;
     let servers = urls.iter().filter_map(|url| Server::parse(url).ok());
     servers.collect()
 }
@@ -116,6 +116,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
+}
+
+/// The lines of `file`; none if it is missing or unreadable, since the configured servers remain.
+pub(crate) async fn read_servers(file: &Path) -> Vec<String> {
+    let file = file.to_owned();
+    let text = corten_base::tasks::blocking(move || std::fs::read_to_string(file)).await;
+    let text = text.ok().and_then(Result::ok).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
 }
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ async fn events_reach_the_server_with_a_count() {
     let events = loop {
         tokio::time::sleep(Duration::from_millis(10)).await;
         let events = client
-            .list::<Event>(&crate::client::ListOptions::default())
+            .list::<Event>(&crate::options::ListOptions::default())
             .await
             .expect("list");
         if events

@@ -106,7 +106,7 @@ async fn a_deleted_lease_binds_others_for_its_duration() {
     let [mut first, mut second] =
         ["a", "b"].map(|it| LeaderElector::new(client.clone(), config(it)).0);
     let delete = async || {
-        let options = crate::client::DeleteOptions::default();
+        let options = crate::options::DeleteOptions::default();
         let deleted = client.delete::<Lease>("kube-system", "test", &options);
         deleted.await.expect("deleted");
     };

@@ -7,9 +7,9 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::client::{DeleteOptions, Patch};
 use crate::events::EventKind;
 use crate::object::{Object, Target, reference};
+use crate::options::{DeleteOptions, Patch};
 
 /// The actions of one reconcile.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cache::AnyCache;
 use crate::object::{ObjectName, Revision, Target};
 use crate::queue::Key;
+use crate::store::untyped::AnyCache;
 
 /// How long a write may take to show before its cache is refreshed. One that the cache does not select never shows.
 const REFRESH_AFTER: Duration = Duration::from_secs(1);

@@ -14,10 +14,12 @@ use tracing::Instrument;
 use super::metrics::ControllerMetrics;
 use super::own_writes::OwnWrites;
 use super::{CACHE_TIMEOUT, Executor, Reconciler, Run, Step};
-use crate::cache::{AnyCache, AnyChange, Change};
+use crate::cache::Change;
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::queue::{ActiveKey, Key, WorkQueue};
+use crate::store::changes::AnyChange;
+use crate::store::untyped::AnyCache;
 
 /// The longest back-off while the API is unavailable, so that work goes on soon after it is back.
 pub(super) const RETRY_IN_OUTAGE: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use corten_api::account_token::{
 };
 use corten_api::references::{Referent, references_of};
 use corten_client::cache::{Cache, Caches};
-use corten_client::client::DeleteOptions;
+use corten_client::options::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::{Timestamp, ToSpan as _, civil::Date};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};

@@ -2,7 +2,7 @@
 
 use arc_swap::ArcSwap;
 use corten_client::cache::CacheOptions;
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use serde_json::Value;
 
 use super::*;

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use corten_api::selector::LabelSelector;
 use corten_client::cache::{Cache, Caches, Change};
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use corten_client::runner::{Action, Plan, Reconciler, Run, Step};
 use corten_client::{ObjectName, Result};
 use jiff::Timestamp;

@@ -3,7 +3,7 @@
 mod upstream;
 
 use corten_client::cache::CacheOptions;
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use serde_json::{Value, json};
 
 use super::sets::REVISION;

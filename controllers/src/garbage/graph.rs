@@ -5,18 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::kinds::{self, ResourceDescriptor};
-use corten_client::cache::{Caches, Change, MetaCache};
+use corten_client::cache::{Caches, Change};
 use corten_client::{ObjectName, PartialObject, Revision, Target};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use crate::custom_kinds::CustomKinds;
-use crate::custom_kinds::Kind;
-
-/// Index of objects by the uids of their owners.
-const BY_OWNER: &str = "owner";
-/// Index of objects by the groups of those owners that may be custom objects.
-const BY_OWNER_GROUP: &str = "owner-group";
+use crate::cached_kind::{BY_OWNER, BY_OWNER_GROUP, Kind, group_of};
 
 /// Identifies an object in the graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,36 +35,13 @@ pub struct Graph {
     pub(crate) custom: CustomKinds,
 }
 
-fn group_of(reference: &OwnerReference) -> &str {
-    reference
-        .api_version
-        .split_once('/')
-        .map_or("", |(group, _)| group)
-}
-
-/// The keys of [`BY_OWNER_GROUP`]. The group of a custom kind has a dot.
-fn owner_groups_of(object: &PartialObject) -> Vec<String> {
-    let groups = object
-        .metadata
-        .owner_references
-        .iter()
-        .flatten()
-        .map(group_of);
-    groups
-        .filter(|group| group.contains('.'))
-        .map(str::to_owned)
-        .collect()
-}
-
-/// The keys of [`BY_OWNER`].
-fn owners_of(object: &PartialObject) -> Vec<String> {
-    object
-        .metadata
-        .owner_references
-        .iter()
-        .flatten()
-        .map(|owner| owner.uid.clone())
-        .collect()
+impl Kind {
+    fn node(&self, object: &PartialObject) -> Node {
+        Node {
+            kind: self.id,
+            name: ObjectName::of(object),
+        }
+    }
 }
 
 impl Graph {

@@ -1,6 +1,6 @@
 //! Decides from the state of its owners whether to keep, patch or delete an object. Pure.
 
-use corten_client::client::Propagation;
+use corten_client::options::Propagation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use super::{FOREGROUND, ORPHAN};

@@ -41,7 +41,7 @@ fn settle(view: &mut View) {
     for action in view.plan(Timestamp::UNIX_EPOCH).actions {
         let Action::Patch {
             target,
-            patch: corten_client::client::Patch::Merge(mut patch),
+            patch: corten_client::options::Patch::Merge(mut patch),
         } = action
         else {
             panic!("only patches are expected");

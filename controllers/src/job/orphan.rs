@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use corten_client::client::Patch;
 use corten_client::object::controller_of;
+use corten_client::options::Patch;
 use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use corten_client::client::Patch;
 use corten_client::object::controller_reference;
+use corten_client::options::Patch;
 use corten_client::runner::Action;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};

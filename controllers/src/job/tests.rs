@@ -6,7 +6,7 @@ mod outcomes;
 
 use corten_api::rules;
 use corten_client::cache::CacheOptions;
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use serde_json::{Value, json};
 
 use super::*;

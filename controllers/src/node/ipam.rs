@@ -199,7 +199,7 @@ fn free_subnets(cluster: IpNet, prefix: u8, taken: &[IpNet]) -> impl Iterator<It
 #[cfg(test)]
 mod tests {
     use corten_client::cache::CacheOptions;
-    use corten_client::client::Patch;
+    use corten_client::options::Patch;
 
     use super::*;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use corten_api::rules;
 use corten_api::rules::pod::EVICTED;
 use corten_client::cache::{Cache, Caches, Change};
-use corten_client::client::DeleteOptions;
+use corten_client::options::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};

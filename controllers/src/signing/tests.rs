@@ -1,11 +1,12 @@
 //! Plans about certificate requests: what is signed, what fails and how, what is left alone.
 
 use corten_client::cache::CacheOptions;
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::Value;
 
 use super::*;
+use crate::config::VALID_FOR;
 
 fn asked(common_name: &str, organization: &str, dns: &[&str]) -> String {
     let names: Vec<String> = dns.iter().map(ToString::to_string).collect();

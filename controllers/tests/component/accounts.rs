@@ -1,7 +1,7 @@
 //! Service account token Secrets: the controllers sign the tokens and the API server accepts them.
 
 use corten_api::account_token::{ACCOUNT_NAME, LAST_USED, SECRET_TYPE};
-use corten_client::client::DeleteOptions;
+use corten_client::options::DeleteOptions;
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewStatus};
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! Garbage collection, quotas and namespace deletion with custom kinds, whose conversion webhook is unreachable.
 
 use corten_client::Target;
-use corten_client::client::{DeleteOptions, ListOptions, Patch};
+use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ResourceQuota};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use serde_json::{Value, json};

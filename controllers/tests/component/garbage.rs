@@ -1,6 +1,6 @@
 //! Garbage collection with background, foreground and orphan deletion.
 
-use corten_client::client::{DeleteOptions, Propagation};
+use corten_client::options::{DeleteOptions, Propagation};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod};
 use serde_json::json;

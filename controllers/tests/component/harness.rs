@@ -8,12 +8,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use corten_apiserver::User;
-use corten_apiserver::{Config as ServerConfig, Server};
+use corten_apiserver::{Config as ServerConfig, Server, User};
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use corten_client::client::{DeleteOptions, ListOptions, Patch};
+use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use corten_client::{Client, Object};
 use corten_controllers::{Config, Controllers};
 use k8s_openapi::api::apps::v1::Deployment;

@@ -1,7 +1,7 @@
 //! What admission sees of the controllers and of their pods.
 
 use corten_client::Client;
-use corten_client::client::DeleteOptions;
+use corten_client::options::DeleteOptions;
 use k8s_openapi::api::admissionregistration::v1::{
     ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };

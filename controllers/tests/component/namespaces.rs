@@ -1,6 +1,6 @@
 //! Default objects in namespaces, and namespace deletion.
 
-use corten_client::client::DeleteOptions;
+use corten_client::options::DeleteOptions;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Secret, ServiceAccount};
 use serde_json::json;

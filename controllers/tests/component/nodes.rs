@@ -1,6 +1,6 @@
 //! Pod CIDR allocation, and nodes that stop sending heartbeats.
 
-use corten_client::client::{DeleteOptions, Patch};
+use corten_client::options::{DeleteOptions, Patch};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod, ServiceAccount};

@@ -1,6 +1,6 @@
 //! Deployments, their ReplicaSets and pods, and what follows the pods: endpoints and disruption budgets.
 
-use corten_client::client::DeleteOptions;
+use corten_client::options::DeleteOptions;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;

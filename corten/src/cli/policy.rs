@@ -10,7 +10,7 @@ use corten::host::layout::Layout;
 use corten_api::rules::ip::{nth, pod_cidrs};
 use corten_api::rules::pod::is_terminal;
 use corten_api::rules::selector::LabelMap;
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_client::{Client, ClientConfig};
 use corten_proxy::policy::{Connection, Party, PodInfo, explain};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};

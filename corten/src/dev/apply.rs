@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use corten_api::decode::{self, Encoding};
 use corten_api::kinds;
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use corten_client::{Client, ClientConfig, Target};
 use serde_json::Value;
 

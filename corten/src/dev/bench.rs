@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions, Change};
-use corten_client::client::{DeleteOptions, ListOptions};
+use corten_client::options::{DeleteOptions, ListOptions};
 use corten_client::{Client, ClientConfig};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use serde_json::json;

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use anyhow::Result;
 use corten_api::rules::node::is_ready;
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_client::{Client, ClientConfig};
 use k8s_openapi::api::core::v1::{Node, Pod};
 

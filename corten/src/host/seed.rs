@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result};
 use corten_api::kinds;
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use corten_client::{Client, Target};
 use serde_json::{Value, json};
 

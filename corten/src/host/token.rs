@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corten_client::Client;
-use corten_client::client::{DeleteOptions, ListOptions};
+use corten_client::options::{DeleteOptions, ListOptions};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use corten_base::pki::{write_private, write_public};
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde_json::json;

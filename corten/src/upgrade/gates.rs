@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_proto::etcd::etcdserverpb::Member;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
@@ -222,7 +222,10 @@ async fn check_member(installation: &Installation, member: &Member) -> Result<()
 async fn check_node(installation: &Installation, version: Version) -> Result<()> {
     let client = installation.client()?.with_timeout(API_TIMEOUT);
     let node: Node = client.get("", &installation.host.name).await?;
-    ensure!(super::objects::is_ready(&node), "the Node is not Ready");
+    ensure!(
+        corten_api::rules::node::is_ready(&node),
+        "the Node is not Ready"
+    );
     let shown = node
         .status
         .and_then(|status| status.node_info)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use corten_api::rules::node::{CONTROL_PLANE, is_ready};
 use corten_client::Client;
-use corten_client::client::{ListOptions, Patch};
+use corten_client::options::{ListOptions, Patch};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde_json::json;

@@ -12,7 +12,7 @@ use corten_api::rules::resources::{Field, desired, is_extended_resource, pod_req
 use corten_api::rules::taint::is_tolerated;
 use corten_api::rules::{host_port, quantity};
 use corten_client::Client;
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 

@@ -14,8 +14,8 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsFiles, server_config};
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
-use corten_client::client::ListOptions;
 use corten_client::events::Recorder;
+use corten_client::options::ListOptions;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
@@ -37,6 +37,7 @@ use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteReconciler};
 use crate::node::{NodeReporter, taints};
 use crate::paths::Paths;
 use crate::probes::ProbeCounts;
+use crate::server::access::PodAccess;
 use crate::server::{AgentServer, Scrapers};
 use crate::stats::metrics::certificates::Certificates;
 use crate::traits::{ImageService, ObjectSource, PodNetwork, VolumeService};
@@ -199,9 +200,10 @@ fn admin(client: &Client, access: &Arc<Access>) -> AdminServer {
     admin.with_registry(|registry| {
         client.register_metrics(registry);
         context.volumes.register_metrics(registry);
+        let pods = access.clone();
         context
             .metrics
-            .register(registry, &context.node_name, access.clone());
+            .register(registry, &context.node_name, Box::new(move || pods.pods()));
     });
     admin
 }

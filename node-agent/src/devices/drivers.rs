@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use corten_api::names::dns1123_subdomain;
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_client::Client;
-use corten_client::client::{DeleteOptions, ListOptions};
 use corten_client::object::Target;
+use corten_client::options::{DeleteOptions, ListOptions};
 use corten_proto::plugins::dra::dra_plugin_client::DraPluginClient;
 use corten_proto::plugins::dra::{
     Claim, NodePrepareResourcesRequest, NodeUnprepareResourcesRequest,

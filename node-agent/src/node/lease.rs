@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use corten_api::rules::fence::FenceState;
 use corten_base::shutdown::Shutdown;
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_client::{Client, Error};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, Pod};

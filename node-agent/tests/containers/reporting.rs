@@ -1,6 +1,6 @@
 //! What the agent keeps true in the API, whatever others write there.
 
-use corten_client::client::Patch;
+use corten_client::options::Patch;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
 use serde_json::json;
@@ -56,7 +56,7 @@ async fn the_final_status_is_written_before_the_deletion_however_long_the_api_is
         json!({"exec": {"command": ["cat", "/tmp/up"]}, "periodSeconds": 1, "timeoutSeconds": 30});
     cluster.create_pod(json!({"containers": [container]})).await;
     cluster.wait("ready", is_ready).await;
-    let options = corten_client::client::DeleteOptions::default();
+    let options = corten_client::options::DeleteOptions::default();
     let deleted = cluster.client.delete::<Pod>("default", "p", &options).await;
     deleted.expect("deleted");
     cluster
@@ -89,7 +89,7 @@ async fn a_deleted_node_is_registered_again_and_owns_its_lease() {
     let client = &cluster.client;
     let get = async || client.get::<Node>("", NODE).await.ok();
     let old = until("registered", get).await;
-    let options = corten_client::client::DeleteOptions::default();
+    let options = corten_client::options::DeleteOptions::default();
     client
         .delete::<Node>("", NODE, &options)
         .await
@@ -117,7 +117,7 @@ async fn a_pod_that_is_deleted_while_the_agent_starts_is_stopped() {
         .await
         .expect("patched");
     cluster.restart_agent().await;
-    let options = corten_client::client::DeleteOptions::default().grace(0);
+    let options = corten_client::options::DeleteOptions::default().grace(0);
     cluster
         .client
         .delete::<Pod>("default", "p", &options)

@@ -2,7 +2,7 @@
 
 use corten_api::rules::storage::BIND_COMPLETED;
 use corten_api::rules::storage::local::{DRIVER, FINALIZER, NODE_LABEL, POOL};
-use corten_client::client::{DeleteOptions, ListOptions, Patch};
+use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::json;
 

@@ -10,7 +10,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::check_pair;
 use corten_client::cache::{Cache, CacheOptions};
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use corten_client::{Client, ClientConfig, ObjectName};
 use k8s_openapi::api::core::v1::Secret;
 use rustls::pki_types::CertificateDer;

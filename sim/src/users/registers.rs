@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use corten_client::client::{ListOptions, Patch};
+use corten_client::options::{ListOptions, Patch};
 use corten_client::watch::RawEvent;
 use corten_client::{Client, Error, PartialObject, Revision};
 use k8s_openapi::api::core::v1::ConfigMap;

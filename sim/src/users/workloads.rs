@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corten_api::rules::fence;
 use corten_api::rules::load_balancer::LEASE_PREFIX;
-use corten_client::client::{DeleteOptions, ListOptions, Patch, Propagation};
+use corten_client::options::{DeleteOptions, ListOptions, Patch, Propagation};
 use corten_client::{Client, Error, PartialObject, Target};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};

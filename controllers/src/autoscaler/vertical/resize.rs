@@ -8,8 +8,8 @@ use corten_api::rules::pod::{
 };
 use corten_api::rules::qos::QosClass;
 use corten_api::rules::quantity;
-use corten_client::client::Patch;
 use corten_client::events::EventKind;
+use corten_client::options::Patch;
 use corten_client::runner::{Action, Plan};
 use corten_client::{ObjectName, Target};
 use jiff::{SignedDuration, Timestamp};

@@ -54,7 +54,7 @@ fn plan(node: Node, silent: u64, all_silent: bool) -> Plan {
 fn taints(plan: &Plan) -> Vec<String> {
     let patches = plan.actions.iter().filter_map(|action| match action {
         Action::Patch {
-            patch: corten_client::client::Patch::Merge(patch),
+            patch: corten_client::options::Patch::Merge(patch),
             ..
         } => Some(patch),
         _ => None,

@@ -150,7 +150,7 @@ fn a_pod_without_its_volumes_is_written_again() {
 fn owners(plan: &Plan) -> Option<Vec<String>> {
     plan.actions.iter().find_map(|action| match action {
         Action::Patch {
-            patch: corten_client::client::Patch::Merge(patch),
+            patch: corten_client::options::Patch::Merge(patch),
             target,
         } if target.resource == "persistentvolumeclaims" => {
             assert_eq!(patch["metadata"]["resourceVersion"], json!("7"));

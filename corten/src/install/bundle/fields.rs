@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use anyhow::Result;
 use corten_client::Target;
-use corten_client::client::ListOptions;
+use corten_client::options::ListOptions;
 use serde_json::{Value, json};
 
 use crate::host::config::Installation;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use super::untyped::{AnyCache, AnyObject};
-use crate::client::{Client, ListOptions};
 use crate::object::{ObjectName, Revision, Target};
+use crate::options::ListOptions;
 
 /// What one cache holds, whatever the type of its objects.
 #[derive(Clone, Debug)]
@@ -20,11 +20,24 @@ pub struct Contents {
     pub objects: BTreeMap<ObjectName, Revision>,
 }
 
-impl Client {
-    /// What the running caches of this client and its clones hold now. It copies the name of every object.
-    pub fn cached(&self) -> Vec<Contents> {
+/// The caches of one client.
+#[derive(Debug, Default)]
+pub(crate) struct Started(Mutex<Vec<Weak<AnyCache>>>);
+
+impl Started {
+    pub(crate) fn add(&self, cache: &Arc<AnyCache>) {
+        let mut all = self.0.lock();
+        all.retain(|known| known.strong_count() > 0);
+        all.push(Arc::downgrade(cache));
+    }
+
+    fn all(&self) -> Vec<Arc<AnyCache>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(crate) fn contents(&self) -> Vec<Contents> {
         let version = |it: &Arc<dyn AnyObject>| (it.name(), Revision::of(it.object_meta()));
-        let all = self.caches.all();
+        let all = self.all();
         let running = all
             .iter()
             .filter(|it| !it.tracker.progress.borrow().stopped);
@@ -34,22 +47,6 @@ impl Client {
             objects: cache.store.read().iter().map(version).collect(),
         });
         contents.collect()
-    }
-}
-
-/// The caches of one client.
-#[derive(Debug, Default)]
-pub(crate) struct Started(Mutex<Vec<Weak<AnyCache>>>);
-
-impl Started {
-    pub(super) fn add(&self, cache: &Arc<AnyCache>) {
-        let mut all = self.0.lock();
-        all.retain(|known| known.strong_count() > 0);
-        all.push(Arc::downgrade(cache));
-    }
-
-    fn all(&self) -> Vec<Arc<AnyCache>> {
-        self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Refreshes all caches, and waits for those of built-in resources. One that is not synced holds nothing stale.

@@ -91,7 +91,7 @@ pub struct Changes<T> {
 }
 
 impl<T: Cached> Changes<T> {
-    pub(super) fn new(subscription: Subscription) -> Self {
+    pub(crate) fn new(subscription: Subscription) -> Self {
         Self {
             subscription,
             objects: PhantomData,
@@ -133,7 +133,7 @@ impl Subscription {
 }
 
 /// The subscribers of one cache.
-pub(super) struct Subscribers {
+pub(crate) struct Subscribers {
     /// Copy-on-write, so a delivery goes only to the subscribers that existed when it was created.
     senders: Arc<[mpsc::Sender<AnyChange>]>,
 }
@@ -147,7 +147,7 @@ impl Default for Subscribers {
 }
 
 impl Subscribers {
-    pub(super) fn add(&mut self, current: VecDeque<Arc<dyn AnyObject>>) -> Subscription {
+    pub(crate) fn add(&mut self, current: VecDeque<Arc<dyn AnyObject>>) -> Subscription {
         let (sender, receiver) = mpsc::channel(BACKLOG);
         self.senders = self
             .senders
@@ -159,7 +159,7 @@ impl Subscribers {
         Subscription { current, receiver }
     }
 
-    pub(super) fn delivery(&self, changes: Vec<AnyChange>) -> Delivery {
+    pub(crate) fn delivery(&self, changes: Vec<AnyChange>) -> Delivery {
         Delivery {
             senders: Arc::clone(&self.senders),
             changes,
@@ -169,13 +169,13 @@ impl Subscribers {
 
 /// Changes that are yet to be sent to subscribers. Deliveries must be sent in the order they were created.
 #[must_use]
-pub(super) struct Delivery {
+pub(crate) struct Delivery {
     senders: Arc<[mpsc::Sender<AnyChange>]>,
     changes: Vec<AnyChange>,
 }
 
 impl Delivery {
-    pub(super) fn nothing() -> Self {
+    pub(crate) fn nothing() -> Self {
         Self {
             senders: Arc::new([]),
             changes: Vec::new(),
@@ -183,7 +183,7 @@ impl Delivery {
     }
 
     /// Waits for channel capacity at each subscriber; skips closed channels.
-    pub(super) async fn deliver(self) {
+    pub(crate) async fn deliver(self) {
         for change in &self.changes {
             for sender in self.senders.iter() {
                 let _ = sender.send(change.clone()).await;

@@ -1,12 +1,17 @@
 //! The objects and their indexes, without any IO. Invariant: after every method, each index holds exactly what its
 //! function says of the objects held.
 
+pub(crate) mod changes;
+pub(crate) mod progress;
+pub(crate) mod started;
+pub(crate) mod untyped;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use super::changes::{Change, Delivery, Subscribers, Subscription};
-use super::untyped::{AnyObject, Decoded, IndexFn, StripFn};
 use crate::object::{ObjectName, Revision};
+use changes::{Change, Delivery, Subscribers, Subscription};
+use untyped::{AnyObject, Decoded, IndexFn, StripFn};
 
 struct Index {
     name: &'static str,
@@ -38,7 +43,7 @@ impl Index {
 }
 
 /// The cached objects, indexes and subscribers.
-pub(super) struct Store {
+pub(crate) struct Store {
     /// Namespace, then name: lookups need no allocation, and lists are ordered.
     objects: BTreeMap<String, BTreeMap<String, Arc<dyn AnyObject>>>,
     count: usize,
@@ -49,7 +54,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(indexes: Vec<(&'static str, IndexFn)>, strip: Option<StripFn>) -> Self {
+    pub(crate) fn new(indexes: Vec<(&'static str, IndexFn)>, strip: Option<StripFn>) -> Self {
         let indexes = indexes
             .into_iter()
             .map(|(name, keys)| Index {
@@ -68,7 +73,7 @@ impl Store {
         }
     }
 
-    pub(super) fn add_index(&mut self, name: &'static str, keys: IndexFn) {
+    pub(crate) fn add_index(&mut self, name: &'static str, keys: IndexFn) {
         if self.indexes.iter().any(|index| index.name == name) {
             return;
         }
@@ -83,22 +88,22 @@ impl Store {
         self.indexes.push(index);
     }
 
-    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<&Arc<dyn AnyObject>> {
+    pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<&Arc<dyn AnyObject>> {
         self.objects.get(namespace)?.get(name)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<dyn AnyObject>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<dyn AnyObject>> {
         self.objects.values().flat_map(BTreeMap::values)
     }
 
-    pub(super) fn namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<dyn AnyObject>> {
+    pub(crate) fn namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<dyn AnyObject>> {
         self.objects
             .get(namespace)
             .into_iter()
             .flat_map(BTreeMap::values)
     }
 
-    pub(super) fn by_index(&self, index: &'static str, key: &str) -> Vec<Arc<dyn AnyObject>> {
+    pub(crate) fn by_index(&self, index: &'static str, key: &str) -> Vec<Arc<dyn AnyObject>> {
         let index = self
             .indexes
             .iter()
@@ -111,31 +116,31 @@ impl Store {
             .unwrap_or_default()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    pub(super) fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Nothing up to `revision` is missing.
-    pub(super) fn advance(&mut self, revision: Revision) {
+    pub(crate) fn advance(&mut self, revision: Revision) {
         self.revision = self.revision.max(revision);
     }
 
     /// The objects are a complete list at `revision`, which is lower than before if the store was restored.
-    pub(super) fn listed_at(&mut self, revision: Revision) {
+    pub(crate) fn listed_at(&mut self, revision: Revision) {
         self.revision = revision;
     }
 
-    pub(super) fn subscribe(&mut self) -> Subscription {
+    pub(crate) fn subscribe(&mut self) -> Subscription {
         let current = self.iter().cloned().collect();
         self.subscribers.add(current)
     }
 
     /// Inserts or replaces `object`. A changed uid is reported as a delete followed by an add.
-    pub(super) fn put(&mut self, mut object: Decoded) -> Delivery {
+    pub(crate) fn put(&mut self, mut object: Decoded) -> Delivery {
         object.get_mut().object_meta_mut().managed_fields = None;
         if let Some(strip) = &self.strip {
             strip(object.get_mut());
@@ -173,7 +178,12 @@ impl Store {
     }
 
     /// Removes an object. `last` is its final state, if the server sent one.
-    pub(super) fn remove(&mut self, namespace: &str, name: &str, last: Option<Decoded>) -> Delivery {
+    pub(crate) fn remove(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        last: Option<Decoded>,
+    ) -> Delivery {
         if let Some(last) = &last {
             self.advance(Revision::of(last.get().object_meta()));
         }
@@ -202,7 +212,7 @@ impl Store {
     }
 
     /// Removes all objects that a relist did not include.
-    pub(super) fn retain(&mut self, named: &HashSet<ObjectName>) -> Vec<Delivery> {
+    pub(crate) fn retain(&mut self, named: &HashSet<ObjectName>) -> Vec<Delivery> {
         let gone: Vec<ObjectName> = self
             .iter()
             .map(|object| object.name())

@@ -1,4 +1,4 @@
-//! A cache without the type of its objects. [`Cache`](super::Cache) only adds the casts, so maps, channels and the
+//! A cache without the type of its objects. [`Cache`](crate::cache::Cache) only adds the casts, so maps, channels and the
 //! reflector are compiled once instead of once for each type in each component. Invariant: all objects of one cache have
 //! the same type.
 
@@ -12,9 +12,9 @@ use parking_lot::RwLock;
 
 use super::changes::Subscription;
 use super::progress::Tracker;
-use super::store::Store;
-use crate::client::ListOptions;
 use crate::object::{Cached, ObjectName, Revision, Target};
+use crate::options::ListOptions;
+use crate::store::Store;
 
 /// The object-safe part of [`Cached`].
 pub(crate) trait AnyObject: Any + Debug + Send + Sync {
@@ -33,71 +33,71 @@ impl<T: Cached> AnyObject for T {
 }
 
 impl dyn AnyObject {
-    pub(super) fn name(&self) -> ObjectName {
+    pub(crate) fn name(&self) -> ObjectName {
         ObjectName::from_meta(self.object_meta())
     }
 }
 
 const ONE_TYPE: &str = "all objects of a cache have its type";
 
-pub(super) fn downcast<T: Cached>(object: Arc<dyn AnyObject>) -> Arc<T> {
+pub(crate) fn downcast<T: Cached>(object: Arc<dyn AnyObject>) -> Arc<T> {
     Arc::downcast(object).expect(ONE_TYPE)
 }
 
-pub(super) fn downcast_ref<T: Cached>(object: &dyn AnyObject) -> &T {
+pub(crate) fn downcast_ref<T: Cached>(object: &dyn AnyObject) -> &T {
     (object as &dyn Any).downcast_ref().expect(ONE_TYPE)
 }
 
-pub(super) fn downcast_mut<T: Cached>(object: &mut dyn AnyObject) -> &mut T {
+pub(crate) fn downcast_mut<T: Cached>(object: &mut dyn AnyObject) -> &mut T {
     (object as &mut dyn Any).downcast_mut().expect(ONE_TYPE)
 }
 
 /// An object on its way into a cache. It is not shared yet, so it can still be changed.
-pub(super) struct Decoded(Arc<dyn AnyObject>);
+pub(crate) struct Decoded(Arc<dyn AnyObject>);
 
 impl Decoded {
-    pub(super) fn new<T: Cached>(object: T) -> Self {
+    pub(crate) fn new<T: Cached>(object: T) -> Self {
         Self(Arc::new(object))
     }
 
-    pub(super) fn get(&self) -> &dyn AnyObject {
+    pub(crate) fn get(&self) -> &dyn AnyObject {
         &*self.0
     }
 
-    pub(super) fn get_mut(&mut self) -> &mut dyn AnyObject {
+    pub(crate) fn get_mut(&mut self) -> &mut dyn AnyObject {
         Arc::get_mut(&mut self.0).expect("only `share` gives the pointer away")
     }
 
-    pub(super) fn share(self) -> Arc<dyn AnyObject> {
+    pub(crate) fn share(self) -> Arc<dyn AnyObject> {
         self.0
     }
 }
 
 /// Reads an object of the cache's type from JSON.
-pub(super) type DecodeFn = fn(&[u8]) -> serde_json::Result<Decoded>;
+pub(crate) type DecodeFn = fn(&[u8]) -> serde_json::Result<Decoded>;
 /// Computes the index keys of an object.
-pub(super) type IndexFn = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
+pub(crate) type IndexFn = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
 /// Drops the fields that a cache need not keep.
-pub(super) type StripFn = Box<dyn Fn(&mut dyn AnyObject) + Send + Sync>;
+pub(crate) type StripFn = Box<dyn Fn(&mut dyn AnyObject) + Send + Sync>;
 
 /// Which objects to cache, and how.
 #[derive(Default)]
-pub(super) struct Options {
-    pub(super) select: ListOptions,
-    pub(super) indexes: Vec<(&'static str, IndexFn)>,
-    pub(super) strip: Option<StripFn>,
+pub(crate) struct Options {
+    pub(crate) select: ListOptions,
+    pub(crate) indexes: Vec<(&'static str, IndexFn)>,
+    pub(crate) strip: Option<StripFn>,
 }
 
 /// What all handles of one cache share.
 pub(crate) struct AnyCache {
-    pub(super) store: RwLock<Store>,
+    pub(crate) store: RwLock<Store>,
     pub(crate) tracker: Tracker,
-    pub(super) select: ListOptions,
+    pub(crate) select: ListOptions,
 }
 
 impl AnyCache {
     /// An empty cache that nothing fills.
-    pub(super) fn new(target: Target, options: Options) -> Arc<Self> {
+    pub(crate) fn new(target: Target, options: Options) -> Arc<Self> {
         Arc::new(Self {
             store: RwLock::new(Store::new(options.indexes, options.strip)),
             tracker: Tracker::new(target),
@@ -106,7 +106,7 @@ impl AnyCache {
     }
 
     /// A synced cache with these objects.
-    pub(super) fn fixed(target: Target, objects: Vec<Decoded>, options: Options) -> Arc<Self> {
+    pub(crate) fn fixed(target: Target, objects: Vec<Decoded>, options: Options) -> Arc<Self> {
         let cache = Self::new(target, options);
         for object in objects {
             // Nobody can have subscribed yet.
@@ -131,11 +131,11 @@ impl AnyCache {
         self.store.read().iter().cloned().collect()
     }
 
-    pub(super) fn list_namespace(&self, namespace: &str) -> Vec<Arc<dyn AnyObject>> {
+    pub(crate) fn list_namespace(&self, namespace: &str) -> Vec<Arc<dyn AnyObject>> {
         self.store.read().namespace(namespace).cloned().collect()
     }
 
-    pub(super) fn for_each(&self, visit: &mut dyn FnMut(&Arc<dyn AnyObject>)) {
+    pub(crate) fn for_each(&self, visit: &mut dyn FnMut(&Arc<dyn AnyObject>)) {
         self.store.read().iter().for_each(visit);
     }
 
@@ -143,7 +143,7 @@ impl AnyCache {
         self.store.write().subscribe()
     }
 
-    pub(super) fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         self.tracker.progress.borrow().synced
     }
 
@@ -179,7 +179,7 @@ impl AnyCache {
     }
 
     /// Publishes the store's revision to waiters, and that the initial state is complete.
-    pub(super) fn advance(&self, synced: bool) {
+    pub(crate) fn advance(&self, synced: bool) {
         let revision = self.store.read().revision();
         self.tracker.progress.send_modify(|progress| {
             progress.synced |= synced;

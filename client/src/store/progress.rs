@@ -10,26 +10,26 @@ use crate::object::{Revision, Target};
 
 /// The latest values, for waiters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Progress {
-    pub(super) synced: bool,
-    pub(super) revision: Revision,
+pub(crate) struct Progress {
+    pub(crate) synced: bool,
+    pub(crate) revision: Revision,
     /// The number of the last refresh request that was served.
-    pub(super) refreshed: u64,
+    pub(crate) refreshed: u64,
     /// Whether the watch has ended for good.
-    pub(super) stopped: bool,
+    pub(crate) stopped: bool,
 }
 
 /// The progress of one cache, and the requests to refresh it.
 #[derive(Debug)]
 pub(crate) struct Tracker {
     pub(crate) target: Target,
-    pub(super) progress: watch::Sender<Progress>,
+    pub(crate) progress: watch::Sender<Progress>,
     /// The number of the last refresh request.
-    pub(super) requested: watch::Sender<u64>,
+    pub(crate) requested: watch::Sender<u64>,
 }
 
 impl Tracker {
-    pub(super) fn new(target: Target) -> Self {
+    pub(crate) fn new(target: Target) -> Self {
         Self {
             target,
             progress: watch::Sender::default(),
