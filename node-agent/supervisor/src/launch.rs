@@ -3,14 +3,13 @@
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::net::UnixListener;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
 use crate::record::SuperviseSpec;
-use crate::run::{runtime_command, set_nonblocking};
 
 /// The supervisor's ends of a container's streams.
 pub(super) struct ContainerIo {
@@ -175,4 +174,22 @@ fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
         .or_else(from_stderr)
         .unwrap_or_else(|| "no message".to_owned());
     io::Error::other(format!("OCI runtime {verb} failed: {cause}"))
+}
+
+/// A runtime call with our working directory and a log file for its errors.
+fn runtime_command(spec: &SuperviseSpec) -> Command {
+    let mut command = Command::new(&spec.runtime);
+    command
+        .arg("--root")
+        .arg(&spec.runtime_root)
+        .args(["--log", "runtime.log", "--log-format", "json"])
+        .stdin(Stdio::null());
+    command
+}
+
+/// Makes a descriptor non-blocking.
+fn set_nonblocking(fd: BorrowedFd<'_>) -> io::Result<()> {
+    let flags = rustix::fs::fcntl_getfl(fd)?;
+    rustix::fs::fcntl_setfl(fd, flags | rustix::fs::OFlags::NONBLOCK)?;
+    Ok(())
 }

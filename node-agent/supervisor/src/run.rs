@@ -3,10 +3,9 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
@@ -21,8 +20,7 @@ use crate::hub::{Hub, Request};
 use crate::record::{
     ContainerDir, ExitRecord, SOCKET, StartedRecord, SuperviseSpec, boot_id, process_start_ticks,
 };
-use crate::staged;
-use crate::{fence, launch, mounts};
+use crate::{fence, launch, mounts, staged};
 
 /// How long output may keep coming after the first process is gone (others may hold the pipes).
 const DRAIN: Duration = Duration::from_secs(2);
@@ -329,22 +327,4 @@ impl Running {
             }
         }
     }
-}
-
-/// A runtime call with our working directory and a log file for its errors.
-pub(super) fn runtime_command(spec: &SuperviseSpec) -> Command {
-    let mut command = Command::new(&spec.runtime);
-    command
-        .arg("--root")
-        .arg(&spec.runtime_root)
-        .args(["--log", "runtime.log", "--log-format", "json"])
-        .stdin(Stdio::null());
-    command
-}
-
-/// Makes a descriptor non-blocking.
-pub(super) fn set_nonblocking(fd: BorrowedFd<'_>) -> io::Result<()> {
-    let flags = rustix::fs::fcntl_getfl(fd)?;
-    rustix::fs::fcntl_setfl(fd, flags | rustix::fs::OFlags::NONBLOCK)?;
-    Ok(())
 }

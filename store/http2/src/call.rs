@@ -21,13 +21,13 @@ use tonic::body::Body;
 use tower::Service as _;
 use tracing::Instrument as _;
 
-use super::Router;
 use super::body::{self, BodySender};
 use super::deadline;
 use super::fast_path::{FastPath, PREFIX_BYTES, too_long};
 use super::frame::Code;
 use super::machine::{End, Machine, Request};
 use super::ready_list::{ReadyList, StreamWaker};
+use super::router::Router;
 
 /// A request in flight.
 pub(super) struct Call<F: FastPath> {

@@ -17,13 +17,13 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::poll_read_buf;
 
-use super::Router;
 use super::call::Call;
 use super::fast_path::FastPath;
 use super::frame::Code;
 use super::keepalive::KeepAlive;
 use super::machine::{Event, Limits, Machine};
 use super::ready_list::{ReadyList, StreamWaker};
+use super::router::Router;
 
 /// Buffer space reserved for each read.
 const READ_BYTES: usize = 32 << 10;

@@ -24,36 +24,23 @@ mod keepalive;
 mod machine;
 mod outbox;
 mod ready_list;
+mod router;
 
 use std::future::poll_fn;
 use std::io;
 
 use bytes::BytesMut;
 use corten_base::shutdown::Shutdown;
-use http::Extensions;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::task::unconstrained;
 use tokio::time::timeout_at;
-use tonic::service::Routes;
 
 use connection::Connection;
 pub use fast_path::{FastPath, PREFIX_BYTES, too_long};
+pub use router::Router;
 
 /// How long a closing connection stays open, so that the client can read its last responses.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
-
-/// Routes the requests of a connection to the services.
-#[derive(Clone)]
-pub struct Router<F> {
-    /// Serves every request that the fast path does not.
-    pub routes: Routes,
-    /// Serves the most frequent unary methods.
-    pub fast_path: F,
-    /// Limit of concurrent streams per connection.
-    pub streams_max: u32,
-    /// Connection information, such as the client certificate, attached to every request.
-    pub extensions: Extensions,
-}
 
 /// Whether `first` starts with the HTTP/2 preface; `None` if more bytes are needed.
 pub fn has_preface(first: &[u8]) -> Option<bool> {

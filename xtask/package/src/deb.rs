@@ -9,7 +9,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::tree::Tree;
-use crate::{Release, architecture, output, read};
+use crate::release::Release;
+use crate::host::{architecture, output, read};
 
 const SCRIPTS: [(&str, &str); 2] = [
     ("DEBIAN/postinst", include_str!("../debian/postinst")),

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{output, read};
+use crate::host::{output, read};
 
 /// The executable without its symbols.
 pub(crate) fn stripped(binary: &Path) -> Result<Vec<u8>> {

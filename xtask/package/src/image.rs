@@ -9,7 +9,9 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use crate::tree::Tree;
-use crate::{Release, architecture, elf, read, sha256};
+use crate::release::Release;
+use crate::host::{architecture, read, sha256};
+use crate::elf;
 
 const LAUNCHER: &str = "/usr/bin/corten";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";

@@ -5,16 +5,19 @@
 
 mod deb;
 mod elf;
+mod host;
 mod image;
+mod release;
 mod tree;
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
-use sha2::{Digest, Sha256};
+use anyhow::{Context, Result, ensure};
 
+use host::{architecture, output, read, sha256};
+pub use release::Release;
 use tree::Tree;
 
 /// The launcher and the six roles.
@@ -27,26 +30,6 @@ pub const BINARIES: [&str; 7] = [
     "corten-node-agent",
     "corten-proxy",
 ];
-
-/// The inputs of all packages.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Release {
-    /// Directory with the binaries, built for this machine.
-    #[arg(long)]
-    pub binaries: PathBuf,
-    /// Root of the repository.
-    #[arg(long, default_value = ".")]
-    pub source: PathBuf,
-    /// Version of the binaries: MAJOR.MINOR.PATCH.
-    #[arg(skip = env!("CARGO_PKG_VERSION"))]
-    pub version: String,
-    /// Modification time of all files, in seconds since 1970.
-    #[arg(long, env = "SOURCE_DATE_EPOCH")]
-    pub mtime: u64,
-    /// Spend as little time as possible on compression.
-    #[arg(long)]
-    pub fast: bool,
-}
 
 impl Release {
     /// Writes all packages and `SHA256SUMS` into `out`. Returns file names with sizes in bytes.
@@ -124,31 +107,3 @@ impl Release {
     }
 }
 
-/// Debian and OCI use the same names for these two.
-fn architecture() -> Result<&'static str> {
-    match std::env::consts::ARCH {
-        "x86_64" => Ok("amd64"),
-        "aarch64" => Ok("arm64"),
-        other => bail!("there are no packages for {other}"),
-    }
-}
-
-fn sha256(bytes: &[u8]) -> String {
-    hex::encode(Sha256::digest(bytes))
-}
-
-fn read(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
-}
-
-/// Standard output of a command that must succeed.
-fn output(command: &mut Command) -> Result<String> {
-    let out = command.env("LC_ALL", "C").output();
-    let out = out.with_context(|| format!("cannot run {command:?}"))?;
-    ensure!(
-        out.status.success(),
-        "{command:?}: {}",
-        String::from_utf8_lossy(&out.stderr)
-    );
-    Ok(String::from_utf8(out.stdout)?)
-}

@@ -43,7 +43,7 @@ impl Tree {
     /// Adds a file, or a directory recursively, following symbolic links.
     pub(crate) fn copy(&mut self, path: &str, from: &Path) -> Result<()> {
         if !from.is_dir() {
-            self.file(path, crate::read(from)?);
+            self.file(path, crate::host::read(from)?);
             return Ok(());
         }
         for entry in std::fs::read_dir(from)? {
