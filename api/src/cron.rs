@@ -7,7 +7,7 @@ mod field;
 
 use std::sync::LazyLock;
 
-use corten_cel::syntax::duration;
+use corten_syntax::duration;
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp, Zoned};

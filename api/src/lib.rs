@@ -23,5 +23,5 @@ pub mod selector;
 pub mod status;
 pub mod validation_rules;
 
-pub use corten_cel::syntax::{names, quantity, quote};
+pub use corten_syntax::{names, quantity, quote};
 pub use corten_codec as codec;

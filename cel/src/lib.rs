@@ -17,7 +17,6 @@ mod library;
 mod optimize;
 mod parser;
 mod pattern;
-pub mod syntax;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -29,7 +28,6 @@ pub use env::{Env, Program};
 pub use error::{CompileError, EvalError};
 pub use eval::bindings::Bindings;
 pub use library::authorizer::{AccessCheck, Authorizer, Decision};
-pub use library::time::parse_duration;
 pub use parser::is_identifier;
 pub use pattern::{Pattern, PatternError};
 pub use types::Type;

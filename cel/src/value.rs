@@ -9,6 +9,9 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use corten_syntax::semver::Semver;
+use corten_syntax::timestamp::Timestamp;
+use corten_syntax::url::Url;
 use ipnet::IpNet;
 
 use self::list::List;
@@ -16,9 +19,6 @@ use self::map::Map;
 use crate::library::authorizer::{AccessCheck, Decision};
 use crate::library::formats::NamedFormat;
 use crate::library::quantity::Amount;
-use crate::syntax::semver::Semver;
-use crate::syntax::timestamp::Timestamp;
-use crate::syntax::url::Url;
 use crate::types::{DURATION, Opaque, TIMESTAMP};
 
 /// A value of CEL. `'a` is the lifetime of the JSON that the variables borrow.

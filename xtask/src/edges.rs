@@ -33,8 +33,13 @@ pub(crate) const TABLE: &[Edges] = &[
         dev: &[],
     },
     Edges {
-        name: "corten-cel",
+        name: "corten-syntax",
         normal: &[],
+        dev: &[],
+    },
+    Edges {
+        name: "corten-cel",
+        normal: &["corten-syntax"],
         dev: &[],
     },
     // The JSON code of the typed kinds, compiled once: docs/decisions/0032.
@@ -45,7 +50,7 @@ pub(crate) const TABLE: &[Edges] = &[
     },
     Edges {
         name: "corten-api",
-        normal: &["corten-cel", "corten-codec"],
+        normal: &["corten-syntax", "corten-cel", "corten-codec"],
         dev: &[],
     },
     Edges {
@@ -91,7 +96,7 @@ pub(crate) const TABLE: &[Edges] = &[
     // The apiserver reaches the store only through its gRPC API; tests start one in process.
     Edges {
         name: "corten-apiserver",
-        normal: &["corten-base", "corten-proto", "corten-cel", "corten-api"],
+        normal: &["corten-base", "corten-proto", "corten-syntax", "corten-cel", "corten-api"],
         dev: &["corten-store", "corten-client"],
     },
     Edges {

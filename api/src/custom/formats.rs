@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use corten_cel::syntax::formats::{duration, is_base64, is_date, is_date_time, is_uri, is_uuid};
+use corten_syntax::formats::{duration, is_base64, is_date, is_date_time, is_uri, is_uuid};
 
 use crate::names;
 

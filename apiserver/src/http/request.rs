@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_api::selector::FieldSelector;
 use corten_api::status::Status;
-use corten_cel::syntax::duration;
+use corten_syntax::duration;
 use http::{HeaderMap, Method, Uri};
 use http_body_util::BodyExt;
 

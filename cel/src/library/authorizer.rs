@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use corten_syntax::names;
+
 use super::{Args, Function, method};
 use crate::cost::Cost;
 use crate::error::{Result, failed, no_overload};
-use crate::syntax::names;
 use crate::types::Type;
 use crate::value::Value;
 

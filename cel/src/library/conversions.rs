@@ -1,10 +1,11 @@
 //! The type conversions of CEL's standard library.
 
-use super::time::parse_duration;
+use corten_syntax::duration;
+use corten_syntax::timestamp::Timestamp;
+
 use super::{Args, Function, function, operators};
 use crate::cost::Cost;
 use crate::error::{Result, failed, no_overload};
-use crate::syntax::timestamp::Timestamp;
 use crate::value::Value;
 
 const TO_STRING: &str = "string -> string; bool -> string; Summable -> string; timestamp -> string; IP -> string; CIDR -> string";
@@ -143,7 +144,9 @@ fn to_string<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
 }
 
 fn to_duration<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
-    convert(args, |text| parse_duration(text).map(Value::Duration))
+    convert(args, |text| {
+        duration::nanoseconds(text).map(Value::Duration)
+    })
 }
 
 fn to_timestamp<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {

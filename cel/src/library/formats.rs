@@ -3,9 +3,9 @@
 use super::{Args, Function, function, method};
 use crate::cost::Cost;
 use crate::error::{Result, no_overload};
-use crate::syntax::url::Url;
-use crate::syntax::{formats, names};
 use crate::value::Value;
+use corten_syntax::url::Url;
+use corten_syntax::{formats, names};
 
 pub(super) const FUNCTIONS: &[Function] = &[
     function("format.named", "string -> optional(Format)", |args| {

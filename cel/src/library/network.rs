@@ -3,14 +3,14 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use corten_syntax::formats::is_uri;
+use corten_syntax::quote::quote;
+use corten_syntax::url::Url;
 use ipnet::IpNet;
 
 use super::{Args, Function, function, method};
 use crate::cost::Cost;
 use crate::error::{Result, failed, no_overload};
-use crate::syntax::formats::is_uri;
-use crate::syntax::quote::quote;
-use crate::syntax::url::Url;
 use crate::value::Value;
 
 pub(super) const FUNCTIONS: &[Function] = &[

@@ -1,9 +1,10 @@
 //! CEL's operators and `size`. Integer and time arithmetic fails on overflow.
 
+use corten_syntax::timestamp::Timestamp;
+
 use super::{Args, Function, function, method, short_circuiting};
 use crate::cost::{Cost, Meter};
 use crate::error::{Result, failed, no_overload};
-use crate::syntax::timestamp::Timestamp;
 use crate::value::Value;
 
 const ORDER: &str = "bool, bool -> bool; int, Number -> bool; uint, Number -> bool; double, Number -> bool; \

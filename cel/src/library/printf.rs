@@ -1,11 +1,12 @@
 //! `'%d of %s'.format([...])`, as version 2 of cel-go's string extension has it: `%f` and `%e` follow the en-US locale.
 
+use corten_syntax::quote::quote;
+
 use super::Args;
 use super::conversions::{split_exponent, text};
 use crate::ast::{Expr, Kind};
 use crate::cost::Meter;
 use crate::error::{EvalError, Result, failed};
-use crate::syntax::quote::quote;
 use crate::types::{DURATION, TIMESTAMP, Type};
 use crate::value::Value;
 

@@ -3,10 +3,11 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use corten_syntax::quantity::{Format, Quantity};
+
 use super::{Args, Function, function, method};
 use crate::cost::Cost;
 use crate::error::{Result, failed, no_overload};
-use crate::syntax::quantity::{Format, Quantity};
 use crate::value::Value;
 
 const ARITHMETIC: &str = "Quantity, Quantity -> Quantity; Quantity, int -> Quantity";

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::{Args, Function, function, method};
 use crate::cost::Cost;
 use crate::error::{Result, failed, no_overload};
-use crate::syntax::quote::quote;
-use crate::syntax::semver::{Semver, normalize};
 use crate::value::Value;
+use corten_syntax::quote::quote;
+use corten_syntax::semver::{Semver, normalize};
 
 pub(super) const FUNCTIONS: &[Function] = &[
     function(

@@ -8,7 +8,6 @@ use jiff::tz::TimeZoneDatabase;
 
 use super::{Args, Function, method};
 use crate::error::{Result, failed, no_overload};
-use crate::syntax::duration;
 use crate::value::Value;
 
 const PART: &str = "timestamp -> int; timestamp, string -> int";
@@ -44,11 +43,6 @@ pub(super) const FUNCTIONS: &[Function] = &[
         whole(args, SECOND / 1000)
     }),
 ];
-
-/// The nanoseconds of a duration in Go's notation, such as `1h30m`.
-pub fn parse_duration(text: &str) -> Option<i64> {
-    duration::parse(text).ok()?.as_nanos().try_into().ok()
-}
 
 fn whole<'a>(args: &Args<'_, 'a>, unit: i64) -> Result<Value<'a>> {
     match args.values[0] {

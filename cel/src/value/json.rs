@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use corten_syntax::formats;
 use serde_json::Value as Json;
 
 use super::list::List;
@@ -11,7 +12,6 @@ use crate::cost::Meter;
 use crate::decl::Decl;
 use crate::error::{Result, failed};
 use crate::library::conversions;
-use crate::syntax::formats;
 use crate::types::{JSON_PATCH, Opaque, Type};
 
 /// Times and durations are parsed at each access, so their length is bounded.

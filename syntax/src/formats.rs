@@ -2,7 +2,7 @@
 
 use super::timestamp::Timestamp;
 use super::url::Url;
-use crate::parse_duration;
+use crate::duration::nanoseconds;
 
 const SECOND: i64 = 1_000_000_000;
 /// The abbreviations of a unit, how its full name starts, and its nanoseconds.
@@ -57,7 +57,7 @@ pub fn is_uri(text: &str) -> bool {
 
 /// The nanoseconds of format `duration`: Go's notation, or counts with unit names such as `3 days 2h`.
 pub fn duration(text: &str) -> Option<i64> {
-    if let Some(nanoseconds) = parse_duration(text) {
+    if let Some(nanoseconds) = nanoseconds(text) {
         return Some(nanoseconds);
     }
     let (mut total, mut rest) = (None, text);
@@ -85,7 +85,7 @@ pub fn duration(text: &str) -> Option<i64> {
 }
 
 /// The value of format `date` or `date-time`. Without an offset, the time is UTC.
-pub(crate) fn timestamp(text: &str) -> Option<Timestamp> {
+pub fn timestamp(text: &str) -> Option<Timestamp> {
     let text = text.to_ascii_uppercase();
     ["", "Z", "T00:00:00Z"]
         .iter()

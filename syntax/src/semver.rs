@@ -6,13 +6,13 @@ use std::cmp::Ordering;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Semver {
     /// Major, minor and patch.
-    pub(crate) numbers: [u64; 3],
+    pub numbers: [u64; 3],
     /// Empty for a release.
-    pub(crate) pre_release: String,
+    pub pre_release: String,
 }
 
 impl Semver {
-    pub(crate) fn parse(text: &str) -> Option<Semver> {
+    pub fn parse(text: &str) -> Option<Semver> {
         let (text, _build) = split_identifiers(text, '+')?;
         let (core, pre_release) = split_identifiers(text, '-')?;
         let numbers: Vec<u64> = core.splitn(3, '.').map(number).collect::<Option<_>>()?;
@@ -26,7 +26,7 @@ impl Semver {
         })
     }
 
-    pub(crate) fn precedence(&self, other: &Semver) -> Ordering {
+    pub fn precedence(&self, other: &Semver) -> Ordering {
         let rank = |version: &Semver| (version.numbers, version.pre_release.is_empty());
         rank(self)
             .cmp(&rank(other))
@@ -42,7 +42,7 @@ impl Semver {
 }
 
 /// Drops a leading `v` and leading zeros, and adds a missing minor and patch number.
-pub(crate) fn normalize(text: &str) -> String {
+pub fn normalize(text: &str) -> String {
     let mut parts: Vec<&str> = text
         .strip_prefix('v')
         .unwrap_or(text)

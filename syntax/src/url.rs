@@ -9,25 +9,25 @@ use super::quote::quote;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Url {
     /// In lower case.
-    pub(crate) scheme: String,
+    pub scheme: String,
     /// What follows the scheme when that is no slash, as in `mailto:a@example.com`.
     opaque: String,
     user: String,
     /// With the port, and with the brackets of an IPv6 address.
-    pub(crate) host: String,
-    pub(crate) escaped_path: String,
+    pub host: String,
+    pub escaped_path: String,
     query: String,
     fragment: String,
 }
 
 impl Url {
     /// Parses the target of an HTTP request, in which `#` is an ordinary character.
-    pub(crate) fn parse_request_uri(text: &str) -> Result<Url, String> {
+    pub fn parse_request_uri(text: &str) -> Result<Url, String> {
         split(text, false).map_err(|problem| format!("parse {}: {problem}", quote(text)))
     }
 
     /// Accepts what [`Url::parse_request_uri`] accepts, but splits it as a URL reference.
-    pub(crate) fn parse(text: &str) -> Result<Url, String> {
+    pub fn parse(text: &str) -> Result<Url, String> {
         Url::parse_request_uri(text)?;
         let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
         Ok(Url {
@@ -36,7 +36,7 @@ impl Url {
         })
     }
 
-    pub(crate) fn hostname_and_port(&self) -> (&str, &str) {
+    pub fn hostname_and_port(&self) -> (&str, &str) {
         let split = self.host.rsplit_once(':').filter(|(_, port)| is_port(port));
         let (name, port) = split.unwrap_or((&self.host, ""));
         (
@@ -48,7 +48,7 @@ impl Url {
     }
 
     /// Malformed parameters are left out.
-    pub(crate) fn query_parameters(&self) -> BTreeMap<String, Vec<String>> {
+    pub fn query_parameters(&self) -> BTreeMap<String, Vec<String>> {
         let mut parameters: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for pair in self
             .query
@@ -64,7 +64,7 @@ impl Url {
         parameters
     }
 
-    pub(crate) fn byte_len(&self) -> usize {
+    pub fn byte_len(&self) -> usize {
         let parts = [
             &self.scheme,
             &self.opaque,

@@ -8,17 +8,17 @@ use jiff::civil::{DateTime, datetime};
 /// An instant, with the offset that it was written in.
 #[derive(Debug, Clone, Copy)]
 pub struct Timestamp {
-    pub(crate) utc: DateTime,
+    pub utc: DateTime,
     offset_minutes: i16,
 }
 
 impl Timestamp {
-    pub(crate) const EPOCH: Timestamp = Timestamp {
+    pub const EPOCH: Timestamp = Timestamp {
         utc: datetime(1970, 1, 1, 0, 0, 0, 0),
         offset_minutes: 0,
     };
 
-    pub(crate) fn parse(text: &str) -> Option<Timestamp> {
+    pub fn parse(text: &str) -> Option<Timestamp> {
         let (seconds, mut zone) = text.split_at_checked(19)?;
         // jiff would read a leap second as :59, and accepts more shapes than RFC 3339.
         if !has_shape(seconds, "0000-00-00T00:00:00") || seconds.ends_with("60") {
@@ -38,7 +38,7 @@ impl Timestamp {
     }
 
     /// `None` outside the range.
-    pub(crate) fn plus(self, duration: SignedDuration) -> Option<Timestamp> {
+    pub fn plus(self, duration: SignedDuration) -> Option<Timestamp> {
         let utc = self
             .utc
             .checked_add(duration)
@@ -47,7 +47,7 @@ impl Timestamp {
         Some(Timestamp { utc, ..self })
     }
 
-    pub(crate) fn unix_seconds(self) -> i64 {
+    pub fn unix_seconds(self) -> i64 {
         self.utc
             .duration_since(Timestamp::EPOCH.utc)
             .as_nanos()

@@ -75,6 +75,11 @@ fn quantity(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
     Some(number(whole)? * unit + number(fraction)? * unit / scale)
 }
 
+/// The nanoseconds of a duration in Go's notation, such as `1h30m`.
+pub fn nanoseconds(text: &str) -> Option<i64> {
+    parse(text).ok()?.as_nanos().try_into().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
