@@ -3,25 +3,21 @@
 //! The definition's own validation is in `kinds::apiextensions`. Invariant: schemas and rules are compiled on first use,
 //! so a definition without objects costs little more than its JSON.
 
+pub mod decode;
 mod definition;
 mod kind;
 
 mod columns;
 mod conversions;
-pub(crate) mod formats;
 mod json_path;
-pub(crate) mod prune;
-pub(crate) mod schema;
 mod strategy;
 #[cfg(test)]
 pub(crate) mod tests;
-pub(crate) mod validate;
 
 pub use conversions::Conversions;
-pub use definition::{Definition, Names, ScalePaths, Version, version_priority};
+pub use definition::{Definition, ScalePaths, Version, version_priority};
 pub use json_path::{field_at, set_field_at};
 pub use kind::CustomKind;
-pub use schema::Schema;
 pub use strategy::{Findings, same_content};
 
 /// In place of a version, over gRPC: reads return each object in the version in which it is stored. Controllers that

@@ -13,16 +13,16 @@ use crate::quote::quote;
 use crate::schema;
 use crate::status::Status;
 
-pub mod custom;
-mod patched;
+pub(crate) mod patched;
 mod scalar;
 #[cfg(test)]
 mod tests;
 mod unicode;
+pub(crate) mod untyped;
 mod walk;
 mod yaml;
 
-pub use patched::{check_patched, decode_applied, parse_patch, parse_with_duplicates};
+pub use patched::{check_patched, parse_patch, parse_with_duplicates};
 pub use scalar::read_bytes;
 pub use unicode::repair_json;
 use walk::Fault;
@@ -179,11 +179,15 @@ fn apply_field_validation(
     }
 }
 
-fn strict_error(faults: &[String]) -> String {
+pub(crate) fn strict_error(faults: &[String]) -> String {
     format!("strict decoding error: {}", faults.join(", "))
 }
 
-fn cannot_be_handled(found: &GroupVersionKind, wanted: &GroupVersionKind, why: &str) -> Status {
+pub(crate) fn cannot_be_handled(
+    found: &GroupVersionKind,
+    wanted: &GroupVersionKind,
+    why: &str,
+) -> Status {
     let (kind, version) = (&found.kind, quote(&found.version));
     Status::bad_request(format!(
         "{kind} in version {version} cannot be handled as a {}: {why}",

@@ -1,11 +1,15 @@
 //! Field paths and validation errors, formatted as upstream's clients expect. Invariant: an error prints as `path:
 //! kind: value: detail`, omitting absent parts.
 
+pub(crate) mod errors;
+
 use std::fmt;
 
 use serde_json::Value;
 
 use crate::quote::{quote, quote_list};
+
+pub use errors::{Errors, Path};
 
 /// The path of a field in an object: `spec.containers[0].ports[name]`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]

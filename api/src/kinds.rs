@@ -6,19 +6,9 @@
 //! on one that did not.
 
 pub(crate) mod conditions;
-mod descriptor;
-mod disabled;
-mod errors;
-mod handle;
 mod registry;
 mod selectors;
-mod strategy;
-pub(crate) mod value;
 
-pub mod addresses;
-pub mod duration;
-pub mod names;
-pub mod object_meta;
 pub mod table;
 
 pub mod admissionregistration;
@@ -43,11 +33,7 @@ pub mod resource;
 pub mod scheduling;
 pub mod storage;
 
-pub use descriptor::{Column, ResourceDescriptor, Subresource};
-pub use errors::{Errors, Path};
-pub use handle::Descriptor;
 pub use registry::{Group, Kinds, registry};
-pub use strategy::{Fields, Generation, GracefulDelete, NameRule, Request, Rules, Strategy};
 
 #[cfg(test)]
 mod tests;

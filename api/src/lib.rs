@@ -3,6 +3,10 @@
 //! JSON objects have passed `decode`, so other modules may rely on their shape.
 #![warn(missing_docs)]
 
+pub mod structural;
+pub mod strategy;
+pub mod handle;
+pub(crate) mod json;
 pub mod account_token;
 pub mod cron;
 pub mod custom;
@@ -21,6 +25,7 @@ pub mod rules;
 pub mod schema;
 pub mod selector;
 pub mod status;
+pub mod validation;
 pub mod validation_rules;
 
 pub use corten_syntax::{names, quantity, quote};

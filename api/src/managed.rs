@@ -14,11 +14,13 @@
 
 use serde_json::Value;
 
-use crate::custom::{Conversions, Schema};
+use crate::custom::Conversions;
 use crate::schema::Type;
+use crate::structural::Schema;
 
 mod apply;
 mod compare;
+mod decode;
 mod entries;
 mod merge;
 mod mutation;
@@ -31,6 +33,7 @@ mod versions;
 mod walk;
 
 pub use apply::{Applied, Conflict, apply, conflicts_status, keep_parts};
+pub use decode::{decode_applied, decode_applied_custom};
 pub use entries::{Managers, Operation, Writer};
 pub use mutation::merge_mutation;
 pub use set::{Element, Set};

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use crate::kinds::{self, ResourceDescriptor};
 use crate::meta::GroupVersion;
-use crate::schema;
+use crate::strategy::ResourceDescriptor;
+use crate::{kinds, schema};
 
 pub mod custom;
 mod definitions;

@@ -5,7 +5,6 @@
 //! `metav1.WatchEvent`.
 
 mod object;
-mod pointers;
 mod read;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -14,7 +13,6 @@ mod wire;
 mod write;
 
 pub use object::{message, message_of_json};
-pub(crate) use pointers::zero_means;
 pub use read::parse;
 pub use write::{
     envelope, event_frame, item_start, list_end, list_start, metadata_message,

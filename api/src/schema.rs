@@ -3,6 +3,8 @@
 //! The facts come from `generated/schema.tsv`, which `xtask codegen` derives from k8s-openapi and k8s-pb. It does not validate
 //! values: `decode` does, and kinds do the rest. Invariant: the graph is built once, on first use, and never changes.
 
+pub(crate) mod pointers;
+
 use std::collections::HashMap;
 use std::sync::LazyLock;
 

@@ -15,9 +15,8 @@ use self::compile::Compiler;
 pub use self::declare::declare;
 use self::evaluate::Evaluation;
 use self::rule::Rule;
-use crate::custom::schema::VALIDATIONS;
-use crate::field::{ErrorKind, FieldError, FieldPath};
-use crate::kinds::Path;
+use crate::field::{ErrorKind, FieldError, FieldPath, Path};
+use crate::structural::VALIDATIONS;
 
 /// The compiled rules of one schema.
 #[derive(Debug)]

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::codec::Decode;
-use corten_api::custom::{ANY_VERSION, Names};
-use corten_api::kinds::apiextensions::custom_resource_definition::DESCRIPTOR;
+use corten_api::custom::ANY_VERSION;
+use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, Names};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::{Cache, CacheOptions, Caches, Change, MetaCache};
@@ -263,4 +263,3 @@ impl Cached for Definition {
         &mut self.metadata
     }
 }
-

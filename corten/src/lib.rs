@@ -5,6 +5,7 @@
 
 pub mod cluster;
 pub mod daemon;
+pub mod dev;
 pub mod host;
 pub mod hosted;
 pub mod install;

@@ -6,6 +6,8 @@ pub mod traits;
 
 pub mod agent;
 pub mod config;
+pub mod container;
+pub mod stats;
 pub mod devices;
 pub mod fence;
 

@@ -16,6 +16,7 @@ pub mod host;
 pub mod ingress;
 pub mod nft;
 pub mod policy;
+pub mod services;
 
 pub use app::Proxy;
 pub use config::Config;

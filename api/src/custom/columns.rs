@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::CustomKind;
 use super::json_path::JsonPath;
-use crate::kinds::{Column, duration};
 use crate::meta;
+use crate::strategy::{Column, duration};
 
 /// An entry of `additionalPrinterColumns`. It serializes as a column definition of a Table.
 #[derive(Debug, Default, Deserialize, Serialize)]

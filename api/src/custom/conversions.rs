@@ -6,7 +6,8 @@
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{CustomKind, Schema};
+use super::CustomKind;
+use crate::structural::Schema;
 
 /// The conversions of one request.
 #[derive(Debug)]

@@ -11,10 +11,12 @@ use serde::de::Error as _;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::CustomKind;
 use super::columns::PrinterColumn;
-use super::{CustomKind, Schema};
+use crate::json::Get;
+use crate::kinds::apiextensions::custom_resource_definition::Names;
 use crate::kinds::apiextensions::custom_resource_definition::status::is_true;
-use crate::kinds::value::Get;
+use crate::structural::Schema;
 use crate::validation_rules::Rules;
 
 /// A CustomResourceDefinition.
@@ -46,24 +48,6 @@ pub struct Definition {
     pub established: bool,
     /// Whether the definition is being deleted.
     pub terminating: bool,
-}
-
-/// The names of a custom kind.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Names {
-    /// The resource name.
-    pub plural: String,
-    /// The singular resource name.
-    pub singular: String,
-    /// Abbreviations of the resource name.
-    pub short_names: Vec<String>,
-    /// Kind of one object.
-    pub kind: String,
-    /// Kind of a list.
-    pub list_kind: String,
-    /// Groups of resources such as `all`.
-    pub categories: Vec<String>,
 }
 
 /// One entry of `spec.versions`.

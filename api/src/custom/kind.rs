@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::{Definition, ScalePaths, Schema, Version};
-use crate::kinds::Subresource;
+use super::{Definition, ScalePaths, Version};
 use crate::meta::GroupVersionKind;
+use crate::strategy::Subresource;
+use crate::structural::Schema;
 
 /// In upstream's order, which differs from that of built-in kinds.
 const VERBS: &[&str] = &[

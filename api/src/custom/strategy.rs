@@ -5,12 +5,12 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::validate::validate;
 use super::{CustomKind, field_at};
-use crate::field::FieldError;
-use crate::kinds::value::{Get, keep};
-use crate::kinds::{Errors, Generation, Path, Rules, Strategy, object_meta};
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, keep};
 use crate::meta;
+use crate::strategy::{Generation, Rules, Strategy, object_meta};
+use crate::structural::validate::validate;
 
 /// The result of validating an object.
 #[derive(Debug, Default)]

@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use super::json_path::JsonPath;
-use super::{Schema, formats, validate, version_priority};
-use crate::kinds::{Errors, Path};
+use super::version_priority;
+use crate::field::{Errors, Path};
 use crate::managed::{self, Managers, ObjectType, Operation, Writer};
+use crate::structural::{Schema, formats, validate};
 
 /// Tables are written in YAML's flow style.
 pub(crate) fn yaml(text: &str) -> Value {

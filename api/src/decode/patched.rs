@@ -11,8 +11,7 @@ use super::yaml::from_yaml;
 use super::{Decoded, FieldValidation, apply_field_validation, check_kind, strict_error};
 use crate::field::{FieldError, FieldPath};
 use crate::meta::{self, GroupKind, GroupVersionKind};
-use crate::status::{Reason, Status};
-use crate::{managed, schema};
+use crate::status::Status;
 
 /// Parses YAML or JSON without a schema. Also returns one message per duplicate field.
 pub fn parse_with_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
@@ -72,13 +71,12 @@ pub fn check_patched(
     }
 }
 
-/// Decodes an applied configuration from YAML or JSON. Unknown fields and duplicate list keys are rejected regardless
-/// of `fieldValidation`, with the message and status code that upstream returns when it merges the configuration.
-pub fn decode_applied(
+/// Decodes an applied configuration from YAML or JSON. Also returns the paths of its unknown fields.
+pub(crate) fn parse_applied(
     bytes: &[u8],
     gvk: &GroupVersionKind,
     validation: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<(Decoded, Vec<String>), Status> {
     let context = walk::Context::for_apply();
     let result = from_yaml(bytes, |yaml| walk::root(gvk, &context).deserialize(yaml));
     let (failure, faults) = context.finish();
@@ -88,40 +86,10 @@ pub fn decode_applied(
     let decoded =
         apply_field_validation(result, failure, duplicates, Some(bytes), gvk, validation)?;
     let unknown = unknown.into_iter().map(|fault| fault.path).collect();
-    let repeated = schema::lookup(gvk).map(|ty| managed::repeated(ty, &decoded.object));
-    refuse_untyped(&decoded.object, gvk, unknown, repeated.unwrap_or_default())?;
-    Ok(decoded)
+    Ok((decoded, unknown))
 }
 
-pub(super) fn refuse_patch(patched: String, why: String) -> Status {
+pub(crate) fn refuse_patch(patched: String, why: String) -> Status {
     let error = FieldError::invalid(&FieldPath::new("patch"), patched, why);
     Status::invalid(&GroupKind::new("", ""), "", &[error])
-}
-
-/// Refuses an applied configuration that has unknown fields (given by path) or duplicate list keys (by message).
-pub(super) fn refuse_untyped(
-    object: &Value,
-    gvk: &GroupVersionKind,
-    unknown: Vec<String>,
-    repeated: Vec<String>,
-) -> Result<(), Status> {
-    let undeclared = |path| format!(".{path}: field not declared in schema");
-    let faults: Vec<String> = unknown
-        .into_iter()
-        .map(undeclared)
-        .chain(repeated)
-        .collect();
-    if faults.is_empty() {
-        return Ok(());
-    }
-    let faults = match &*faults {
-        [one] => one.clone(),
-        several => format!("errors:\n  {}", several.join("\n  ")),
-    };
-    let (namespace, name) = (meta::namespace(object), meta::name(object));
-    let message = format!(
-        "failed to create typed patch object ({namespace}/{name}; {}/{}, Kind={}): {faults}",
-        gvk.group, gvk.version, gvk.kind
-    );
-    Err(Status::with_code(500, Reason::Unknown, message))
 }

@@ -7,8 +7,8 @@ pub mod subject_access_review;
 
 use serde_json::Value;
 
-use super::value::Get;
-use super::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 
 /// Requires exactly one of resource and non-resource attributes, and a subject unless it is a self review.
 fn validate_attributes(object: &Value, needs_subject: bool, errors: &mut Errors) {

@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use super::value::Get;
-use super::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::names::condition_reason;
+use crate::validation::names;
 
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;

@@ -6,8 +6,8 @@ pub mod priority_level_configuration;
 
 use serde_json::Value;
 
-use super::value::Get;
-use super::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 
 /// Group of both kinds.
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";

@@ -8,8 +8,9 @@ pub mod service_cidr;
 
 use serde_json::Value;
 
-use super::value::Get;
-use super::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::validation::names;
 
 /// Group of all of them.
 pub const GROUP: &str = "networking.k8s.io";

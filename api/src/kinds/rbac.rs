@@ -8,12 +8,11 @@ pub mod role_binding;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::duration;
-use super::names;
-use super::strategy::{NameRule, Rules};
-use super::value::{Get, default_to, items_at, same};
-use super::{Column, Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, items_at, same};
 use crate::kinds::selectors::validate_label_selector;
+use crate::strategy::{Column, NameRule, Rules, duration};
+use crate::validation::names;
 
 /// Group of all four kinds.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -220,7 +219,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn role(rules: Value) -> Value {
         json!({"metadata": {"name": "system:a", "namespace": "b"}, "rules": rules})

@@ -6,10 +6,11 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use super::{
-    ResourceDescriptor, admissionregistration, apiextensions, apiregistration, apps,
-    authentication, authorization, autoscaling, batch, certificates, coordination, core, discovery,
-    events, flowcontrol, networking, node, policy, rbac, resource, scheduling, storage,
+    admissionregistration, apiextensions, apiregistration, apps, authentication, authorization,
+    autoscaling, batch, certificates, coordination, core, discovery, events, flowcontrol,
+    networking, node, policy, rbac, resource, scheduling, storage,
 };
+use crate::strategy::ResourceDescriptor;
 
 /// All built-in resources, grouped in discovery's order.
 static BUILT_IN: &[&ResourceDescriptor] = &[

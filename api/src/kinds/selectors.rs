@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::validation::names;
 
 /// Checks a label selector.
 pub(crate) fn validate_label_selector(selector: &Value, path: &Path<'_>, errors: &mut Errors) {

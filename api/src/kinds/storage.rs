@@ -9,8 +9,9 @@ pub mod volume_attributes_class;
 
 use serde_json::{Map, Value};
 
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::validation::names;
 
 /// Longest name of a driver.
 const DRIVER_NAME_BYTES_MAX: usize = 63;
@@ -65,7 +66,7 @@ fn validate_parameters(parameters: &Value, may_be_empty: bool, errors: &mut Erro
 
 /// Rejects a change of a field, with the message used for storage classes.
 fn forbid_change(new: &Value, old: &Value, key: &str, errors: &mut Errors) {
-    if !crate::kinds::value::same(new.at(key), old.at(key)) {
+    if !crate::json::same(new.at(key), old.at(key)) {
         let detail = format!("updates to {key} are forbidden.");
         errors.forbidden(&Path::new(key), detail);
     }

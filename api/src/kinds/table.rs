@@ -5,8 +5,9 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-pub use super::descriptor::Column;
-use super::{ResourceDescriptor, value::Get};
+use crate::json::Get;
+use crate::strategy::ResourceDescriptor;
+pub use crate::strategy::descriptor::Column;
 
 /// The columns of a kind, wide ones included.
 pub fn columns(descriptor: &ResourceDescriptor) -> &'static [Column] {

@@ -8,9 +8,9 @@ use serde_json::{Map, Value};
 
 use super::ObjectType;
 use super::set::{Element, Set, canonical};
-use crate::custom::schema::{Merge, Schema, Type as SchemaType};
-use crate::protobuf::zero_means;
+use crate::schema::pointers::zero_means;
 use crate::schema::{Field, ListKind, Shape, Type};
+use crate::structural::{Merge, Schema, Type as SchemaType};
 
 /// How a value merges.
 #[derive(Clone, Copy, Debug)]

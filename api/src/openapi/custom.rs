@@ -5,11 +5,12 @@ use serde_json::{Map, Value, json};
 use super::definitions::kind_json;
 use super::{Dialect, Document};
 use crate::custom::CustomKind;
-use crate::custom::schema::{EMBEDDED, INT_OR_STRING, JUNCTORS, PRESERVE, visit_nodes};
-use crate::kinds::value::Get;
-use crate::kinds::{self, Descriptor};
+use crate::handle::Descriptor;
+use crate::json::Get;
+use crate::kinds;
 use crate::meta::{self, GroupVersionKind};
 use crate::schema::{self, META_V1};
+use crate::structural::{EMBEDDED, INT_OR_STRING, JUNCTORS, PRESERVE, visit_nodes};
 
 /// The v3 document of a group and version with these custom kinds, and the built-in kinds that it may have.
 pub fn v3(group: &str, version: &str, custom: &[CustomKind]) -> Value {

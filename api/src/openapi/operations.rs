@@ -1,7 +1,7 @@
 //! The operations of each resource, independent of the OpenAPI version: id, request and response. Invariant: operation
 //! ids match upstream, because generated clients name functions after them.
 
-use crate::kinds::Descriptor;
+use crate::handle::Descriptor;
 use crate::meta::GroupVersionKind;
 use crate::schema;
 

@@ -6,8 +6,9 @@ use serde_json::{Map, Value, json};
 use super::definitions::kind_json;
 use super::operations::{self, Operation, collection_operation, definition, item_operation};
 use super::{Dialect, Document, parameters, streams};
-use crate::kinds::{Descriptor, Subresource};
+use crate::handle::Descriptor;
 use crate::meta::GroupVersion;
+use crate::strategy::Subresource;
 
 /// The media types of discovery documents.
 pub(super) const DISCOVERY_TYPES: [&str; 2] = ["application/json", "application/yaml"];

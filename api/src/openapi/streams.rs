@@ -7,7 +7,8 @@ use serde_json::Value;
 use super::Dialect;
 use super::operations::{Names, Operation, camel};
 use super::parameters::{Spec, query};
-use crate::kinds::{Descriptor, Subresource};
+use crate::handle::Descriptor;
+use crate::strategy::Subresource;
 
 const CONTAINER: Spec = (
     "container",

@@ -8,9 +8,9 @@ use base64::Engine;
 use serde_json::{Map, Value, json};
 
 use super::MAGIC;
-use super::pointers::zero_means;
 use crate::decode::DEPTH_MAX;
 use crate::meta::{self, GroupVersionKind};
+use crate::schema::pointers::zero_means;
 use crate::schema::{self, Field, Shape, Type};
 use crate::status::Status;
 

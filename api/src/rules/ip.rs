@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::kinds::addresses::{meant_ip, sloppy_range};
+use crate::validation::addresses::{meant_ip, sloppy_range};
 
 /// The annotation that preceded `spec.loadBalancerSourceRanges`: CIDRs separated by commas.
 pub const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";

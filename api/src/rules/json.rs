@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::pod;
 use super::qos::QosClass;
 use super::quantity::ResourceList;
-use crate::kinds::value::Get;
+use crate::json::Get;
 
 /// [`pod::is_terminal`] for a JSON pod.
 pub fn is_terminal(pod: &Value) -> bool {

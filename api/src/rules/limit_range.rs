@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use crate::kinds::value::{Get, items_at, object_at};
+use crate::json::{Get, items_at, object_at};
 use crate::quantity::Quantity;
 use crate::rules::json::spec_resources;
 use crate::rules::quota::{Quantities, quantities};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::value::Get;
+use crate::json::Get;
 use crate::quantity::{Format, Quantity};
 use crate::selector::Operator;
 

@@ -9,9 +9,11 @@ pub mod volume;
 use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Pod, Volume};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::selector::LabelMap;
+use crate::json::Get;
 use crate::quantity::{Format, Quantity};
 
 /// On a claim: both sides of the binding are written.
@@ -96,4 +98,14 @@ pub fn attachment_name(source: &CSIPersistentVolumeSource, node: &str) -> String
 /// A CSI volume's entry in a Node's `volumesInUse` and `volumesAttached`.
 pub fn unique_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")
+}
+
+/// Names the class of volumes and claims that were made before there was a field for it.
+pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// The class of a volume or a claim.
+pub(crate) fn class(object: &Value) -> &str {
+    let annotation = object.at("metadata").at("annotations");
+    let annotation = annotation.opt_text(CLASS_ANNOTATION);
+    annotation.unwrap_or_else(|| object.at("spec").text("storageClassName"))
 }

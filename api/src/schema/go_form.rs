@@ -5,8 +5,8 @@
 
 use serde_json::{Map, Value};
 
+use super::pointers::zero_means;
 use super::{Field, Shape, Type};
-use crate::protobuf::zero_means;
 
 /// Rewrites an object of type `ty` into Go's form.
 pub fn to_go_form(ty: &Type, object: &mut Value) {

@@ -10,9 +10,8 @@ use super::declare::{bound, declare, elements, list_keys, occurrences_max};
 use super::evaluate::Evaluation;
 use super::rule::Rule;
 use super::{Node, VALIDATIONS};
-use crate::field::{FieldError, FieldPath};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, FieldError, FieldPath, Path};
+use crate::json::Get;
 
 const RULE_COST_MAX: u64 = 10_000_000;
 const SCHEMA_COST_MAX: u64 = 100_000_000;

@@ -3,8 +3,8 @@
 use corten_cel::{Decl, ListType};
 use serde_json::Value;
 
-use crate::custom::schema::{EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE};
-use crate::kinds::value::Get;
+use crate::json::Get;
+use crate::structural::{EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE};
 
 const REQUEST_BYTES_MAX: u64 = 3 << 20;
 /// Without the enclosing quotes or brackets.

@@ -9,9 +9,8 @@ use serde_json::Value;
 
 use super::rule::Rule;
 use super::{Node, Outcome};
-use crate::field::{ErrorKind, FieldError};
-use crate::kinds::Path;
-use crate::kinds::value::Get;
+use crate::field::{ErrorKind, FieldError, Path};
+use crate::json::Get;
 
 /// A longer result of `messageExpression` is replaced by the rule's plain message.
 const MESSAGE_BYTES_MAX: usize = 5 << 10;

@@ -3,9 +3,8 @@
 use corten_cel::{Decl, Env, Program, Type};
 use serde_json::Value;
 
-use crate::field::{ErrorKind, FieldPath};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
+use crate::field::{ErrorKind, Errors, FieldPath, Path};
+use crate::json::Get;
 
 const REASONS: [ErrorKind; 4] = [
     ErrorKind::Duplicate,

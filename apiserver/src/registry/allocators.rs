@@ -14,11 +14,11 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use corten_api::field::{FieldError, FieldPath};
-use corten_api::kinds::addresses::meant_ip;
 use corten_api::kinds::core::service::{
     needs_cluster_ip, needs_health_check_port, needs_node_ports,
 };
 use corten_api::rules::ip::{Family, PerFamily};
+use corten_api::validation::addresses::meant_ip;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::{Value, json};

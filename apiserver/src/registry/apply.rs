@@ -3,7 +3,6 @@
 //! Invariant: conflicts are computed against the stored object, and an apply that changes nothing writes nothing.
 
 use corten_api::custom::Conversions;
-use corten_api::decode;
 use corten_api::managed::{self, Managers, ObjectType, Operation};
 use corten_api::status::Status;
 use corten_api::{meta, patch};
@@ -133,8 +132,8 @@ pub(super) fn decode_configuration(
         }
     }
     let decoded = match target.custom_kind() {
-        Some(custom) => decode::custom::decode_applied(body, custom, context.validation)?,
-        None => decode::decode_applied(body, &target.gvk(), context.validation)?,
+        Some(custom) => managed::decode_applied_custom(body, custom, context.validation)?,
+        None => managed::decode_applied(body, &target.gvk(), context.validation)?,
     };
     let (mut config, warnings) = (decoded.object, decoded.warnings);
     if !config["metadata"]["managedFields"].is_null() {

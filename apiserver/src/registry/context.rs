@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 pub use corten_api::decode::FieldValidation;
-use corten_api::kinds::Request;
+use corten_api::strategy::Request;
 use jiff::Timestamp;
 
 use super::admission::Progress;

@@ -11,7 +11,8 @@ mod read;
 use std::sync::Arc;
 
 use corten_api::custom::ANY_VERSION;
-use corten_api::kinds::{self, Descriptor};
+use corten_api::handle::Descriptor;
+use corten_api::kinds;
 use corten_api::status::Status;
 use serde_json::Value;
 

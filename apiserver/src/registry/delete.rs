@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use corten_api::field::{FieldError, FieldPath};
-use corten_api::kinds::{Descriptor, GracefulDelete};
+use corten_api::handle::Descriptor;
 use corten_api::meta;
 use corten_api::status::{Details, Status};
+use corten_api::strategy::GracefulDelete;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};

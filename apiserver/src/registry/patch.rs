@@ -4,10 +4,9 @@
 //! `write` then admits and validates it like any update. Invariant: a patch without a resourceVersion is reapplied on a
 //! conflict.
 
-use corten_api::decode;
 use corten_api::field::{FieldError, FieldPath};
 use corten_api::status::Status;
-use corten_api::{meta, patch};
+use corten_api::{custom, decode, meta, patch};
 use serde_json::Value;
 
 use super::write::part_of;
@@ -56,7 +55,7 @@ impl Registry {
             let patched = apply(kind, &target_gvk, old, &patch)?;
             let (validation, faults) = (context.validation, faults.clone());
             let patched = match target.custom_kind() {
-                Some(custom) => decode::custom::check_patched(patched, custom, validation, faults)?,
+                Some(custom) => custom::decode::check_patched(patched, custom, validation, faults)?,
                 None => decode::check_patched(patched, &target_gvk, validation, faults)?,
             };
             warnings = patched.warnings;

@@ -4,9 +4,11 @@
 //! namespace, whose Roles would otherwise grant access to them.
 
 use corten_api::custom::CustomKind;
-use corten_api::kinds::{self, Descriptor, Subresource};
+use corten_api::handle::Descriptor;
+use corten_api::kinds;
 use corten_api::meta::{GroupKind, GroupResource, GroupVersionKind};
 use corten_api::status::Status;
+use corten_api::strategy::Subresource;
 
 use super::CustomTarget;
 use crate::http::request::STREAM_SUBRESOURCES;

@@ -35,7 +35,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
-use corten_api::kinds::{self, Descriptor};
+use corten_api::handle::Descriptor;
+use corten_api::kinds;
 use corten_base::admin::{AdminServer, LoopLog};
 use corten_base::shutdown::Shutdown;
 use tokio::sync::watch as latest;

@@ -4,14 +4,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::kinds::{self, ResourceDescriptor};
-use corten_client::cache::{Caches, Change};
+use corten_api::kinds;
+use corten_api::strategy::ResourceDescriptor;
+use corten_client::cache::{Caches, Change, MetaCache};
 use corten_client::{ObjectName, PartialObject, Revision, Target};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-use crate::custom_kinds::CustomKinds;
 use crate::cached_kind::{BY_OWNER, BY_OWNER_GROUP, Kind, group_of};
+use crate::custom_kinds::CustomKinds;
 
 /// Identifies an object in the graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use corten_api::kinds::addresses::meant_ip;
 use corten_api::rules::ip::Family;
 use corten_api::rules::load_balancer::EXCLUDED_NODE;
 use corten_api::rules::{ingress, node};
+use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use k8s_openapi::api::core::v1::Node;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use corten_api::kinds::addresses::meant_ip;
 use corten_api::rules::ip::{Family, cluster_ips};
+use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;

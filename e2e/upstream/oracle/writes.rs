@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::decode::{self, Encoding, FieldValidation};
-use corten_api::kinds::{self, ResourceDescriptor};
 use corten_api::managed::{self, Managers, Operation, Writer};
-use corten_api::schema;
+use corten_api::strategy::ResourceDescriptor;
+use corten_api::{kinds, schema};
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
@@ -260,7 +260,7 @@ fn written(
     };
     let (mut new, managers) = if write.apply {
         let configuration =
-            decode::decode_applied(bytes.as_bytes(), &kind.gvk(), FieldValidation::Ignore);
+            managed::decode_applied(bytes.as_bytes(), &kind.gvk(), FieldValidation::Ignore);
         let configuration = configuration.map_err(|status| status.message)?.object;
         let applied = managed::apply(
             ty,

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use corten_api::kinds::addresses::meant_ip;
 use corten_api::rules::ip::cluster_ips;
+use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, MetaCache};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};

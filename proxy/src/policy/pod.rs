@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use corten_api::codec::Decode;
-use corten_api::kinds::addresses::meant_ip;
 use corten_api::rules::pod::{is_terminal, long_running_containers};
+use corten_api::validation::addresses::meant_ip;
 use corten_client::object::Cached;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

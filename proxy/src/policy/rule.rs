@@ -1,9 +1,9 @@
 //! The meaning of a defaulted NetworkPolicy's parts, shared by the evaluator and the compiler.
 //! Invariant: what cannot be read allows nothing.
 
-use corten_api::kinds::addresses::sloppy_range;
 use corten_api::rules::ip::Family;
 use corten_api::rules::selector::{LabelMap, selects};
+use corten_api::validation::addresses::sloppy_range;
 use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
 };

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use corten_api::kinds::addresses::meant_ip;
 use corten_api::rules::ip::{Family, cluster_ips, source_ranges};
+use corten_api::validation::addresses::meant_ip;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort};
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};

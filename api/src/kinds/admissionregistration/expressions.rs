@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 use corten_cel::{Decl, Env, Program, Type};
 use serde_json::Value;
 
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 
 /// What an expression is for, which decides its variables and its result type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

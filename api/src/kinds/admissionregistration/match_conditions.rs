@@ -3,8 +3,9 @@
 use serde_json::Value;
 
 use super::expressions::{Compiler, Purpose};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::validation::names;
 
 /// The maximum number of conditions per webhook or policy.
 const CONDITIONS_MAX: usize = 64;

@@ -4,9 +4,10 @@ use serde_json::{Value, json};
 
 use super::MATCH_POLICIES;
 use super::rules::{default_rules, validate_rule};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to};
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::value::{Get, default_to};
-use crate::kinds::{Errors, Path, names};
+use crate::validation::names;
 
 const SELECTORS: [&str; 2] = ["namespaceSelector", "objectSelector"];
 const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];

@@ -8,9 +8,10 @@ use super::expressions::{Compiler, Purpose};
 use super::match_resources::forbid_delete;
 use super::webhook::REINVOCATION_POLICIES;
 use super::{CATEGORIES, GROUP, policy};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::Get;
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy};
 
 /// `mutatingadmissionpolicies` of admissionregistration.k8s.io/v1beta1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -5,8 +5,9 @@ use serde_json::Value;
 
 use super::match_resources::forbid_delete;
 use super::validating_admission_policy_binding::{DESCRIPTOR as VALIDATING, validate_shared};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, ResourceDescriptor, Rules, Strategy};
+use crate::field::Errors;
+use crate::json::Get;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy};
 
 /// `mutatingadmissionpolicybindings` of admissionregistration.k8s.io/v1beta1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -5,8 +5,9 @@ use serde_json::Value;
 
 use super::webhook::{COLUMNS, RULES, default_webhooks, row, validate_webhooks};
 use super::{CATEGORIES, GROUP};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::{Errors, ResourceDescriptor, Rules, Strategy};
+use crate::field::Errors;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy};
 
 /// `mutatingwebhookconfigurations` of admissionregistration.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -8,8 +8,10 @@ use super::FAILURE_POLICIES;
 use super::expressions::Compiler;
 use super::match_conditions::validate_match_conditions;
 use super::match_resources::{default_match_resources, validate_match_resources};
-use crate::kinds::value::{Get, default_to, object_at, same};
-use crate::kinds::{Errors, Generation, Path, Rules, duration, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, object_at, same};
+use crate::strategy::{Generation, Rules, duration};
+use crate::validation::names;
 
 /// For the kinds without a status: bindings and mutating policies.
 pub(super) static RULES: Rules = Rules {

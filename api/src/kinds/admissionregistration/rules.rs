@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::kinds::value::{Get, default_to, items_at};
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, items_at};
 
 /// Operations, in the order in which errors list them.
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
@@ -108,7 +108,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::with;
+    use crate::field::errors::testing::with;
 
     #[test]
     fn wildcards_stand_alone() {

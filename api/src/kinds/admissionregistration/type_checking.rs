@@ -6,7 +6,7 @@ use corten_cel::Decl;
 use serde_json::{Value, json};
 
 use super::expressions::{COMPILATION_FAILED, Compiler, Purpose};
-use crate::kinds::value::Get;
+use crate::json::Get;
 use crate::meta::GroupVersionKind;
 use crate::schema::{self, Shape, Type};
 

@@ -9,10 +9,12 @@ use serde_json::{Value, json};
 use self::status::validate_status;
 use self::validate::validate_spec;
 use super::{CATEGORIES, GROUP};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::{Generation, keep_client_metadata};
-use crate::kinds::value::{Get, set};
-use crate::kinds::{Column, Errors, ResourceDescriptor, Rules, Strategy, Subresource};
+use crate::field::Errors;
+use crate::json::{Get, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, keep_client_metadata,
+};
 
 /// `validatingadmissionpolicies` of admissionregistration.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

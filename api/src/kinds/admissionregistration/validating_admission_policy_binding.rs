@@ -5,10 +5,12 @@ use serde_json::Value;
 
 use super::match_resources::{default_match_resources, validate_match_resources};
 use super::{CATEGORIES, GROUP};
-use crate::kinds::descriptor::ALL_VERBS;
+use crate::field::{Errors, Path};
+use crate::json::{Get, object_at};
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::value::{Get, object_at};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::validation::names;
 
 /// `validatingadmissionpolicybindings` of admissionregistration.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -175,7 +177,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, with};
+    use crate::field::errors::testing::{create, with};
 
     fn binding() -> Value {
         json!({

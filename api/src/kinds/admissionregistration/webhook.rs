@@ -8,10 +8,11 @@ use super::match_conditions::validate_match_conditions;
 use super::rules::{default_rules, validate_rule};
 use super::webhook_client::{default_client, validate_client};
 use super::{FAILURE_POLICIES, MATCH_POLICIES};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, items_at, same};
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_to, items_at, same};
-use crate::kinds::{Column, Errors, Path, Rules, duration, names};
+use crate::strategy::{Column, Generation, Rules, duration};
+use crate::validation::names;
 
 /// Supported versions of AdmissionReview.
 const REVIEW_VERSIONS: &[&str] = &["v1", "v1beta1"];

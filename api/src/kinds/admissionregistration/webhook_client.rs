@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use crate::kinds::value::{Get, default_to};
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to};
 use crate::quote::quote;
+use crate::validation::names;
 
 /// The suffix of every malformed URL error.
 const FORM: &str = "; desired format: https://host[/path]";

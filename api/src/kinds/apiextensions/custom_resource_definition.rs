@@ -13,20 +13,20 @@ mod versions;
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::custom::formats;
-use crate::custom::schema::{PRESERVE, visit_nodes};
-use crate::decode::custom::normalize_numbers;
+use crate::decode::untyped::normalize_numbers;
 use crate::field::FieldError;
+use crate::json::{Get, default_to, items_at, keep, object_at, set};
 use crate::kinds::admissionregistration::webhook_client::default_client;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::keep_client_metadata;
-use crate::kinds::value::{Get, default_to, items_at, keep, object_at, set};
-use crate::kinds::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, object_meta,
-};
 use crate::meta;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, keep_client_metadata,
+    object_meta,
+};
+use crate::structural::{PRESERVE, formats, visit_nodes};
 
 /// Keeps a deleted definition until its objects are gone.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -197,4 +197,22 @@ fn unknown_formats<'a>(node: &'a Value, unknown: &mut BTreeSet<&'a str>) {
     {
         unknown_formats(child, unknown);
     }
+}
+
+/// The names of a custom kind.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Names {
+    /// The resource name.
+    pub plural: String,
+    /// The singular resource name.
+    pub singular: String,
+    /// Abbreviations of the resource name.
+    pub short_names: Vec<String>,
+    /// Kind of one object.
+    pub kind: String,
+    /// Kind of a list.
+    pub list_kind: String,
+    /// Groups of resources such as `all`.
+    pub categories: Vec<String>,
 }

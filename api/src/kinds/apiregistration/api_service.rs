@@ -4,14 +4,16 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::GROUP;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::keep_client_metadata;
-use crate::kinds::value::{Get, default_absent, object_at, set};
-use crate::kinds::{
-    Column, Errors, NameRule, Path, Request, ResourceDescriptor, Rules, Strategy, Subresource,
-    duration, names, registry,
-};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, object_at, set};
+use crate::kinds::registry;
 use crate::meta;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, NameRule, Request, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    keep_client_metadata,
+};
+use crate::validation::names;
 
 /// `apiservices` of apiregistration.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -5,9 +5,10 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, default_to};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
 
 /// `controllerrevisions` of apps/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -92,7 +93,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn revision() -> Value {
         json!({

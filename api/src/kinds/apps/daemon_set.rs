@@ -11,14 +11,14 @@ use super::workload::{
     validate_not_empty, validate_selector_matches, validate_selector_stays, validate_template_life,
     validate_template_spec,
 };
-use crate::field::FieldError;
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, default_to, object_at, same, set};
 use crate::kinds::core::pod;
-use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_to, object_at, same, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, table,
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `daemonsets` of apps/v1.
@@ -225,7 +225,7 @@ fn validate_rolling(rolling: &Value, path: &Path<'_>, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn daemon_set() -> Value {
         json!({

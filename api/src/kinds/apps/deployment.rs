@@ -7,12 +7,13 @@ use super::workload::{
     is_zero, percent, validate_collisions, validate_counts, validate_int_or_percent,
     validate_pod_template, validate_selector, validate_selector_stays,
 };
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, keep, object_at};
 use crate::kinds::core::pod;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_to, keep, object_at};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, table,
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `deployments` of apps/v1.
@@ -197,7 +198,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn deployment() -> Value {
         json!({

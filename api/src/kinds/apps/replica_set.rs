@@ -6,12 +6,13 @@ use serde_json::{Value, json};
 use super::workload::{
     validate_counts, validate_pod_template, validate_selector, validate_selector_stays,
 };
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, object_at, set};
 use crate::kinds::core::pod;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_to, object_at, set};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, table,
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `replicasets` of apps/v1.
@@ -135,7 +136,7 @@ pub(crate) fn validate_status_counts(status: &Value, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, with};
+    use crate::field::errors::testing::{create, with};
 
     fn replica_set() -> Value {
         json!({

@@ -7,14 +7,14 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::workload::{validate_collisions, validate_counts};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, default_to, items_at, object_at, set};
 use crate::kinds::core::persistent_volume_claim::quantity_warnings;
 use crate::kinds::core::pod;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_absent, default_to, items_at, object_at, set};
-use crate::kinds::{
-    Column, Errors, NameRule, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
-    table,
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, NameRule, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `statefulsets` of apps/v1.

@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::pod;
-use crate::kinds::object_meta::validate_template;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
 use crate::rules::int_or_percent;
 use crate::selector::LabelSelector;
+use crate::strategy::immutable;
+use crate::strategy::object_meta::validate_template;
 
 /// Upstream's message for a selector that does not match the template.
 const NO_MATCH: &str = "`selector` does not match template `labels`";

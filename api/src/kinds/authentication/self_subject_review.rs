@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::field::FieldError;
-use crate::kinds::descriptor::CREATE;
-use crate::kinds::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::descriptor::CREATE;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy};
 
 /// `selfsubjectreviews` of authentication.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -2,9 +2,8 @@
 
 use serde_json::Value;
 
-use crate::field::FieldError;
-use crate::kinds::value::{Get, default_to, object_at};
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, default_to, object_at};
 
 /// The minimum token lifetime: ten minutes.
 pub const EXPIRATION_SECONDS_MIN: i64 = 600;

@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use super::validate_attributes;
-use crate::field::FieldError;
-use crate::kinds::descriptor::CREATE;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, ResourceDescriptor, Rules, Strategy};
+use crate::field::{Errors, FieldError, Path};
+use crate::json::Get;
+use crate::strategy::descriptor::CREATE;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy};
 
 /// `localsubjectaccessreviews` of authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

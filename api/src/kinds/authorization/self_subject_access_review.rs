@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use super::validate_attributes;
-use crate::field::FieldError;
-use crate::kinds::descriptor::CREATE;
-use crate::kinds::{Errors, ResourceDescriptor, Rules, Strategy};
+use crate::field::{Errors, FieldError};
+use crate::strategy::descriptor::CREATE;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy};
 
 /// `selfsubjectaccessreviews` of authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

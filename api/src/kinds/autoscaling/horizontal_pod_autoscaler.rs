@@ -13,9 +13,10 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use self::validate::{Options, validate_spec};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, default_absent, default_to, object_at, set};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, default_to, object_at, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, Subresource};
 
 /// `horizontalpodautoscalers` of autoscaling/v2.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -2,11 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::field::FieldError;
-use crate::kinds::strategy::Generation;
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, object_at, set};
 use crate::kinds::table::label_selector;
-use crate::kinds::value::{Get, object_at, set};
-use crate::kinds::{Errors, Path, Rules, object_meta};
+use crate::strategy::{Generation, Rules, object_meta};
 
 /// The scale of a workload with `spec.replicas`, `spec.selector` and `status.replicas`.
 pub fn from_workload(workload: &Value) -> Value {

@@ -5,13 +5,13 @@ use serde_json::Value;
 
 use super::job;
 use crate::cron::{self, Schedule};
-use crate::field::FieldError;
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, default_to, object_at};
 use crate::kinds::apps::workload::{pod_name_warning, validate_non_negative};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_to, object_at};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, table,
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `cronjobs` of batch/v1.

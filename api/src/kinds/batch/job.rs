@@ -11,13 +11,14 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 pub use self::selector::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, items_at, object_at, set};
 use crate::kinds::apps::workload::pod_name_warning;
 use crate::kinds::core::pod;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_to, items_at, object_at, set};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, table,
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `jobs` of batch/v1.

@@ -11,15 +11,14 @@ use serde_json::{Value, json};
 
 pub use self::contents::{organizations, request_der};
 use self::validate::{WritePath, validate};
-use crate::field::FieldError;
-use crate::kinds::descriptor::{ALL_VERBS, GET_PATCH_UPDATE};
-use crate::kinds::strategy::{NameRule, keep_but_metadata, keep_system_metadata};
-use crate::kinds::value::{Get, items_at, keep, object_at, remove, set};
-use crate::kinds::{
-    Column, Errors, Fields, Request, ResourceDescriptor, Rules, Strategy, Subresource, duration,
-    object_meta,
-};
+use crate::field::{Errors, FieldError};
+use crate::json::{Get, items_at, keep, object_at, remove, set};
 use crate::meta::format_time;
+use crate::strategy::descriptor::{ALL_VERBS, GET_PATCH_UPDATE};
+use crate::strategy::{
+    Column, Fields, NameRule, Request, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    keep_but_metadata, keep_system_metadata, object_meta,
+};
 
 /// `certificatesigningrequests` of certificates.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -3,10 +3,12 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::disabled::drop_unused;
-use crate::kinds::value::Get;
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::disabled::drop_unused;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::validation::names;
 
 /// `leases` of coordination.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -95,7 +97,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::create;
+    use crate::field::errors::testing::create;
 
     #[test]
     fn durations_are_positive() {

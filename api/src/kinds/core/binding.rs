@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use crate::kinds::descriptor::CREATE;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, ResourceDescriptor, Rules, Strategy};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::strategy::descriptor::CREATE;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy};
 
 /// `bindings` of the core group; older clients post here instead of to the pod's subresource.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::field::FieldError;
-use crate::kinds::value::Get;
-use crate::kinds::{Column, ResourceDescriptor, Rules, Strategy};
+use crate::json::Get;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy};
 
 /// `componentstatuses` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

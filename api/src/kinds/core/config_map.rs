@@ -3,9 +3,11 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, same};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, same};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::validation::names;
 
 /// `configmaps` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -108,7 +110,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn map() -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "data": {"k": "v"}})

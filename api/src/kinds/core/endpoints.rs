@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::addresses::{ip_warnings, meant_ip};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, default_to, items_at};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, items_at};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::validation::addresses::{ip_warnings, meant_ip};
+use crate::validation::names;
 
 /// The managed-by label, and its value for the endpoints controller.
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
@@ -238,7 +240,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, with};
+    use crate::field::errors::testing::{create, with};
 
     fn endpoints() -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "subsets": [

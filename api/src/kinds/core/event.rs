@@ -4,11 +4,11 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, default_absent, object_at};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, duration, names,
-};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, object_at};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, Fields, ResourceDescriptor, Rules, Strategy, duration};
+use crate::validation::names;
 
 /// `events` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -240,7 +240,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, with};
+    use crate::field::errors::testing::{create, with};
 
     fn event() -> Value {
         json!({

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, items_at, object_at};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, items_at, object_at};
 use crate::quantity::{Format, Quantity};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy};
+use crate::validation::names;
 
 /// `limitranges` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -222,7 +224,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::create;
+    use crate::field::errors::testing::create;
 
     fn range(item: Value) -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "spec": {"limits": [item]}})

@@ -5,13 +5,13 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::field::FieldError;
-use crate::kinds::descriptor::{GET_PATCH_UPDATE, NO_COLLECTION_VERBS};
-use crate::kinds::object_meta::{self, validate_finalizer};
-use crate::kinds::strategy::{NameRule, keep_but_metadata, keep_system_metadata};
-use crate::kinds::value::{Get, keep, object_at, set};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, keep, object_at, set};
+use crate::strategy::descriptor::{GET_PATCH_UPDATE, NO_COLLECTION_VERBS};
+use crate::strategy::object_meta::{self, validate_finalizer};
+use crate::strategy::{
+    Column, Fields, NameRule, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    keep_but_metadata, keep_system_metadata,
 };
 
 /// `namespaces` of the core group.
@@ -174,7 +174,7 @@ impl Strategy for Namespace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, update};
+    use crate::field::errors::testing::{create, update};
 
     #[test]
     fn new_namespaces_are_active_and_named_by_label() {

@@ -4,13 +4,13 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::pod::{validate_quantity, validate_taint_effect};
-use crate::kinds::addresses::{range_warnings, sloppy_range};
-use crate::kinds::descriptor::{ALL_VERBS, PROXY};
-use crate::kinds::disabled::drop_unused;
-use crate::kinds::value::{Get, default_absent, default_to, items_at, object_at, remove, set};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, names,
-};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};
+use crate::strategy::descriptor::{ALL_VERBS, PROXY};
+use crate::strategy::disabled::drop_unused;
+use crate::strategy::{Column, Fields, ResourceDescriptor, Rules, Strategy, Subresource, duration};
+use crate::validation::addresses::{range_warnings, sloppy_range};
+use crate::validation::names;
 
 /// `nodes` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -324,7 +324,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn node() -> Value {
         json!({"metadata": {"name": "n1"}, "spec": {}})

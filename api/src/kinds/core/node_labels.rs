@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::kinds::Path;
-use crate::kinds::value::Get;
+use crate::field::Path;
+use crate::json::Get;
 
 const DEPRECATED: &[(&str, &str)] = &[
     (

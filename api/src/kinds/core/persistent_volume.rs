@@ -12,15 +12,17 @@ pub(crate) use self::validate::{
     Context, validate_access_modes, validate_spec, validate_volume_mode,
 };
 use self::validate::{validate_mount_options, validate_update};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, default_to, object_at, set};
 use crate::kinds::core::node_labels;
 use crate::kinds::core::volume_source::default_source;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, default_absent, default_to, object_at, set};
-use crate::kinds::{
-    Column, Errors, Path, Request, ResourceDescriptor, Rules, Strategy, Subresource, duration,
-};
 use crate::meta::format_time;
 use crate::quantity::Quantity;
+use crate::rules::storage::{CLASS_ANNOTATION, class};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Request, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+};
 
 /// `persistentvolumes` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -52,8 +54,6 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &PersistentVolume,
 };
 
-/// Names the class of volumes and claims that were made before there was a field for it.
-pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// Options for mounting, before there was a field for them.
 const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 const TRANSITION_TIME: &str = "lastPhaseTransitionTime";
@@ -232,13 +232,6 @@ pub(super) fn phase(object: &Value) -> &str {
     } else {
         object.at("status").text("phase")
     }
-}
-
-/// The class of a volume or a claim.
-pub(crate) fn class(object: &Value) -> &str {
-    let annotation = object.at("metadata").at("annotations");
-    let annotation = annotation.opt_text(CLASS_ANNOTATION);
-    annotation.unwrap_or_else(|| object.at("spec").text("storageClassName"))
 }
 
 /// A field that may not be set.

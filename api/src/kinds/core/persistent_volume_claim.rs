@@ -10,15 +10,13 @@ use serde_json::{Map, Value, json};
 
 pub(crate) use self::validate::{validate_spec, validate_template};
 use self::validate::{validate_status, validate_update};
-use crate::kinds::core::persistent_volume::{
-    CLASS_ANNOTATION, access_modes, class, or_unset, phase, size,
-};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{Get, default_absent, default_to, items_at, object_at, remove, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
-};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};
+use crate::kinds::core::persistent_volume::{access_modes, or_unset, phase, size};
 use crate::quantity::Quantity;
+use crate::rules::storage::{CLASS_ANNOTATION, class};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, Subresource, duration};
 
 /// `persistentvolumeclaims` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

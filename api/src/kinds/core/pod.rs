@@ -30,17 +30,15 @@ pub(crate) use validate::{
 };
 pub use warnings::warnings;
 
-use crate::field::FieldError;
-use crate::kinds::descriptor::{ALL_VERBS, CONNECT, CREATE, GET_PATCH_UPDATE, PROXY};
-use crate::kinds::object_meta;
-use crate::kinds::strategy::Request;
-use crate::kinds::strategy::{Generation, keep_but_metadata};
-use crate::kinds::value::{Get, items_at, keep, object_at, same, set};
-use crate::kinds::{
-    Column, Errors, Fields, GracefulDelete, Path, ResourceDescriptor, Rules, Strategy, Subresource,
-};
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, items_at, keep, object_at, same, set};
 use crate::meta::format_time;
 use crate::rules;
+use crate::strategy::descriptor::{ALL_VERBS, CONNECT, CREATE, GET_PATCH_UPDATE, PROXY};
+use crate::strategy::{
+    Column, Fields, Generation, GracefulDelete, Request, ResourceDescriptor, Rules, Strategy,
+    Subresource, keep_but_metadata, object_meta,
+};
 
 /// `pods` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -3,12 +3,13 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::{Get, object_at};
 use crate::kinds::apps::workload::validate_template_spec;
 use crate::kinds::core::pod;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, object_at};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, table};
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, Generation, ResourceDescriptor, Rules, Strategy};
 
 /// `podtemplates` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -80,7 +81,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, with};
+    use crate::field::errors::testing::{create, with};
 
     fn template() -> Value {
         json!({

@@ -3,14 +3,15 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, object_at, set};
 use crate::kinds::apps::replica_set::validate_status_counts;
 use crate::kinds::apps::workload::{pod_name_warning, validate_pod_template};
 use crate::kinds::core::pod;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_to, object_at, set};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, table,
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `replicationcontrollers` of v1.
@@ -151,7 +152,7 @@ impl Strategy for ReplicationController {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, with};
+    use crate::field::errors::testing::{create, with};
 
     fn controller() -> Value {
         json!({

@@ -3,13 +3,14 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, names,
-};
+use crate::field::{Errors, Path};
+use crate::json::{Get, set};
 use crate::quantity::Quantity;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, ResourceDescriptor, Rules, Strategy, Subresource, duration, immutable,
+};
+use crate::validation::names;
 
 /// `resourcequotas` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -254,7 +255,7 @@ fn validate_selector(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, update};
+    use crate::field::errors::testing::{create, update};
 
     fn quota(spec: Value) -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "spec": spec})

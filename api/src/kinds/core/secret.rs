@@ -7,12 +7,11 @@ use serde_json::Value;
 
 use super::config_map::{DATA_BYTES_MAX, decoded_len, validate_immutable};
 use crate::account_token;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, default_to, object_at, remove, set};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, duration, names,
-};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, object_at, remove, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, Fields, ResourceDescriptor, Rules, Strategy, duration, immutable};
+use crate::validation::names;
 
 /// `secrets` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -134,7 +133,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn secret(kind: &str, data: Value) -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "type": kind, "data": data})

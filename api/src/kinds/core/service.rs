@@ -15,11 +15,12 @@ pub(crate) use validate::{validate_load_balancer_ingress, validate_port_referenc
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kinds::descriptor::{ALL_VERBS, PROXY};
-use crate::kinds::strategy::NameRule;
-use crate::kinds::value::{Get, default_to, items_at, object_at, remove, set};
-use crate::kinds::{
-    Column, Errors, Fields, ResourceDescriptor, Rules, Strategy, Subresource, duration, table,
+use crate::field::Errors;
+use crate::json::{Get, default_to, items_at, object_at, remove, set};
+use crate::kinds::table;
+use crate::strategy::descriptor::{ALL_VERBS, PROXY};
+use crate::strategy::{
+    Column, Fields, NameRule, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `services` of the core group.

@@ -1,7 +1,7 @@
 //! ServiceAccount: an identity for processes in pods.
 
-use crate::kinds::descriptor::{ALL_VERBS, CREATE};
-use crate::kinds::{Column, ResourceDescriptor, Rules, Strategy, Subresource};
+use crate::strategy::descriptor::{ALL_VERBS, CREATE};
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, Subresource};
 
 /// `serviceaccounts` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

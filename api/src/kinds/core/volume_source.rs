@@ -4,8 +4,8 @@
 
 use serde_json::Value;
 
-use crate::kinds::value::{Get, default_absent, default_to};
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, default_to};
 
 const LUN_MAX: i64 = 255;
 const LUN: &str = "must be between 0 and 255, inclusive";

@@ -3,15 +3,16 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::addresses::{ip_list_warnings, meant_ip};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, default_to, items_at, object_at, same};
 use crate::kinds::core::endpoints::validate_endpoint_ip;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::object_meta::validate_labels;
-use crate::kinds::strategy::{Generation, immutable};
-use crate::kinds::value::{Get, default_absent, default_to, items_at, object_at, same};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, duration, names,
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::object_meta::validate_labels;
+use crate::strategy::{
+    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, duration, immutable,
 };
+use crate::validation::addresses::{ip_list_warnings, meant_ip};
+use crate::validation::names;
 
 /// `endpointslices` of discovery.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -141,7 +142,7 @@ impl Strategy for EndpointSlice {
 
 fn default_to_empty(port: &mut Value, key: &str) {
     if !port.has(key) {
-        crate::kinds::value::set(port, key, "");
+        crate::json::set(port, key, "");
     }
 }
 
@@ -283,7 +284,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn slice() -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "addressType": "IPv4",

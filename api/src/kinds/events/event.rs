@@ -4,13 +4,13 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, object_at, remove, same, set};
 use crate::kinds::core::event::{
     COLUMNS, DESCRIPTOR as CORE, REFERENCE_FIELDS, RULES, row, validate,
 };
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, default_absent, object_at, remove, same, set};
-use crate::kinds::{Errors, Fields, Path, ResourceDescriptor, Rules, Strategy};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Fields, ResourceDescriptor, Rules, Strategy, immutable};
 
 /// `events` of events.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -8,11 +8,12 @@ use serde_json::{Value, json};
 use self::validate::validate_spec;
 use super::mandatory::{fixed_spec, schemas};
 use super::{GROUP, validate_conditions};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::{Generation, keep_client_metadata};
-use crate::kinds::value::{Get, object_at, same, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+use crate::field::{Errors, Path};
+use crate::json::{Get, object_at, same, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    keep_client_metadata,
 };
 
 /// `flowschemas` of flowcontrol.apiserver.k8s.io/v1.

@@ -100,7 +100,7 @@ fn everything(groups: &[&str]) -> Value {
 mod tests {
     use super::super::{flow_schema, priority_level_configuration};
     use super::*;
-    use crate::kinds::errors::testing::create;
+    use crate::field::errors::testing::create;
 
     #[test]
     fn mandatory_objects_are_valid_and_defaulted() {

@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 
 use super::mandatory::{EXEMPT, fixed_spec, levels};
 use super::{ENTROPY_BITS_MAX, GROUP, entropy_bits, validate_conditions};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::{Generation, keep_client_metadata};
-use crate::kinds::value::{Get, remove, same, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+use crate::field::{Errors, Path};
+use crate::json::{Get, remove, same, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    keep_client_metadata,
 };
 
 /// `prioritylevelconfigurations` of flowcontrol.apiserver.k8s.io/v1.

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 
 use self::validate::{relaxed_names, validate_class_annotation, validate_spec};
 use super::GROUP;
+use crate::field::{Errors, Path};
+use crate::json::{Get, set};
 use crate::kinds::core::service::validate_load_balancer_ingress;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
-};
 use crate::rules::ingress::CLASS_ANNOTATION;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+};
 
 /// `ingresses` of networking.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

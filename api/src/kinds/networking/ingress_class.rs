@@ -4,10 +4,13 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{GROUP, validate_typed_reference};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::{Generation, immutable};
-use crate::kinds::value::{Get, set};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, duration, immutable,
+};
+use crate::validation::names;
 
 /// `ingressclasses` of networking.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -143,7 +146,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn class() -> Value {
         json!({

@@ -4,10 +4,11 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{GROUP, validate_segment};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::{NameRule, immutable};
-use crate::kinds::value::Get;
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, NameRule, ResourceDescriptor, Rules, Strategy, immutable};
+use crate::validation::names;
 
 /// `ipaddresses` of networking.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -91,7 +92,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn address() -> Value {
         json!({

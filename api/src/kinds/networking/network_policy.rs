@@ -7,11 +7,12 @@ use serde_json::Value;
 
 use self::validate::{DIRECTIONS, validate_spec};
 use super::GROUP;
-use crate::kinds::addresses::range_warnings;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, items_at, object_at, set};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, table};
+use crate::field::{Errors, Path};
+use crate::json::{Get, items_at, object_at, set};
+use crate::kinds::table;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, Generation, ResourceDescriptor, Rules, Strategy, duration};
+use crate::validation::addresses::range_warnings;
 
 /// `networkpolicies` of networking.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -4,13 +4,13 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::GROUP;
-use crate::kinds::addresses::{sloppy_range, validate_range};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::keep_client_metadata;
-use crate::kinds::value::{Get, object_at};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+use crate::field::{Errors, Path};
+use crate::json::{Get, object_at};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, ResourceDescriptor, Rules, Strategy, Subresource, duration, keep_client_metadata,
 };
+use crate::validation::addresses::{sloppy_range, validate_range};
 
 /// `servicecidrs` of networking.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -123,7 +123,7 @@ fn validate_ranges(spec: &Value, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn ranges(cidrs: &[&str]) -> Value {
         json!({"metadata": {"name": "a"}, "spec": {"cidrs": cidrs}})

@@ -3,13 +3,14 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::node_labels;
 use crate::kinds::core::pod::{validate_resources, validate_tolerations};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::object_meta::validate_labels;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::Get;
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::object_meta::validate_labels;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration, immutable};
+use crate::validation::names;
 
 /// `runtimeclasses` of node.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -101,7 +102,7 @@ fn tolerations(scheduling: &Value, path: &Path<'_>, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn class() -> Value {
         json!({"metadata": {"name": "sandboxed"}, "handler": "gvisor", "overhead": {"podFixed": {"cpu": "10m"}}})

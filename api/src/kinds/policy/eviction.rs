@@ -2,9 +2,8 @@
 
 use serde_json::Value;
 
-use crate::field::FieldError;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, FieldError, Path};
+use crate::json::Get;
 use crate::rules::pod::is_terminal_phase;
 
 /// All validation errors of an eviction posted to the pod `name` in `namespace`.

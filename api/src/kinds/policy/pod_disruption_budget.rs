@@ -3,14 +3,14 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::{Get, set};
 use crate::kinds::apps::workload::validate_int_or_percent;
 use crate::kinds::conditions::validate_conditions;
-use crate::kinds::descriptor::ALL_VERBS;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
 };
 
 /// `poddisruptionbudgets` of policy/v1.
@@ -129,7 +129,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::create;
+    use crate::field::errors::testing::create;
 
     fn budget(spec: Value) -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "spec": spec})

@@ -4,9 +4,10 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{CLUSTER, GROUP, ROLE_COLUMNS, role_row, validate_aggregation, validate_rules};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::default_absent;
-use crate::kinds::{Errors, ResourceDescriptor, Rules, Strategy};
+use crate::field::Errors;
+use crate::json::default_absent;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy};
 
 /// `clusterroles` of rbac.authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

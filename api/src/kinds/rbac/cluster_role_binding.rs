@@ -7,8 +7,9 @@ use super::{
     BINDING_COLUMNS, CLUSTER, GROUP, binding_row, default_binding, validate_binding,
     validate_role_ref_stays,
 };
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::{Errors, ResourceDescriptor, Rules, Strategy};
+use crate::field::Errors;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy};
 
 /// `clusterrolebindings` of rbac.authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::storage::validate_driver_name;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
 use crate::rules::devices::selector::Selector;
+use crate::validation::names;
 
 /// Longest name of a pool of devices.
 const POOL_NAME_BYTES_MAX: usize = 253;

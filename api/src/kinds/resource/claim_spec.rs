@@ -3,9 +3,10 @@
 use serde_json::Value;
 
 use super::checks::{bounded, configuration, fully_qualified_name, label, selectors, unique};
-use crate::kinds::disabled::Feature;
-use crate::kinds::value::{Get, default_to, items_at, set};
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, items_at, set};
+use crate::strategy::disabled::Feature;
+use crate::validation::names;
 
 /// Also the most devices that a claim can be given.
 pub(super) const REQUESTS_MAX: usize = 32;

@@ -4,11 +4,11 @@ use serde_json::Value;
 
 use super::checks::{bounded, configuration, selectors};
 use super::claim_spec::CONFIGS_MAX;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::disabled::drop_unused;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, same};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy};
+use crate::field::{Errors, Path};
+use crate::json::{Get, same};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::disabled::drop_unused;
+use crate::strategy::{Column, Generation, ResourceDescriptor, Rules, Strategy};
 
 /// `deviceclasses` of resource.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -72,7 +72,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::create;
+    use crate::field::errors::testing::create;
 
     fn class(spec: Value) -> Value {
         json!({"metadata": {"name": "gpu"}, "spec": spec})

@@ -9,12 +9,13 @@ use serde_json::Value;
 
 use self::status::{drop_stale, validate_status};
 use super::claim_spec::{DISABLED, default_spec, validate_spec};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::disabled::drop_unused;
-use crate::kinds::strategy::{immutable, keep_client_metadata};
-use crate::kinds::value::{Get, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+use crate::field::{Errors, Path};
+use crate::json::{Get, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::disabled::drop_unused;
+use crate::strategy::{
+    Column, ResourceDescriptor, Rules, Strategy, Subresource, duration, immutable,
+    keep_client_metadata,
 };
 
 /// `resourceclaims` of resource.k8s.io/v1.

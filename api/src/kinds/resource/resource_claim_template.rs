@@ -3,12 +3,12 @@
 use serde_json::Value;
 
 use super::claim_spec::{DISABLED, default_spec, validate_spec};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::disabled::drop_unused;
-use crate::kinds::object_meta::validate_bare_template;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, object_at};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy};
+use crate::field::{Errors, Path};
+use crate::json::{Get, object_at};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::disabled::drop_unused;
+use crate::strategy::object_meta::validate_bare_template;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, immutable};
 
 /// `resourceclaimtemplates` of resource.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -69,7 +69,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn template() -> Value {
         let request = json!({"name": "gpu", "exactly": {"deviceClassName": "gpu"}});

@@ -7,15 +7,16 @@ use serde_json::Value;
 
 use self::device::validate_device;
 use super::checks::{bounded, pool_name, unique};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::disabled::{Feature, drop_unused};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, object_at};
 use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
-use crate::kinds::strategy::{Generation, immutable};
-use crate::kinds::value::{Get, default_to, object_at};
-use crate::kinds::{
-    Column, Errors, Fields, Path, ResourceDescriptor, Rules, Strategy, duration, names,
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::disabled::{Feature, drop_unused};
+use crate::strategy::{
+    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, duration, immutable,
 };
+use crate::validation::names;
 
 /// `resourceslices` of resource.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -206,7 +207,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn slice() -> Value {
         let device = json!({"name": "gpu-0", "attributes": {"model": {"string": "a"}, "rev": {"version": "1.0.0-rc.1"}},

@@ -3,10 +3,10 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::Generation;
-use crate::kinds::value::{Get, default_to, remove};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, remove};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, Generation, ResourceDescriptor, Rules, Strategy, duration};
 
 /// `priorityclasses` of scheduling.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -140,7 +140,7 @@ impl Strategy for PriorityClass {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, update};
+    use crate::field::errors::testing::{create, update};
 
     fn class(name: &str, value: i64) -> Value {
         json!({"metadata": {"name": name}, "value": value})

@@ -3,10 +3,12 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::{Generation, immutable};
-use crate::kinds::value::{Get, default_absent, object_at, remove, set};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, object_at, remove, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, ResourceDescriptor, Rules, Strategy, duration, immutable,
+};
 
 /// `csidrivers` of storage.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -188,7 +190,7 @@ fn validate_token_requests(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn driver(spec: Value) -> Value {
         json!({"metadata": {"name": "csi.example.com"}, "spec": spec})

@@ -6,10 +6,11 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::validate_driver_name;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, default_absent, items_at, remove, set};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent, items_at, remove, set};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration, immutable};
+use crate::validation::names;
 
 /// `csinodes` of storage.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -135,7 +136,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update};
+    use crate::field::errors::testing::{create, update};
 
     fn node(drivers: Value) -> Value {
         json!({"metadata": {"name": "n"}, "spec": {"drivers": drivers}})

@@ -3,14 +3,15 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::field::errors::NOT_NEGATIVE;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::node_labels;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::errors::NOT_NEGATIVE;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::Get;
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, names};
 use crate::quantity::Quantity;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, immutable};
+use crate::validation::names;
 
 /// `csistoragecapacities` of storage.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -89,7 +90,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn capacity() -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "storageClassName": "gold", "capacity": "5Gi",

@@ -6,11 +6,12 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{forbid_change, validate_parameters, validate_provisioner};
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_absent};
 use crate::kinds::core::node_labels;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, default_absent};
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration, names};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration, immutable};
+use crate::validation::names;
 
 /// `storageclasses` of storage.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -175,7 +176,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn class() -> Value {
         json!({"metadata": {"name": "gold"}, "provisioner": "csi.example.com", "parameters": {"a": "b"}})

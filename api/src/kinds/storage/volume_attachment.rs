@@ -4,14 +4,16 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::validate_driver_name;
+use crate::field::{Errors, Path};
+use crate::json::{Get, set};
 use crate::kinds::core::persistent_volume::{self, Context};
 use crate::kinds::core::volume_source;
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::strategy::{immutable, keep_client_metadata};
-use crate::kinds::value::{Get, set};
-use crate::kinds::{
-    Column, Errors, Path, ResourceDescriptor, Rules, Strategy, Subresource, duration, names,
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, ResourceDescriptor, Rules, Strategy, Subresource, duration, immutable,
+    keep_client_metadata,
 };
+use crate::validation::names;
 
 /// `volumeattachments` of storage.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -164,7 +166,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn attachment() -> Value {
         json!({"metadata": {"name": "a"}, "spec": {"attacher": "csi.example.com", "nodeName": "n",

@@ -4,9 +4,10 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{forbid_change, validate_parameters, validate_provisioner};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::Get;
-use crate::kinds::{Column, Errors, Path, ResourceDescriptor, Rules, Strategy, duration};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
 
 /// `volumeattributesclasses` of storage.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -66,7 +67,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::errors::testing::{create, update, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn class() -> Value {
         json!({"metadata": {"name": "fast"}, "driverName": "csi.example.com", "parameters": {"iops": "9"}})

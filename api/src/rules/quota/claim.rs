@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{Quantities, one};
-use crate::kinds::core::persistent_volume::class;
-use crate::kinds::value::Get;
+use crate::json::Get;
 use crate::quantity::{Format, Quantity};
+use crate::rules::storage::class;
 use crate::selector::Operator;
 
 /// Requested storage in total and per storage class, and the claim count per class.

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::Quantities;
-use crate::kinds::value::Get;
+use crate::json::Get;
 use crate::quantity::{Format, Quantity};
 use crate::rules::devices::DEVICES_MAX;
 

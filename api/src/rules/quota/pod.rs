@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::{Quantities, one};
-use crate::kinds::value::Get;
+use crate::json::Get;
 use crate::meta;
 use crate::rules::json;
 use crate::rules::qos::QosClass;

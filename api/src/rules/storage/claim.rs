@@ -2,8 +2,7 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use super::{BIND_COMPLETED, SELECTED_NODE, annotation};
-use crate::kinds::core::persistent_volume::CLASS_ANNOTATION;
+use super::{BIND_COMPLETED, CLASS_ANNOTATION, SELECTED_NODE, annotation};
 use crate::rules::quantity;
 
 /// The name of its StorageClass. `Some("")` asks for no class; `None` takes the default once there is one.

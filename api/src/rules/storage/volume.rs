@@ -6,8 +6,7 @@ use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim,
 };
 
-use super::{annotation, claim};
-use crate::kinds::core::persistent_volume::CLASS_ANNOTATION;
+use super::{CLASS_ANNOTATION, annotation, claim};
 use crate::rules::node_affinity::NodeTerm;
 use crate::rules::{quantity, selector};
 use crate::selector::Labels;

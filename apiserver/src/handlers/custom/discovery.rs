@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use corten_api::custom::{CustomKind, version_priority};
-use corten_api::kinds::Descriptor;
+use corten_api::handle::Descriptor;
 use corten_api::status::Status;
 use http::{Request, Response};
 use parking_lot::Mutex;

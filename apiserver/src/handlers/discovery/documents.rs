@@ -4,8 +4,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use corten_api::kinds::{Descriptor, Group, Kinds, Subresource};
+use corten_api::handle::Descriptor;
+use corten_api::kinds::{Group, Kinds};
 use corten_api::meta::GroupVersionKind;
+use corten_api::strategy::Subresource;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 

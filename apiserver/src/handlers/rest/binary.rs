@@ -3,10 +3,9 @@
 //! Invariant: the bytes of a stored object are kept once, with its item, and shared by every list and watch.
 
 use bytes::Bytes;
-use corten_api::kinds::Descriptor;
+use corten_api::handle::Descriptor;
 use corten_api::meta::GroupVersionKind;
-use corten_api::protobuf;
-use corten_api::schema;
+use corten_api::{protobuf, schema};
 use serde_json::Value;
 
 use super::table;

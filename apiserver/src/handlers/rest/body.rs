@@ -3,6 +3,7 @@
 //! Invariant: a decoded object has the kind of the request path and no unknown fields.
 
 use bytes::{Bytes, BytesMut};
+use corten_api::custom;
 use corten_api::decode::{self, BODY_BYTES_MAX, Decoded, Encoding};
 use corten_api::meta::GroupVersionKind;
 use corten_api::status::Status;
@@ -102,7 +103,7 @@ pub(crate) fn decode(
                 "application/yaml",
             ]));
         };
-        return decode::custom::decode(bytes, encoding, kind, validation).map(parts);
+        return custom::decode::decode(bytes, encoding, kind, validation).map(parts);
     }
     let gvk = &target.gvk();
     if gvk.kind == "Eviction" {

@@ -3,7 +3,7 @@
 mod chunks;
 
 use bytes::Bytes;
-use corten_api::kinds::Descriptor;
+use corten_api::handle::Descriptor;
 use corten_api::status::Status;
 use http::Response;
 use jiff::Timestamp;

@@ -3,7 +3,8 @@
 //! Cells come from the kind's strategy. Invariant: every row carries the object's metadata unless the client asked for less,
 //! because kubectl takes label columns and names from there.
 
-use corten_api::kinds::{Descriptor, duration};
+use corten_api::handle::Descriptor;
+use corten_api::strategy::duration;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 

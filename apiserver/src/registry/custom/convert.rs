@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use corten_api::custom::CustomKind;
 use corten_api::decode::{self, BODY_BYTES_MAX, FieldValidation};
-use corten_api::kinds::{Descriptor, Errors, Path, object_meta};
+use corten_api::field::{Errors, Path};
+use corten_api::handle::Descriptor;
 use corten_api::status::Status;
-use corten_api::{field, meta};
+use corten_api::strategy::object_meta;
+use corten_api::{custom, field, meta};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -238,7 +240,7 @@ fn checked(object: Value, original: &Value, to: &CustomKind) -> Result<Value, St
     for key in ["name", "namespace", "uid"] {
         require_same(key, &original["metadata"][key], &object["metadata"][key])?;
     }
-    let decoded = decode::custom::check(object, to, FieldValidation::Ignore, Vec::new());
+    let decoded = custom::decode::check(object, to, FieldValidation::Ignore, Vec::new());
     let mut object = decoded.map_err(|status| status.message)?.object;
     let returned = std::mem::replace(&mut object["metadata"], original["metadata"].clone());
     let mut errors = Errors::new();

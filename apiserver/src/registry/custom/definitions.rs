@@ -3,9 +3,8 @@
 //! Invariant: two definitions of a group never hold the same name, whichever servers write them. A transaction that claims
 //! names also advances a guard key of the group, and is conditional on the revision of that key that it was computed from.
 
-use corten_api::custom::Names;
-use corten_api::kinds::Descriptor;
-use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, status};
+use corten_api::handle::Descriptor;
+use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, Names, status};
 use corten_api::meta;
 use corten_api::status::Status;
 use jiff::Timestamp;

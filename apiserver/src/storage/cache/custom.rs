@@ -7,8 +7,9 @@
 use std::sync::Arc;
 
 use corten_api::custom::Definition;
+use corten_api::handle::Descriptor;
+use corten_api::kinds;
 use corten_api::kinds::apiextensions::custom_resource_definition::DESCRIPTOR;
-use corten_api::kinds::{self, Descriptor};
 use imbl::OrdMap;
 use parking_lot::Mutex;
 use tokio::sync::watch as latest;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use corten_api::kinds::Descriptor;
+use corten_api::handle::Descriptor;
 use imbl::OrdMap;
 use parking_lot::Mutex;
 use tokio::sync::watch as latest;

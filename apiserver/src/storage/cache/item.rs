@@ -8,9 +8,9 @@ mod custom;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use corten_api::kinds::{self, Descriptor};
+use corten_api::handle::Descriptor;
 use corten_api::selector::Labels;
-use corten_api::{meta, schema};
+use corten_api::{kinds, meta, schema};
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;

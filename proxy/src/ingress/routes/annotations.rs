@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use corten_api::kinds::addresses::{meant_ip, sloppy_range};
 use corten_api::rules::gateway::objects::PathFilter;
+use corten_api::validation::addresses::{meant_ip, sloppy_range};
 use http::Uri;
 use ipnet::IpNet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

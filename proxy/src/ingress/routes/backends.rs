@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use corten_api::kinds::addresses::meant_ip;
 use corten_api::rules::ingress::service_port;
 use corten_api::rules::ip::nth;
+use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::conditions::validate_conditions;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
 
 /// Checks the status of a policy.
 pub(super) fn validate_status(status: &Value, errors: &mut Errors) {

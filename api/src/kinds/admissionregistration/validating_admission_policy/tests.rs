@@ -1,7 +1,7 @@
 //! Tests of defaults, validation, status and printing.
 
 use super::*;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
 
 fn policy() -> Value {
     json!({

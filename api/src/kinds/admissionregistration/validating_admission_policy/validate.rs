@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use super::super::expressions::{Compiler, Purpose};
 use super::super::policy::{require_expression, validate_shared};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::validation::names;
 
 /// The maximum number of audit annotations per policy.
 const ANNOTATIONS_MAX: usize = 20;

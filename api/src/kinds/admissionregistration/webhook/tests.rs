@@ -2,8 +2,8 @@
 
 use super::super::{mutating_webhook_configuration, validating_webhook_configuration};
 use super::*;
-use crate::kinds::Strategy;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Strategy;
 
 const MUTATING: &dyn Strategy = mutating_webhook_configuration::DESCRIPTOR.strategy;
 const VALIDATING: &dyn Strategy = validating_webhook_configuration::DESCRIPTOR.strategy;

@@ -5,10 +5,11 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use super::status::is_true;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::admissionregistration::webhook_client::validate_client;
 use crate::kinds::certificates::pem;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::validation::names;
 
 pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
     let (conversion, path) = (spec.at("conversion"), Path::new("spec.conversion"));

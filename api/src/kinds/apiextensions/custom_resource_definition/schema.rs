@@ -7,15 +7,14 @@ use std::collections::HashSet;
 use corten_cel::Pattern;
 use serde_json::{Value, json};
 
-use crate::custom::prune::{Pruner, Source};
-use crate::custom::schema::{
-    EMBEDDED, INT_OR_STRING, JUNCTORS, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, VALIDATIONS,
-    visit_nodes,
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::structural::prune::{Pruner, Source};
+use crate::structural::{
+    EMBEDDED, INT_OR_STRING, JUNCTORS, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, Schema,
+    VALIDATIONS, visit_nodes,
 };
-use crate::custom::{self, Schema};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
-use crate::validation_rules;
+use crate::{structural, validation_rules};
 
 const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
 const UNSUPPORTED: [&str; 7] = [
@@ -484,7 +483,7 @@ fn validate_default(node: &Value, within: Within<'_>, path: &Path<'_>, errors: &
     visit_nodes(&mut declared, &mut |node| {
         drop(node.shift_remove(INT_OR_STRING))
     });
-    custom::validate::validate(&Schema::of(&declared), default, None, path, errors);
+    structural::validate::validate(&Schema::of(&declared), default, None, path, errors);
     let format = node.text("format");
     if node.is_empty_at("type")
         && !format.is_empty()

@@ -6,10 +6,10 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::Names;
 use super::conversion::has_invalid_bundle;
-use crate::custom::Names;
+use crate::json::{Get, keep, object_at, set};
 use crate::kinds::registry;
-use crate::kinds::value::{Get, keep, object_at, set};
 use crate::meta;
 
 /// How far the deletion of a definition's objects has come.

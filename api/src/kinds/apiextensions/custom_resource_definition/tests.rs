@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::custom::tests::{rows, yaml};
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
 
 fn definition() -> Value {
     yaml("{metadata: {name: as.b.c}, spec: {group: b.c, scope: Cluster, names: {plural: as, kind: A}, versions: [

@@ -4,11 +4,11 @@ use serde_json::Value;
 
 use super::status::is_true;
 use super::{RULES, conversion, versions};
-use crate::field::FieldError;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names, object_meta};
+use crate::field::{Errors, FieldError, Path};
+use crate::json::Get;
 use crate::meta;
+use crate::strategy::{immutable, object_meta};
+use crate::validation::names;
 
 /// The annotation that groups of the Kubernetes project need.
 const APPROVAL: &str = "api-approved.kubernetes.io";

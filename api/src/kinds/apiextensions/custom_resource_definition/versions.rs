@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::schema;
 use super::validate::label;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 
 const SELECTABLE_FIELDS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 256;

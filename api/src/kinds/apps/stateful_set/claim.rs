@@ -4,11 +4,12 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::{Get, default_to, object_at, set};
 use crate::kinds::core::pod::canonicalize_quantities;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::value::{Get, default_to, object_at, set};
-use crate::kinds::{Errors, Path, names};
 use crate::quantity::Quantity;
+use crate::validation::names;
 
 const ACCESS_MODES: &[&str] = &[
     "ReadOnlyMany",

@@ -1,7 +1,7 @@
 //! Table tests of StatefulSet defaults, validation and printing.
 
 use super::*;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
 
 fn stateful_set() -> Value {
     json!({

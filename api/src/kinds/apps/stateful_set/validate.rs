@@ -5,12 +5,13 @@ use std::borrow::Cow;
 use serde_json::{Value, json};
 
 use super::claim;
+use crate::field::{Errors, Path};
+use crate::json::{Get, keep, object_at, remove, same, set};
 use crate::kinds::apps::workload::{
     is_zero, validate_int_or_percent, validate_non_negative, validate_selector,
     validate_selector_matches, validate_template_life, validate_template_spec,
 };
-use crate::kinds::value::{Get, keep, object_at, remove, same, set};
-use crate::kinds::{Errors, Path, names};
+use crate::validation::names;
 
 /// The fields of the spec that an update may change.
 const CHANGEABLE: &[&str] = &[

@@ -11,9 +11,9 @@ use serde_json::{Map, Value, json};
 use self::metrics::{METRICS, STATUSES, from_v1, into_v1};
 use super::{DEFAULT_CPU_PERCENT, DESCRIPTOR as V2, cpu_utilization, v1};
 use crate::decode::{self, FieldValidation};
-use crate::kinds::ResourceDescriptor;
-use crate::kinds::value::{Get, object_at, remove, set};
+use crate::json::{Get, object_at, remove, set};
 use crate::meta::GroupVersionKind;
+use crate::strategy::ResourceDescriptor;
 
 const METRICS_KEY: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const STATUSES_KEY: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
@@ -349,5 +349,5 @@ fn any_case<'a>(object: &'a Value, key: &str) -> &'a Value {
     let mut matching = fields.filter(|(name, _)| name.eq_ignore_ascii_case(key));
     matching
         .next()
-        .map_or(&crate::kinds::value::NULL, |(_, value)| value)
+        .map_or(&crate::json::NULL, |(_, value)| value)
 }

@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::duration;
-use crate::kinds::value::Get;
+use crate::json::Get;
+use crate::strategy::duration;
 
 /// Metrics that are shown; the others are counted.
 const SHOWN_MAX: usize = 2;

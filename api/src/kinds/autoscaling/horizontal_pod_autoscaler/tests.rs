@@ -1,7 +1,7 @@
 //! Tests of autoscaler defaults, validation, printing and conversion.
 
 use super::*;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
 
 const V1: &dyn Strategy = v1::DESCRIPTOR.strategy;
 

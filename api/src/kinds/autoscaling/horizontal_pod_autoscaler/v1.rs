@@ -9,9 +9,10 @@ use serde_json::Value;
 
 use super::convert::{to_v1, to_v2};
 use super::{COLUMNS, DESCRIPTOR as V2, RULES};
-use crate::kinds::descriptor::ALL_VERBS;
-use crate::kinds::value::{default_to, object_at};
-use crate::kinds::{Errors, ResourceDescriptor, Rules, Strategy, Subresource};
+use crate::field::Errors;
+use crate::json::{default_to, object_at};
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{ResourceDescriptor, Rules, Strategy, Subresource};
 
 /// `horizontalpodautoscalers` of autoscaling/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {

@@ -3,11 +3,12 @@
 
 use serde_json::Value;
 
+use crate::field::errors::NOT_NEGATIVE;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::pod::validate_resource_name;
-use crate::kinds::errors::NOT_NEGATIVE;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
 use crate::quantity::Quantity;
+use crate::validation::names;
 
 /// Longest period of a scaling policy.
 const PERIOD_SECONDS_MAX: i64 = 1800;

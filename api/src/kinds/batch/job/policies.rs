@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::batch::indexes;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
 use crate::quote::quote;
+use crate::validation::names;
 
 /// The maximum number of rules per policy.
 const RULES_MAX: usize = 20;

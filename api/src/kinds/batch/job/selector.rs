@@ -5,10 +5,10 @@
 
 use serde_json::{Map, Value};
 
+use crate::field::{Errors, Path};
+use crate::json::{Get, object_at, set};
 use crate::kinds::apps::workload::validate_selector_matches;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::value::{Get, object_at, set};
-use crate::kinds::{Errors, Path};
 use crate::selector::LabelSelector;
 
 /// The label with the Job's uid.

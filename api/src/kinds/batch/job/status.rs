@@ -6,10 +6,11 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::{Get, same};
 use crate::kinds::apps::workload::validate_non_negative;
 use crate::kinds::batch::indexes;
-use crate::kinds::value::{Get, same};
-use crate::kinds::{Errors, Path, duration};
+use crate::strategy::duration;
 
 static STATUS: Path<'static> = Path::new("status");
 static CONDITIONS: Path<'static> = Path::new("status.conditions");

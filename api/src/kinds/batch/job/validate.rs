@@ -3,11 +3,11 @@
 use serde_json::Value;
 
 use super::{policies, selector};
+use crate::field::{Errors, Path};
+use crate::json::{Get, keep, object_at};
 use crate::kinds::apps::workload::{validate_non_negative, validate_template_spec};
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, keep, object_at};
-use crate::kinds::{Errors, Path};
 use crate::names;
+use crate::strategy::immutable;
 
 /// The list of the indexes that are done must fit into a status.
 const PARALLELISM_MAX: i64 = 100_000;

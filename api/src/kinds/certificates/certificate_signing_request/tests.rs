@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::*;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
 
 /// A request of CN=somebody, signed with its own P-256 key.
 const REQUEST: &str = "\

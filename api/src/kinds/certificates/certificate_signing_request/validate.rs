@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::DECISIONS;
 use super::contents::{certificate_fault, request_fault};
-use crate::kinds::value::{Get, same};
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::{Get, same};
 use crate::names::{DNS_LABEL_MAX, DNS_SUBDOMAIN_MAX, dns1123_label, dns1123_subdomain};
 use crate::quote::quote;
 

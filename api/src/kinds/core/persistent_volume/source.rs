@@ -2,12 +2,13 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::volume_source::{
     validate_host_path, validate_iscsi, validate_no_backsteps, validate_plugin,
 };
 use crate::kinds::storage::validate_driver_name;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::validation::names;
 
 /// The source types in validation order, with their required fields.
 pub(super) const SOURCES: &[(&str, &[&str])] = &[

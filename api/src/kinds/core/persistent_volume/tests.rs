@@ -1,7 +1,7 @@
 //! Table tests of defaults, validation, updates and printing.
 
 use super::*;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
 
 fn volume() -> Value {
     json!({

@@ -4,13 +4,13 @@ use serde_json::{Map, Value};
 
 use super::MOUNT_OPTIONS_ANNOTATION;
 use super::source::{SOURCES, validate_source};
-use crate::field::FieldError;
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, differences, items_at, remove, same, set};
 use crate::kinds::core::node_labels;
 use crate::kinds::selectors::validate_node_selector;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, differences, items_at, remove, same, set};
-use crate::kinds::{Errors, Path, names};
 use crate::quantity::Quantity;
+use crate::strategy::immutable;
+use crate::validation::names;
 
 /// Sorted as errors list them.
 const ACCESS_MODES: &[&str] = &[

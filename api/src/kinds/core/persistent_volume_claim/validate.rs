@@ -2,15 +2,15 @@
 
 use serde_json::Value;
 
-use crate::kinds::core::persistent_volume::{
-    CLASS_ANNOTATION, validate_access_modes, validate_volume_mode,
-};
-use crate::kinds::object_meta::validate_bare_template;
+use crate::field::{Errors, Path};
+use crate::json::{Get, differences, keep, object_at, remove, same, set};
+use crate::kinds::core::persistent_volume::{validate_access_modes, validate_volume_mode};
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, differences, keep, object_at, remove, same, set};
-use crate::kinds::{Errors, Path, names};
 use crate::quantity::Quantity;
+use crate::rules::storage::CLASS_ANNOTATION;
+use crate::strategy::immutable;
+use crate::strategy::object_meta::validate_bare_template;
+use crate::validation::names;
 
 const CLASS: &str = "storageClassName";
 const ATTRIBUTES_CLASS: &str = "volumeAttributesClassName";

@@ -3,9 +3,9 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::volume_source::validate_no_backsteps;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
 
 /// Marks the mirror pod of a static pod.
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kinds::value::{Get, object_at, remove, set};
+use crate::json::{Get, object_at, remove, set};
 
 /// Why a pod cannot be bound. All of them are conflicts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

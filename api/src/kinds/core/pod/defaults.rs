@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::set_service_account;
+use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};
 use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::core::volume_source::default_source;
-use crate::kinds::value::{Get, default_absent, default_to, items_at, object_at, remove, set};
 use crate::quantity::Quantity;
 use crate::rules::json;
 use crate::rules::resources::{Field, of_containers};

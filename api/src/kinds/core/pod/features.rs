@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::kinds::disabled::{Feature, drop_unused};
+use crate::strategy::disabled::{Feature, drop_unused};
 
 const OF_SPEC: [Feature; 4] = [
     &["workloadRef"],

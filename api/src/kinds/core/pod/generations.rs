@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use crate::kinds::value::{Get, items_at, keep, object_at};
+use crate::json::{Get, items_at, keep, object_at};
 
 const FIELD: &str = "observedGeneration";
 

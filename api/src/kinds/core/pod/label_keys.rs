@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::kinds::value::{Get, items_at, set};
+use crate::json::{Get, items_at, set};
 
 /// Adds the labels to the selectors of affinity and of spreading.
 pub(super) fn merge(pod: &mut Value) {

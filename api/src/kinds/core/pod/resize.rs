@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::annotations::MIRROR;
 use super::validate_spec;
-use crate::kinds::value::{Get, items_at, keep, object_at, same, set};
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::{Get, items_at, keep, object_at, same, set};
 use crate::rules::json::{is_sidecar, qos_class, spec_resources};
 use crate::rules::resources::has_pod_level;
 

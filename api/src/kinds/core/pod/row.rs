@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::kinds::duration;
-use crate::kinds::value::Get;
+use crate::json::Get;
 use crate::rules::json::{is_ready, is_sidecar, is_terminal};
+use crate::strategy::duration;
 
 /// Restarts so far, and when the last one was.
 #[derive(Clone, Copy, Default)]

@@ -6,7 +6,7 @@ mod upstream;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
 
 fn pod() -> Value {
     json!({

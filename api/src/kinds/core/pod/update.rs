@@ -5,8 +5,9 @@ use serde_json::Value;
 
 use super::annotations;
 use super::validate::{INT32_MAX, ephemeral_containers, validate_tolerations};
-use crate::kinds::value::{Get, differences, items_at, keep, same};
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, differences, items_at, keep, same};
+use crate::validation::names;
 
 const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
     `spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be \
@@ -95,7 +96,7 @@ fn active_deadline(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Error
 fn added_tolerations(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
     let timeless = |toleration: &Value| {
         let mut toleration = toleration.clone();
-        crate::kinds::value::remove(&mut toleration, "tolerationSeconds");
+        crate::json::remove(&mut toleration, "tolerationSeconds");
         toleration
     };
     let kept = |before: &Value| {

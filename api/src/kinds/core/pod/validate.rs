@@ -21,9 +21,10 @@ pub(crate) use scheduling::taint_effect as validate_taint_effect;
 pub(crate) use scheduling::tolerations as validate_tolerations;
 pub(super) use volume::of_pod as validate_volumes_of_pod;
 
-use crate::kinds::object_meta::validate_labels;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::strategy::object_meta::validate_labels;
+use crate::validation::names;
 
 /// Largest number of the API's 32-bit fields.
 pub(super) const INT32_MAX: i64 = i32::MAX as i64;

@@ -5,13 +5,13 @@ mod volumes;
 
 use serde_json::Value;
 
-use crate::kinds::Path;
-use crate::kinds::addresses::ip_warnings;
+use crate::field::Path;
+use crate::json::Get;
 use crate::kinds::core::node_labels;
-use crate::kinds::value::Get;
 use crate::names::dns1123_label;
 use crate::quantity::Quantity;
 use crate::quote::quote;
+use crate::validation::addresses::ip_warnings;
 
 /// Deprecated annotations that have no effect.
 const ANNOTATIONS: [(&str, &str); 3] = [

@@ -4,10 +4,11 @@
 
 use serde_json::{Value, json};
 
-use crate::kinds::addresses::meant_ip;
-use crate::kinds::value::{Get, remove, same, set};
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::{Get, remove, same, set};
 use crate::rules::ip::Family;
+use crate::validation::addresses::meant_ip;
+use crate::validation::names;
 
 const FAMILIES: &[&str] = &["IPv4", "IPv6"];
 const POLICIES: &[&str] = &[PREFER_DUAL, REQUIRE_DUAL, SINGLE];

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::validate::{is_externally_accessible, needs_health_check};
 use super::{addresses, spec_needs_node_ports};
-use crate::kinds::value::{Get, items_at, keep, object_at, remove, same, set};
+use crate::json::{Get, items_at, keep, object_at, remove, same, set};
 
 /// Prepares an update. Clients that apply a manifest do not know the allocated values.
 pub(super) fn carry_over(service: &mut Value, old: &Value) {

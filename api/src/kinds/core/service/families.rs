@@ -5,11 +5,10 @@
 use serde_json::Value;
 
 use super::addresses::{self, PREFER_DUAL, REQUIRE_DUAL, SINGLE, is_bare};
-use crate::field::FieldError;
-use crate::kinds::addresses::meant_ip;
-use crate::kinds::value::{Get, same, set};
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, same, set};
 use crate::rules::ip::Family;
+use crate::validation::addresses::meant_ip;
 
 /// Sets `spec.ipFamilies` of a Service that the strategy has prepared. `cluster` has the families with a Service CIDR, primary
 /// first. Returns the errors of a Service that needs another family; leaves malformed fields to validation.

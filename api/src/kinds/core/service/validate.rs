@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 
 use super::addresses;
-use crate::kinds::addresses::sloppy_range;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::endpoints::validate_endpoint_ip;
-use crate::kinds::object_meta::validate_labels;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
 use crate::rules::ip::SOURCE_RANGES;
+use crate::strategy::object_meta::validate_labels;
+use crate::validation::addresses::sloppy_range;
+use crate::validation::names;
 
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 /// The maximum session affinity timeout: one day.

@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use super::validate::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
-use crate::kinds::Path;
-use crate::kinds::addresses::{ip_list_warnings, ip_warnings, range_warnings};
-use crate::kinds::value::Get;
+use crate::field::Path;
+use crate::json::Get;
+use crate::validation::addresses::{ip_list_warnings, ip_warnings, range_warnings};
 
 /// All warnings about a Service.
 pub(super) fn of(service: &Value) -> Vec<String> {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::kinds::errors::testing::{create, with};
+use crate::field::errors::testing::{create, with};
 
 fn schema() -> Value {
     json!({

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use crate::field::FieldError;
+use crate::field::{Errors, FieldError, Path};
+use crate::json::Get;
 use crate::kinds::flowcontrol::mandatory::EXEMPT;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::validation::names;
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const DISTINGUISHERS: &[&str] = &["ByNamespace", "ByUser"];

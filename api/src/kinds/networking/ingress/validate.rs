@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::networking::validate_typed_reference;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
 use crate::names::wildcard_dns1123_subdomain;
+use crate::validation::names;
 
 const PATH_TYPES: &[&str] = &["Exact", "ImplementationSpecific", "Prefix"];
 /// Sequences that proxies would rewrite, so that a path with them could never match.

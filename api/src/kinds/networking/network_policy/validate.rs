@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
-use crate::kinds::addresses::sloppy_range;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::validation::addresses::sloppy_range;
+use crate::validation::names;
 
 /// The traffic directions, each with its peer field.
 pub(super) const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];

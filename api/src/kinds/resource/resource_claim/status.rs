@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::{Get, object_at, remove};
 use crate::kinds::conditions::validate_conditions;
 use crate::kinds::resource::checks::{
     OPAQUE_BYTES_MAX, bounded, configuration, label, pool_name, raw_object, unique,
@@ -11,10 +13,8 @@ use crate::kinds::resource::checks::{
 use crate::kinds::resource::claim_spec::{CONFIGS_MAX, REQUESTS_MAX, RequestNames};
 use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
-use crate::kinds::strategy::immutable;
-use crate::kinds::value::{Get, object_at, remove};
-use crate::kinds::{Errors, Path};
 use crate::rules::devices::CONSUMERS_MAX;
+use crate::strategy::immutable;
 
 const CONDITIONS_MAX: usize = 8;
 const ADDRESSES_MAX: usize = 16;

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, with};
 
 fn claim(devices: Value) -> Value {
     json!({"metadata": {"name": "a", "namespace": "b"}, "spec": {"devices": devices}})

@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value};
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::resource::checks::{label, qualified_name};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
 
 const ATTRIBUTES_AND_CAPACITIES_MAX: usize = 32;
 const VALUE_BYTES_MAX: usize = 64;

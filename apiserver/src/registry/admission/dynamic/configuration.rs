@@ -7,8 +7,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use corten_api::handle::Descriptor;
+use corten_api::kinds;
 use corten_api::kinds::admissionregistration::GROUP;
-use corten_api::kinds::{self, Descriptor};
 use tokio::sync::Mutex;
 
 use super::Review;

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use corten_api::kinds::Descriptor;
+use corten_api::handle::Descriptor;
 use corten_api::selector::LabelSelector;
 use serde_json::Value;
 

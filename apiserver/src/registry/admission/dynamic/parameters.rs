@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use corten_api::field::{FieldError, FieldPath};
-use corten_api::kinds::Descriptor;
+use corten_api::handle::Descriptor;
 use corten_api::kinds::admissionregistration::GROUP;
 use corten_api::meta::{self, GroupVersionKind};
 use corten_api::selector::LabelSelector;

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use corten_api::decode::{self, FieldValidation};
-use corten_api::kinds::Descriptor;
+use corten_api::handle::Descriptor;
 use corten_api::meta::{self, GroupVersionKind};
 use corten_api::schema;
 use corten_api::status::Status;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::kinds::Descriptor;
+use corten_api::handle::Descriptor;
 use corten_api::kinds::admissionregistration::GROUP;
 use corten_api::kinds::admissionregistration::type_checking::{self, KINDS_MAX};
 use corten_api::{meta, schema};

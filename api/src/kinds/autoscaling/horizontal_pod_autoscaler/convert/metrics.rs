@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::kinds::value::{Get, object_at, set};
+use crate::json::{Get, object_at, set};
 
 /// A field of a metric source: its v1 name, its v2 path, and its v1 value when absent.
 type Field = (&'static str, &'static [&'static str], Absent);

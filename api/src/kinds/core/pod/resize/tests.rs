@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::RESIZE;
-use crate::kinds::Strategy;
+use crate::field::errors::testing::{create, update, with};
 use crate::kinds::core::pod::Pod;
-use crate::kinds::errors::testing::{create, update, with};
+use crate::strategy::Strategy;
 
 /// A Burstable pod of a container, a sidecar and a plain init container.
 fn pod() -> Value {

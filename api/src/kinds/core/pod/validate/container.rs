@@ -4,9 +4,10 @@ use serde_json::Value;
 
 use super::volume::{Volumes, mounts};
 use super::{env, probe, resources, security};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::rules::json::is_sidecar;
+use crate::validation::names;
 
 const PULL_POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
 const RESTART_POLICIES: &[&str] = &["Always", "Never", "OnFailure"];

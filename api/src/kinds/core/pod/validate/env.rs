@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::volume_source::validate_no_backsteps;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::validation::names;
 
 /// Pod fields that the downward API exposes as environment variables.
 const FIELDS: &[&str] = &[

@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
-use crate::kinds::addresses::sloppy_ip;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::names::search_domain;
+use crate::validation::addresses::sloppy_ip;
+use crate::validation::names;
 
 const NAMESERVERS_MAX: usize = 3;
 /// The kernel's hostname limit.

@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::service::validate_port_reference;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::validation::names;
 
 const HANDLERS: &[&str] = &["exec", "httpGet", "tcpSocket", "grpc", "sleep"];
 

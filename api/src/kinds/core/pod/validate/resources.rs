@@ -2,12 +2,13 @@
 
 use serde_json::Value;
 
-use crate::kinds::errors::NOT_NEGATIVE;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::field::errors::NOT_NEGATIVE;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::quantity::Quantity;
 use crate::rules::resources::{Field, is_extended_resource as is_extended, of_containers};
 use crate::rules::{json, quota};
+use crate::validation::names;
 
 const HUGE_PAGES: &str = "hugepages-";
 

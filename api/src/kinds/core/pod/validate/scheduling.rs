@@ -3,9 +3,10 @@
 use serde_json::Value;
 
 use super::affinity::label_keys;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::selectors::validate_label_selector;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
+use crate::validation::names;
 
 const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 

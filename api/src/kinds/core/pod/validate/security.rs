@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::id;
 use super::volume::local_path;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 
 /// Checks the pod's own security context and what goes with sharing the host.
 pub(super) fn pod(spec: &Value, path: &Path<'_>, errors: &mut Errors) {

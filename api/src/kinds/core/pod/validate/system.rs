@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path};
+use crate::field::{Errors, Path};
+use crate::json::Get;
 
 const WINDOWS: &str = "cannot be set for a windows pod";
 const LINUX: &str = "windows options cannot be set for a linux pod";

@@ -4,10 +4,11 @@ mod source;
 
 use serde_json::Value;
 
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::volume_source::validate_no_backsteps;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
 use crate::quote::quote;
+use crate::validation::names;
 
 /// The volumes that containers may name.
 pub(super) struct Volumes<'a>(Vec<&'a Value>);

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::Warnings;
-use crate::kinds::Path;
-use crate::kinds::value::Get;
+use crate::field::Path;
+use crate::json::Get;
 use crate::quote::quote;
 
 const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";

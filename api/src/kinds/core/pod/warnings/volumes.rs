@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use super::Warnings;
-use crate::kinds::Path;
+use crate::field::Path;
+use crate::json::Get;
 use crate::kinds::core::persistent_volume_claim;
-use crate::kinds::value::Get;
 use crate::quote::quote;
 
 /// Volume sources that no longer work, with the version since when.

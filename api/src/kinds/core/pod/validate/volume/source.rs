@@ -4,13 +4,14 @@
 use serde_json::Value;
 
 use super::file_path;
+use crate::field::{Errors, Path};
+use crate::json::Get;
 use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::core::pod::validate::env::{FILE_FIELDS, field_ref, resource_ref};
 use crate::kinds::core::volume_source::{validate_host_path, validate_iscsi, validate_plugin};
 use crate::kinds::storage::validate_driver_name;
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, Path, names};
 use crate::quantity::Quantity;
+use crate::validation::names;
 
 const MODE_MAX: i64 = 0o777;
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";

@@ -9,12 +9,13 @@ use std::collections::{HashMap, HashSet};
 use corten_cel::Pattern;
 use serde_json::{Number, Value};
 
-use super::schema::{Check, Merge, Schema, Type};
-use crate::field::{FieldError, FieldPath};
-use crate::kinds::value::Get;
-use crate::kinds::{Errors, NameRule, Path, Rules, names, object_meta};
+use super::{Check, Merge, Schema, Type};
+use crate::field::{Errors, FieldError, FieldPath, Path};
+use crate::json::Get;
 use crate::meta::GroupVersion;
 use crate::quote::quote;
+use crate::strategy::{NameRule, Rules, object_meta};
+use crate::validation::names;
 
 /// Validation stops after this many errors, which bounds the response.
 const ERRORS_MAX: usize = 256;

@@ -4,6 +4,11 @@
 //! ...) that kinds override. The API server's registry assigns names, uids and timestamps. Invariant: no hook changes
 //! `metadata.resourceVersion`.
 
+pub(crate) mod descriptor;
+pub(crate) mod disabled;
+pub mod duration;
+pub mod object_meta;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -11,10 +16,12 @@ use jiff::Timestamp;
 use serde_json::Value;
 use smallvec::SmallVec;
 
-use super::disabled::rejects_value_in_use;
-use super::value::{Get, keep, object_at, remove, same, set};
-use super::{Errors, Path, addresses, duration, names, object_meta};
-use crate::field::FieldError;
+use crate::field::{Errors, FieldError, Path};
+use crate::json::{Get, keep, object_at, remove, same, set};
+use crate::validation::{addresses, names};
+use disabled::rejects_value_in_use;
+
+pub use descriptor::{Column, ResourceDescriptor, Subresource};
 
 /// Static properties of a kind that the generic code needs.
 #[derive(Debug, Clone, Copy)]

@@ -5,8 +5,8 @@
 use serde_json::Value;
 
 use super::Schema;
-use crate::decode::custom::object_meta;
-use crate::kinds::Path;
+use crate::decode::untyped::object_meta;
+use crate::field::Path;
 
 /// The maximum number of unknown fields that are reported.
 const UNKNOWN_MAX: usize = 100;

@@ -257,7 +257,7 @@ pub(crate) mod testing {
 
     use serde_json::Value;
 
-    use super::super::Strategy;
+    use crate::strategy::Strategy;
 
     /// Defaults and validates a new object; returns one string per error.
     pub(crate) fn create(strategy: &dyn Strategy, mut object: Value) -> Vec<String> {

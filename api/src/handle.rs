@@ -4,14 +4,15 @@
 
 use serde_json::Value;
 
-use super::descriptor::api_version;
-use super::{ResourceDescriptor, Strategy, Subresource, table};
 use crate::custom::CustomKind;
 use crate::decode::{self, Decoded, FieldValidation};
+use crate::kinds::table;
 use crate::managed::ObjectType;
 use crate::meta::{self, GroupVersionKind};
-use crate::schema;
 use crate::status::Status;
+use crate::strategy::descriptor::api_version;
+use crate::strategy::{ResourceDescriptor, Strategy, Subresource};
+use crate::{custom, schema};
 
 /// One version of any kind. See [`ResourceDescriptor`] for the meaning of its properties.
 #[derive(Debug, Clone)]
@@ -232,7 +233,7 @@ impl Descriptor {
     pub fn check(&self, object: Value, validation: FieldValidation) -> Result<Decoded, Status> {
         match self {
             Self::BuiltIn(kind) => decode::check(object, &kind.gvk(), validation),
-            Self::Custom(kind) => decode::custom::check(object, kind, validation, Vec::new()),
+            Self::Custom(kind) => custom::decode::check(object, kind, validation, Vec::new()),
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use super::names::{label_value, qualified_name};
-use super::strategy::{NameRule, Rules, immutable};
-use super::value::Get;
-use super::{Errors, Path};
+use super::{NameRule, Rules, immutable};
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::validation::names::{label_value, qualified_name};
 
 /// The maximum total size of an object's annotations, in bytes.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
@@ -83,7 +83,7 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
     ] {
         immutable(new.at(key), old.at(key), &path.child(key), errors);
     }
-    if !super::value::same(
+    if !crate::json::same(
         new.at("deletionGracePeriodSeconds"),
         old.at("deletionGracePeriodSeconds"),
     ) {

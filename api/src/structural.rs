@@ -2,13 +2,16 @@
 //!
 //! Invariant: compiling never fails. What is malformed was refused with the definition, and is ignored here.
 
+pub(crate) mod formats;
+pub(crate) mod prune;
+pub(crate) mod validate;
+
 use std::sync::OnceLock;
 
 use corten_cel::Pattern;
 use serde_json::{Map, Number, Value};
 
-use super::formats;
-use crate::kinds::value::Get;
+use crate::json::Get;
 
 pub(crate) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 pub(crate) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
@@ -35,7 +38,7 @@ pub struct Schema {
     pub(crate) additional: Option<Box<Schema>>,
     pub(crate) items: Option<Box<Schema>>,
     pub(crate) default: Option<Box<Value>>,
-    pub(super) checks: Box<[Check]>,
+    pub(crate) checks: Box<[Check]>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -65,7 +68,7 @@ pub(crate) enum Merge {
 
 /// A value validation.
 #[derive(Debug)]
-pub(super) enum Check {
+pub(crate) enum Check {
     Enum(Box<[Value]>),
     Required(Box<[Box<str>]>),
     /// `additionalProperties: false`.

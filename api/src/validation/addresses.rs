@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use serde_json::Value;
 
 use super::names::{NOT_A_CIDR, NOT_AN_IP};
-use super::{Errors, Path};
+use crate::field::{Errors, Path};
 use crate::quote::quote;
 
 /// Parses the address in a legacy field, where octets may have leading zeros.

@@ -5,15 +5,15 @@
 
 use serde_json::Value;
 
-use super::value::{Get, remove};
 use crate::field::FieldError;
+use crate::json::{Get, remove};
 
 /// The fields of one feature. In their paths `/` separates steps, `*` is every item of a list or map, and a step that
 /// ends in `?` is removed too if that leaves it empty.
-pub(super) type Feature = &'static [&'static str];
+pub(crate) type Feature = &'static [&'static str];
 
 /// Removes each feature from `new` that `old` does not use. Paths start at the JSON pointer `root`.
-pub(super) fn drop_unused(new: &mut Value, old: &Value, root: &str, features: &[Feature]) {
+pub(crate) fn drop_unused(new: &mut Value, old: &Value, root: &str, features: &[Feature]) {
     let (Some(new), old) = (new.pointer_mut(root), old.pointer(root)) else {
         return;
     };
@@ -27,7 +27,7 @@ pub(super) fn drop_unused(new: &mut Value, old: &Value, root: &str, features: &[
 }
 
 /// Whether an error rejects a value of a disabled feature that `old` already uses.
-pub(super) fn rejects_value_in_use(error: &FieldError, old: &Value) -> bool {
+pub(crate) fn rejects_value_in_use(error: &FieldError, old: &Value) -> bool {
     let is_comparison = |operator: &Value| operator == "Gt" || operator == "Lt";
     let path = error.path.to_string();
     let Some((spec, _)) = path

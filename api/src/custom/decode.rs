@@ -1,0 +1,126 @@
+//! Decodes objects of custom kinds: parses without a schema, then prunes by the structural schema.
+//!
+//! Wrong types are left to validation, as upstream. Invariant: a decoded object has well-formed metadata.
+
+use serde_json::Value;
+
+use crate::custom::CustomKind;
+use crate::decode::patched::refuse_patch;
+use crate::decode::untyped::{normalize_numbers, parse_json, parse_yaml};
+use crate::decode::{
+    DEPTH_MAX, Decoded, Encoding, FieldValidation, cannot_be_handled, strict_error,
+};
+use crate::field::{FieldError, FieldPath};
+use crate::json::Get;
+use crate::meta;
+use crate::quote::quote;
+use crate::status::Status;
+use crate::structural::prune::{Pruner, Source};
+
+/// The levels that `metadata.managedFields[].fieldsV1` adds to the fields that it names.
+const MANAGED_FIELDS_DEPTH: usize = 5;
+
+/// Like [`crate::decode::decode`].
+pub fn decode(
+    bytes: &[u8],
+    encoding: Encoding,
+    kind: &CustomKind,
+    validation: FieldValidation,
+) -> Result<Decoded, Status> {
+    let (object, duplicates) = match encoding {
+        Encoding::Yaml => parse_yaml(bytes)?,
+        Encoding::Json => parse_json(bytes, &kind.gvk())?,
+    };
+    check(object, kind, validation, duplicates)
+}
+
+/// Like [`crate::decode::check`]. `faults` are the duplicate fields that parsing found.
+pub fn check(
+    mut object: Value,
+    kind: &CustomKind,
+    validation: FieldValidation,
+    mut faults: Vec<String>,
+) -> Result<Decoded, Status> {
+    let unknown = coerce(&mut object, kind, Source::Request)?;
+    faults.extend(
+        unknown
+            .iter()
+            .map(|path| format!("unknown field {}", quote(path))),
+    );
+    report(object, validation, faults)
+        .map_err(|why| cannot_be_handled(&kind.gvk(), &kind.gvk(), &why))
+}
+
+/// Like [`crate::decode::check_patched`].
+pub fn check_patched(
+    object: Value,
+    kind: &CustomKind,
+    validation: FieldValidation,
+    faults: Vec<String>,
+) -> Result<Decoded, Status> {
+    check(object, kind, FieldValidation::Warn, faults)
+        .map_err(|status| status.message)
+        .and_then(|decoded| report(decoded.object, validation, decoded.warnings))
+        .map_err(|why| refuse_patch(String::new(), why))
+}
+
+/// Checks the object's type and metadata, prunes it, and returns the paths of the unknown fields.
+pub(crate) fn coerce(
+    object: &mut Value,
+    kind: &CustomKind,
+    source: Source,
+) -> Result<Vec<String>, Status> {
+    let gvk = kind.gvk();
+    let refuse = |why: &str| Err(cannot_be_handled(&gvk, &gvk, why));
+    if !object.is_object() {
+        return refuse("the body must be an object");
+    }
+    // managedFields mirrors the object a few levels down, and the cache must still be able to parse the result.
+    let managers = object
+        .pointer_mut("/metadata/managedFields")
+        .map(Value::take);
+    if normalize_numbers(object) > DEPTH_MAX - MANAGED_FIELDS_DEPTH {
+        return refuse("exceeded max depth");
+    }
+    object.sort_all_objects();
+    if let Some(managers) = managers {
+        object["metadata"]["managedFields"] = managers;
+    }
+    let (found, expected) = (object.text("apiVersion"), gvk.api_version());
+    if !found.is_empty() && found != expected {
+        return Err(Status::bad_request(format!(
+            "the API version in the data ({found}) does not match the expected API version ({expected})"
+        )));
+    }
+    let found = object.text("kind");
+    if !found.is_empty() && found != gvk.kind {
+        let error = FieldError::invalid(
+            &FieldPath::new("kind"),
+            found,
+            format!("must be {}", gvk.kind),
+        );
+        return Err(Status::invalid(
+            &gvk.group_kind(),
+            meta::name(object),
+            &[error],
+        ));
+    }
+    meta::set_gvk(object, &gvk);
+    let pruned = Pruner::run(kind.schema(), object, source);
+    pruned
+        .failure
+        .map_or(Ok(pruned.unknown), |why| refuse(&why))
+}
+
+pub(crate) fn report(
+    object: Value,
+    validation: FieldValidation,
+    mut warnings: Vec<String>,
+) -> Result<Decoded, String> {
+    match validation {
+        FieldValidation::Strict if !warnings.is_empty() => return Err(strict_error(&warnings)),
+        FieldValidation::Warn => {}
+        _ => warnings.clear(),
+    }
+    Ok(Decoded { object, warnings })
+}

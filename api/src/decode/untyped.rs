@@ -1,0 +1,77 @@
+//! The parts of decoding that objects without a built-in schema need.
+
+use serde::de::DeserializeSeed;
+use serde_json::Value;
+
+use super::walk::{self, AnyVisitor, Context, Fault};
+use super::{parse_with_duplicates, repair_json, syntax_error, unrecognized, yaml};
+use crate::meta::GroupVersionKind;
+use crate::schema;
+use crate::status::Status;
+
+/// Parses JSON, and returns it with a message for each duplicate field. `gvk` is for the error message.
+pub(crate) fn parse_json(
+    bytes: &[u8],
+    gvk: &GroupVersionKind,
+) -> Result<(Value, Vec<String>), Status> {
+    let repaired = repair_json(bytes);
+    let mut json = serde_json::Deserializer::from_slice(&repaired);
+    let context = Context::default();
+    let object = AnyVisitor::reporting_duplicates(&context)
+        .deserialize(&mut json)
+        .and_then(|object| json.end().map(|()| object))
+        .map_err(|error| unrecognized(gvk, &syntax_error(&error), Some(bytes)))?;
+    Ok((
+        object,
+        context.finish().1.iter().map(Fault::to_string).collect(),
+    ))
+}
+
+/// Like [`parse_json`], for YAML.
+pub(crate) fn parse_yaml(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
+    let (object, mut duplicates) = parse_with_duplicates(bytes)?;
+    if let Some(first) = duplicates.first_mut()
+        && let Some(located) = yaml::first_duplicate(bytes)
+    {
+        *first = located;
+    }
+    Ok((object, duplicates))
+}
+
+/// Decodes ObjectMeta, and returns it with the paths of its unknown fields.
+pub(crate) fn object_meta(
+    metadata: Value,
+    keeps_nulls: bool,
+) -> Result<(Value, Vec<String>), String> {
+    if !metadata.is_object() && !metadata.is_null() {
+        return Err("must be an object".to_owned());
+    }
+    let context = if keeps_nulls {
+        Context::for_apply()
+    } else {
+        Context::default()
+    };
+    let result = walk::typed(schema::object_meta(), &context).deserialize(metadata);
+    let (failure, faults) = context.finish();
+    let metadata = result.map_err(|error| failure.unwrap_or_else(|| error.to_string()))?;
+    Ok((
+        metadata,
+        faults.into_iter().map(|fault| fault.path).collect(),
+    ))
+}
+
+/// Writes whole floats as integers, as Go's encoder does, and returns the value's depth.
+pub(crate) fn normalize_numbers(value: &mut Value) -> usize {
+    let deepest = match value {
+        Value::Object(fields) => fields.values_mut().map(normalize_numbers).max(),
+        Value::Array(items) => items.iter_mut().map(normalize_numbers).max(),
+        Value::Number(number) if number.is_f64() => {
+            if let Some(whole) = number.as_f64().and_then(walk::whole) {
+                *number = whole.into();
+            }
+            None
+        }
+        _ => None,
+    };
+    deepest.map_or(0, |depth| depth + 1)
+}

@@ -1,0 +1,75 @@
+//! Decodes applied configurations, which must be typed exactly: ownership of an unknown field or of a repeated list key
+//! would be ambiguous.
+
+use serde_json::Value;
+
+use super::{ObjectType, repeated};
+use crate::custom::CustomKind;
+use crate::custom::decode::{coerce, report};
+use crate::decode::patched::parse_applied;
+use crate::decode::untyped::parse_yaml;
+use crate::decode::{Decoded, FieldValidation};
+use crate::meta::{self, GroupVersionKind};
+use crate::schema;
+use crate::status::{Reason, Status};
+use crate::structural::prune::Source;
+
+/// Decodes an applied configuration from YAML or JSON. Unknown fields and duplicate list keys are rejected regardless
+/// of `fieldValidation`, with the message and status code that upstream returns when it merges the configuration.
+pub fn decode_applied(
+    bytes: &[u8],
+    gvk: &GroupVersionKind,
+    validation: FieldValidation,
+) -> Result<Decoded, Status> {
+    let (decoded, unknown) = parse_applied(bytes, gvk, validation)?;
+    let repeated = schema::lookup(gvk).map(|ty| repeated(ty, &decoded.object));
+    refuse_untyped(&decoded.object, gvk, unknown, repeated.unwrap_or_default())?;
+    Ok(decoded)
+}
+
+/// Like [`decode_applied`], for a custom kind.
+pub fn decode_applied_custom(
+    bytes: &[u8],
+    kind: &CustomKind,
+    validation: FieldValidation,
+) -> Result<Decoded, Status> {
+    let (mut object, duplicates) = parse_yaml(bytes)?;
+    if validation == FieldValidation::Strict && !duplicates.is_empty() {
+        return Err(Status::bad_request(format!(
+            "error strict decoding YAML: {}",
+            duplicates.join(", ")
+        )));
+    }
+    let unknown = coerce(&mut object, kind, Source::Apply)?;
+    let repeated = repeated(ObjectType::Custom(kind.schema()), &object);
+    refuse_untyped(&object, &kind.gvk(), unknown, repeated)?;
+    report(object, validation, duplicates).map_err(Status::bad_request)
+}
+
+/// Refuses an applied configuration that has unknown fields (given by path) or duplicate list keys (by message).
+fn refuse_untyped(
+    object: &Value,
+    gvk: &GroupVersionKind,
+    unknown: Vec<String>,
+    repeated: Vec<String>,
+) -> Result<(), Status> {
+    let undeclared = |path| format!(".{path}: field not declared in schema");
+    let faults: Vec<String> = unknown
+        .into_iter()
+        .map(undeclared)
+        .chain(repeated)
+        .collect();
+    if faults.is_empty() {
+        return Ok(());
+    }
+    let faults = match &*faults {
+        [one] => one.clone(),
+        several => format!("errors:\n  {}", several.join("\n  ")),
+    };
+    let (namespace, name) = (meta::namespace(object), meta::name(object));
+    let message = format!(
+        "failed to create typed patch object ({namespace}/{name}; {}/{}, Kind={}): {faults}",
+        gvk.group, gvk.version, gvk.kind
+    );
+    Err(Status::with_code(500, Reason::Unknown, message))
+}

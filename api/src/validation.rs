@@ -1,0 +1,4 @@
+//! Validators of single fields that many kinds have: names and addresses, with upstream's messages.
+
+pub mod addresses;
+pub mod names;
