@@ -1,6 +1,7 @@
 //! The kinds this API server knows: what each is called, where it is stored, and what is special about it.
 //!
-//! A kind is a static [`ResourceDescriptor`] plus a [`Strategy`] (defaults, server-owned fields, validation,
+//! A kind is a static [`ResourceDescriptor`](crate::strategy::ResourceDescriptor) plus a
+//! [`Strategy`](crate::strategy::Strategy) (defaults, server-owned fields, validation,
 //! printing). One file per kind; adding a kind adds that file and one line to `registry.rs`. Nothing here does
 //! IO or reads a clock. Invariant: strategies see objects that passed the structural decoder, yet never panic
 //! on one that did not.

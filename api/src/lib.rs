@@ -1,12 +1,30 @@
 //! The Kubernetes API model: names, metadata, quantities, selectors, schemas, codecs, patches, errors and kinds, and in
 //! [`rules`] the semantics that all components share. Nothing here does IO, reads a clock or spawns a task. Invariant:
 //! JSON objects have passed `decode`, so other modules may rely on their shape.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! openapi               the OpenAPI documents
+//! handle                a kind as a value, built in or custom
+//! managed               managedFields and server-side apply
+//! custom                what a CustomResourceDefinition means for its objects
+//! kinds                 the built-in kinds, one file each, and their registry
+//! validation_rules      CEL rules of custom kinds
+//! structural            structural schemas: pruning, defaults, validation
+//! patch, protobuf       JSON, merge and strategic patches; upstream's binary encoding
+//! decode                request bodies to schema-checked objects
+//! strategy              what is special about a kind when it is written
+//! rules                 what objects mean, for all components
+//! schema                the fields and types of the built-in kinds
+//! selector, validation  label and field selectors; names and addresses
+//! status                errors as the API reports them
+//! account_token, cron   claims of service account tokens; schedules
+//! references            which objects a pod names
+//! field, json, meta     field paths and errors; reading JSON; metadata
+//! ```
 #![warn(missing_docs)]
 
-pub mod structural;
-pub mod strategy;
-pub mod handle;
-pub(crate) mod json;
 pub mod account_token;
 pub mod cron;
 pub mod custom;
@@ -14,6 +32,8 @@ pub mod decode;
 pub mod field;
 #[cfg(test)]
 mod fuzz;
+pub mod handle;
+mod json;
 pub mod kinds;
 pub mod managed;
 pub mod meta;
@@ -25,8 +45,10 @@ pub mod rules;
 pub mod schema;
 pub mod selector;
 pub mod status;
+pub mod strategy;
+pub mod structural;
 pub mod validation;
 pub mod validation_rules;
 
-pub use corten_syntax::{names, quantity, quote};
 pub use corten_codec as codec;
+pub use corten_syntax::{names, quantity, quote};

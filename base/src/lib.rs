@@ -1,5 +1,22 @@
 //! Foundations of every Corten process: task supervision, shutdown, configuration, TLS and PKI, telemetry, the admin
 //! port, and the clock and network that tests replace. It knows no Kubernetes kind and no store key.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! admin            the admin port: health, metrics, loops
+//! process          the `main` that all roles share
+//! tls              TLS configurations that reload their files
+//! shutdown         the token that stops a process
+//! tasks            named tasks, and what their panics mean
+//! telemetry        logs, and the export of spans
+//! net, clock       the network and time, which a simulation replaces
+//! jwt, pki         keys for tokens; the certificate authority
+//! config, command  configuration files; programs of the host
+//! backoff, tokens  delays: exponential, and by token bucket
+//! linger, trace    closing a stream; trace context
+//! version          what this build is
+//! ```
 
 #![warn(missing_docs)]
 

@@ -1,7 +1,16 @@
 //! Benchmarks of Corten's servers beside their peers, etcd and kube-apiserver, on one machine.
 //!
-//! `harness` starts servers and reports results; `store` and `api` are the suites. The node suite is `node.sh`.
+//! The node suite is `node.sh`.
 //! Nothing here passes or fails: correctness is compared in `e2e/upstream`, which starts its servers with this library.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! scheduler, storage, top  suites that need a control plane
+//! crds, network, nodes     two more suites, and Nodes that are data only
+//! api, store               the suites of the API server and the store
+//! harness                  server processes, statistics, reports and plots
+//! ```
 
 pub mod api;
 pub mod crds;

@@ -5,6 +5,13 @@
 //! source -> parser -> checker -> cost::estimate -> optimize -> Program
 //! Program + Bindings (borrowed JSON) + Budget -> eval -> Value
 //! ```
+//!
+//! Layers: a module imports only modules that are listed below it, or joined to it by `+`.
+//!
+//! ```text
+//! env + optimize + eval + checker + cost + library + parser + decl + ast + value + pattern + types
+//! error  what compiling and evaluating can fail with
+//! ```
 
 mod ast;
 mod checker;

@@ -1,6 +1,24 @@
 //! How Corten's components speak to the API server: typed calls, caches fed by watches, work queues, the reconciler
 //! runner, leader election and events. No decision about any kind lives here. Invariant: nothing in this crate
 //! buffers without a bound, and an object handed out by a cache is immutable.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! runner           the worker loop of all controllers
+//! servers          writes the live list of API servers to a file
+//! cache            typed caches, fed by watches
+//! events, leader   Events; leader election
+//! typed, watch     calls on typed kinds; one watch as it comes off the wire
+//! raw, rest        gRPC calls on JSON bytes; REST calls
+//! client           the handle that all calls go through
+//! store            the objects, indexes and subscribers of a cache
+//! connect          connections, and failover between servers
+//! queue            the work queue
+//! metrics, outage  metrics of calls; log levels during an outage
+//! options, object  arguments of calls; names, targets and revisions
+//! config, error    servers and credentials; errors of calls
+//! ```
 
 #![warn(missing_docs)]
 
@@ -21,11 +39,10 @@ pub mod rest;
 pub mod runner;
 pub mod servers;
 mod store;
-pub mod typed;
-pub mod watch;
-
 #[cfg(test)]
 mod testing;
+pub mod typed;
+pub mod watch;
 
 pub use client::Client;
 pub use config::ClientConfig;

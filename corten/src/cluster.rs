@@ -1,5 +1,5 @@
-//! Derives each role's configuration from the host's address, its directories and the store's members. Shared, so that
-//! `up` and `lab` configure roles alike.
+//! What a cluster is. This file derives each role's configuration from a host's address, its directories and the
+//! store's members; the submodules have the certificates, the membership and the backups.
 
 pub mod backup;
 pub mod certificates;

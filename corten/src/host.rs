@@ -1,5 +1,5 @@
 //! The machine that Corten runs on: its address, its name, and where a cluster's files are on it. The submodules are about a
-//! host installed by `corten init` or `corten join`: its settings, its units and its daemon.
+//! host installed by `corten init` or `corten join`: its settings, units, releases and certificates.
 
 pub mod backups;
 pub mod certificates;

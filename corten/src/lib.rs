@@ -2,6 +2,18 @@
 //! hosts (`init`, `join`) or in pods (`hosted`), and creates their PKI. It holds no logic of any role.
 //!
 //! Invariant: roles get their ports, paths and identities only from the configuration that this crate computes.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! install  `init`, `join`, `reset`, and the operator's commands on a host
+//! daemon   `corten host`: certificates, membership, virtual IP, backups
+//! dev      `up` and `lab`: clusters on one machine
+//! hosted   the pods of the Helm chart
+//! upgrade  rolling upgrades
+//! host     one machine: its files, units, releases and join token
+//! cluster  what a cluster is: roles, their settings, certificates, members
+//! ```
 
 pub mod cluster;
 pub mod daemon;

@@ -1,6 +1,16 @@
 //! The black-box test harness: a lab of real processes, a registry with locally built images, and kubectl.
 //!
 //! Each test has its own named lab and directory, and removes them even if it fails.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! conformance          upstream's suite against a lab
+//! background, machine  background commands; a machine for `corten up`
+//! cluster              one lab, driven through kubectl
+//! registry             an OCI registry beside a lab
+//! image, load, wait    test images; HTTP load; waiting for a predicate
+//! ```
 
 pub mod background;
 pub mod cluster;

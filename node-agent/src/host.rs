@@ -1,4 +1,4 @@
-//! Facts of this host and process: capacity, limits, capabilities, addresses. Reads only; nothing is changed here.
+//! Facts of this host and process: capacity, limits, capabilities, addresses. Only `mounts` changes anything.
 
 pub mod capabilities;
 pub mod mounts;

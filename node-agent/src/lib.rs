@@ -1,30 +1,45 @@
 //! The node agent, Corten's kubelet: runs the pods bound to its node on OCI runtimes and reports their status.
 //! Invariant: killing this process never affects a running container, unless its pod is fenced.
-
-pub mod probes;
-pub mod traits;
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! agent             the main loop, admission, eviction and the command line
+//! server, node      the HTTPS server; the Node object and its Lease
+//! worker            performs the actions of one pod
+//! testing           simple services for tests
+//! volumes, devices  volumes, CSI and the local driver; Dynamic Resource Allocation
+//! images, network   the image store; the pod network
+//! api               the cluster's API as the agent uses it
+//! stats             resource usage and metrics
+//! pod               the life of a pod, as a pure state machine
+//! probes, fence     probes and hooks; deadlines of fenced pods
+//! container         OCI configuration, runtime and sandbox
+//! host, plugins     facts, mounts and pressure of this host; plugin registration
+//! config, paths     settings; where a pod's files are
+//! traits            what the layers ask of each other
+//! ```
 
 pub mod agent;
+pub mod api;
 pub mod config;
 pub mod container;
-pub mod stats;
 pub mod devices;
 pub mod fence;
-
-pub mod api;
 pub mod host;
-pub mod node;
-pub mod paths;
-pub mod pod;
-pub mod worker;
-
-pub mod testing;
-
 pub mod images;
 pub mod network;
+pub mod node;
+pub mod paths;
 pub mod plugins;
+pub mod pod;
+pub mod probes;
 pub mod server;
+pub mod stats;
+pub mod testing;
+pub mod traits;
 pub mod volumes;
+pub mod worker;
 
 pub use agent::{Agent, BuildError, Services, link_name};
 pub use config::Config;

@@ -6,7 +6,7 @@
 //!     ..data -> ..<version>/          swapped by one rename; user-visible names are links through it
 //! ```
 //!
-//! Claims and CSI volumes are handed to `storage`, and image volumes left to the pod worker, which pulls images.
+//! Claims and CSI volumes are handed to `csi`, and image volumes left to the pod worker, which pulls images.
 //! Every step is idempotent. Unsupported volume types are rejected by name.
 
 mod atomic;
@@ -14,7 +14,6 @@ mod content;
 pub mod csi;
 mod empty_dir;
 pub(crate) mod host_path;
-pub mod local;
 mod tokens;
 
 use std::collections::BTreeMap;

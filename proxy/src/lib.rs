@@ -1,12 +1,20 @@
-//! The node's data plane: Services as nftables verdict maps, and cluster DNS answered from the watch. It is not on the
-//! path of a packet: the kernel forwards by what was written last, so stopping this process stops no traffic.
+//! The node's data plane: Services, cluster DNS, NetworkPolicies, load balancer addresses and the ingress.
+//!
+//! Invariant: stopping this process stops no connection. The kernel forwards by the rules that were written last, and the
+//! ingress is a process of its own.
+//!
+//! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//!  Service, EndpointSlice, Node ── caches ── model ── ruleset (pure) ── diff ── nft -f -
-//!                                    └────────────── dns zone (pure) ── UDP/TCP on the cluster DNS address
+//! app        builds the proxy and starts its parts
+//! ingress    the built-in ingress
+//! config     flags and configuration file
+//! dns        cluster DNS
+//! services   Services as nftables verdict maps
+//! policy     NetworkPolicies
+//! announce   addresses of load balancers
+//! host, nft  sysctls and routes; calls of `nft`
 //! ```
-//!
-//! Invariant: what the kernel holds is the rule set of one moment; every change is one nft transaction.
 
 pub mod announce;
 pub mod app;

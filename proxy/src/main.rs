@@ -1,4 +1,4 @@
-//! corten-proxy: Services and cluster DNS of one node. Only flags and supervision; the work is in the library.
+//! corten-proxy: the data plane of one node. Only flags and supervision; the work is in the library.
 
 use std::process::ExitCode;
 
@@ -6,7 +6,7 @@ use clap::Parser;
 use corten_base::process::Common;
 use corten_proxy::{Config, Proxy};
 
-/// The node's data plane: Services as nftables verdict maps, and cluster DNS on every node.
+/// The node's data plane: Services, cluster DNS, NetworkPolicies, load balancer addresses and the ingress.
 #[derive(Debug, Parser)]
 #[command(name = "corten-proxy", version = corten_base::version::long())]
 struct Args {

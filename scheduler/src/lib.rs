@@ -1,6 +1,16 @@
 //! corten-scheduler assigns pods to nodes. `core` makes the decisions and `queue` orders pending pods; both are pure.
 //! `shell` feeds them from watches and writes the results to the API server. Invariant: a pod is bound only to a node
 //! where it fits alongside all bound and assumed pods.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! shell    the event loop: watches in, bindings out
+//! metrics  upstream's metrics
+//! queue    the order of pending pods
+//! core     filter, score, preempt
+//! config   flags and configuration file
+//! ```
 
 pub mod config;
 pub mod core;

@@ -2,10 +2,23 @@
 //! `corten-store-core`: consensus, files, sockets and services. It knows keys, bytes and revisions, and no Kubernetes
 //! kind.
 //!
-//! `server` starts a member. `services` and `http` serve clients from a `replica`. `raft` replicates, and `rocks` holds
-//! the applied state, called the tables. `recovery` handles damage, and `snapshot` is etcd's file format.
-//!
 //! Invariant: services use only the `Replica` trait, so an in-memory member and a cluster member respond alike.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! simulated                a member on a simulated disk
+//! server                   starts a member
+//! recovery                 damage, repair and restore
+//! rocks                    the applied state in RocksDB, called the tables
+//! raft                     consensus, with our own log and network
+//! memory, http             a member without consensus; plain HTTP on the client port
+//! services, config         etcd's gRPC services; settings
+//! replica, disk            what services need of a member; files behind traits
+//! snapshot, level          etcd's file format; when the cluster level rises
+//! metrics, priority        etcd's metrics; priorities of threads
+//! offload, gradual_delete  blocking work; freeing large files in steps
+//! ```
 
 mod config;
 mod disk;

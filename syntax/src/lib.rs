@@ -1,5 +1,15 @@
 //! The text formats of Kubernetes and Go: names, quantities, durations, URLs. CEL's libraries and the API's validation
 //! both read them, so each is parsed in one place. Pure.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! formats            the string formats of OpenAPI
+//! duration, url      Go's durations and URLs
+//! names, quantity    DNS names and labels; resource quantities
+//! semver, timestamp  semantic versions; RFC 3339
+//! quote              Go's quoting of strings
+//! ```
 
 pub mod duration;
 pub mod formats;

@@ -1,6 +1,7 @@
-//! Checks that clippy and rustfmt do not make: file sizes, headers, crate edges, shared versions and lints, links in docs.
+//! Checks that clippy and rustfmt do not make: file sizes, headers, layers, crate edges, shared versions, links in docs.
 //! Runs as `cargo run -p xtask -- tidy` and as an ordinary test. It reads the tree, and writes nothing.
 
+mod layers;
 mod words;
 
 use std::fs;
@@ -45,6 +46,10 @@ fn check(root: &Path) -> Result<Vec<String>> {
         }
         if file.ends_with("Cargo.toml") && file != "Cargo.toml" {
             manifest(&file, &text, &mut faults)?;
+        }
+        if let Some(src) = file.strip_suffix("/lib.rs") {
+            let read = |file: &str| fs::read_to_string(root.join(file)).ok();
+            layers::check(src, &read, &mut faults)?;
         }
         if file.ends_with(".md") {
             links(root, &file, &text, &mut faults);

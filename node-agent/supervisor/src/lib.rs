@@ -10,6 +10,16 @@
 //!
 //! It is a separate crate to keep per-container memory low: docs/decisions/0013. The agent links the library for shared
 //! formats, and embeds the binary.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! run                        the life of a supervisor
+//! launch, pause, fence       calls of the runtime; the pause process; a fenced pod's deadline
+//! hub, mounts, record        attached clients; the root file system; the container directory
+//! namespaces, staged         a pod's namespaces; prepared bind mounts
+//! cgroup, cri_log, protocol  cgroups v1 and v2; the log file; frames between agent and supervisor
+//! ```
 
 pub mod record;
 

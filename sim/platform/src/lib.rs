@@ -1,12 +1,14 @@
 //! What a deterministic simulation runs on: clocks, randomness, a network, processes that can be paused and killed, and a
 //! runner of seeds. It knows no component. Invariant: only tests link it, because it replaces three functions of libc.
 //!
+//! Layers: a module imports only modules that are listed below it.
+//!
 //! ```text
-//! seeds     runs each seed in an OS process of its own, and says how to replay it
-//! machine   a host's clocks and network identity; a process is a tokio runtime that is stepped
-//! net       byte streams with delays, partitions and resets
-//! files     what a loss of power leaves of real files
-//! os        the clock and randomness of every crate on a simulation thread
+//! seeds    runs each seed in an OS process of its own, and says how to replay it
+//! machine  a host's clocks and network identity; a process is a tokio runtime that is stepped
+//! net      byte streams with delays, partitions and resets
+//! files    what a loss of power leaves of real files
+//! os       the clock and randomness of every crate on a simulation thread
 //! ```
 
 #![warn(missing_docs)]

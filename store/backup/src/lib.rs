@@ -11,6 +11,16 @@
 //!   member ── Snapshot ──▶ zstd ──▶ seal ──▶ temporary file ──▶ NAME.corten ──▶ NAME.corten.json
 //!                                               └── read back, HashKV ──┘         (the manifest, last)
 //! ```
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! retention              removes old backups
+//! take                   takes and verifies a backup
+//! file, manifest         the layers of a backup file; the metadata beside it
+//! rows, seal             the row format; the envelope
+//! chunks, key, location  the snapshot stream; secrets; directory or bucket
+//! ```
 
 pub mod chunks;
 mod file;

@@ -7,6 +7,24 @@
 //!                                                                      └─▶ Changes ─▶ Hub::publish, Lessor::observe
 //!   RangeRequest ─▶ Store::range ─▶ Backend::snapshot
 //! ```
+//!
+//! Layers: a module imports only modules that are listed below it, or joined to it by `+`.
+//!
+//! ```text
+//! refound                   a restored state becomes a new cluster's
+//! hub                       watchers and their pending events
+//! store + writer + apply + txn + import + export
+//! range, history            Range requests; the events of past revisions
+//! head_cache, inspect       the latest versions of keys; verifying rows
+//! compactor, level          when to compact; cluster levels
+//! read, page_counts, hash   MVCC reads; counts for paginated lists; hashes
+//! auth, check, lessor       users and roles; checks of requests; lease expiry
+//! compaction, visibility    deleting old versions; which versions are readable
+//! state, lease_rows, span   the state row; leases; key ranges
+//! codec, error              the row format; etcd's errors
+//! memory, overlay           a backend in memory; the uncommitted batch
+//! backend, ids, operations  the storage interface; newtypes; counters
+//! ```
 #![warn(missing_docs)]
 
 mod apply;

@@ -10,6 +10,19 @@
 //!   socket ─▶ connection ─▶ machine ─▶ call ─┬▶ FastPath     frequent unary methods
 //!                                            └▶ routes       everything else
 //! ```
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! connection                   the task of one connection
+//! call, keepalive              one request; pings
+//! machine                      HTTP/2 as a state machine without IO
+//! encoder                      HPACK for responses
+//! hpack, body                  HPACK for requests; a request body
+//! router, fast_path, deadline  where a request goes, and for how long
+//! frame, huffman               frames; HPACK's Huffman code
+//! outbox, ready_list           the output buffer; the streams that were woken
+//! ```
 
 mod body;
 mod call;

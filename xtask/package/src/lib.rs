@@ -2,6 +2,14 @@
 //!
 //! A crate of its own, because the chart's e2e test runs the image that is shipped.
 //! Invariant: the output does not depend on the clock, the umask, the user or the paths of the inputs.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! deb, image     the Debian package; the OCI image
+//! elf, tree      the libraries of a binary; files in memory
+//! release, host  the inputs; this machine's files and programs
+//! ```
 
 mod deb;
 mod elf;
