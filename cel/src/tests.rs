@@ -212,6 +212,6 @@ fn patterns_mean_what_they_mean_in_go() {
 proptest! {
     #[test]
     fn no_text_panics(text in r#"[-a-cxu0-2é'"\\(){}\[\].,:?+*!=%/ ]{0,12}"#) {
-        let _ = (closed(&text), Pattern::new(&text), syntax::formats::is_uri(&format!("a://{text}")));
+        let _ = (closed(&text), Pattern::new(&text), corten_syntax::formats::is_uri(&format!("a://{text}")));
     }
 }

@@ -25,8 +25,9 @@ use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 
 use crate::cluster::Stack;
-use crate::host::units::Children;
 use crate::cluster::roles::Role;
+use crate::host::detach::{remove_cgroups, stop_containers};
+use crate::host::units::Children;
 
 pub use plan::{Host, Plan, Shape};
 
@@ -264,7 +265,7 @@ impl Lab {
         out
     }
 
-    /// Kills all processes and containers and removes the network and directory. Continues after errors and returns the
+    /// Kills all processes and containers and removes the cgroups, network and directory. Continues after errors and returns the
     /// last.
     pub fn delete(self) -> Result<()> {
         let mut last = Ok(());
@@ -277,9 +278,8 @@ impl Lab {
             keep(self.kill_host(&host.name, None));
         }
         for host in &self.plan.hosts {
-            keep(crate::host::detach::stop_containers(
-                &self.plan.cgroup_prefix(host),
-            ));
+            let prefix = self.plan.cgroup_prefix(host);
+            keep(stop_containers(&prefix).and_then(|()| remove_cgroups(&prefix)));
         }
         keep(net::delete(&self.plan));
         keep(process::remove_directory(&self.plan.dir));

@@ -168,10 +168,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     remove_node_state(&paths.run_dir.join("node"))?;
     // The ingress process exits when its control socket is gone.
     remove_node_state(&paths.run_dir.join("ingress"))?;
-    for root in cgroup_roots() {
-        remove_cgroups(&root.join(paths.cgroup_prefix().trim_start_matches('/')));
-    }
-    Ok(())
+    remove_cgroups(&paths.cgroup_prefix())
 }
 
 /// Unmounts CSI volumes and detaches the loop devices of local ones. The node agent leaves links to both directories.
@@ -182,7 +179,7 @@ fn release_volumes(node_dir: &Path) -> Result<()> {
             corten_node_agent::host::mounts::unmount_tree(&kubelet.join(name))?;
         }
     }
-    corten_node_agent::volumes::local::detach_below(&node_dir.join("volume-dir"))
+    corten_node_agent::volumes::csi::local::detach_below(&node_dir.join("volume-dir"))
         .context("cannot detach loop devices")
 }
 
@@ -210,15 +207,33 @@ fn remove_node_state(dir: &Path) -> Result<()> {
     }
 }
 
-/// Removes a tree of empty cgroups; those in use stay.
-fn remove_cgroups(dir: &Path) {
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        if entry.path().is_dir() {
-            remove_cgroups(&entry.path());
+/// Removes the cgroups below `prefix` in every hierarchy. Call [`stop_containers`] first.
+pub(crate) fn remove_cgroups(prefix: &str) -> Result<()> {
+    for root in cgroup_roots() {
+        let tree = root.join(prefix.trim_start_matches('/'));
+        let give_up = Instant::now() + STOP_TIMEOUT;
+        // A cgroup stays busy until the killed processes have released their memory.
+        while let Err(error) = remove_cgroup_tree(&tree) {
+            if error.kind() != std::io::ErrorKind::ResourceBusy || Instant::now() > give_up {
+                return Err(error).with_context(|| format!("cannot remove {}", tree.display()));
+            }
+            std::thread::sleep(POLL);
         }
     }
-    // The cgroup may be absent, or briefly busy after the kill. An empty leftover is harmless.
-    let _ = std::fs::remove_dir(dir);
+    Ok(())
+}
+
+fn remove_cgroup_tree(dir: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.path().is_dir() {
+            remove_cgroup_tree(&entry.path())?;
+        }
+    }
+    match std::fs::remove_dir(dir) {
+        // On a read-only mount the error is not `NotFound`, also for a cgroup that does not exist.
+        Err(_) if !dir.exists() => Ok(()),
+        removed => removed,
+    }
 }
 
 /// Kills every process in the cgroups below `prefix` (v1 and v2 mounts alike).
@@ -308,6 +323,27 @@ mod tests {
         std::fs::write(volume.join("data"), "").expect("written");
         unmount_below(&[&link]).expect("unmounted");
         assert!(!volume.join("data").exists());
+    }
+
+    #[test]
+    fn the_cgroups_of_stopped_containers_are_removed_from_every_hierarchy() {
+        let prefix = format!("corten-test-removal-{}", std::process::id());
+        let mut container = Command::new("sleep").arg("60").spawn().expect("started");
+        let mut roots = cgroup_roots();
+        roots.retain(|root| root.join("cgroup.procs").exists());
+        let mut joined = 0;
+        for root in &roots {
+            let group = root.join(&prefix).join("pod/container");
+            std::fs::create_dir_all(&group).expect("needs root");
+            // A new cpuset of cgroup v1 takes no process.
+            let written = std::fs::write(group.join("cgroup.procs"), container.id().to_string());
+            joined += usize::from(written.is_ok());
+        }
+        assert!(joined > 0);
+        stop_containers(&prefix).expect("stopped");
+        remove_cgroups(&prefix).expect("removed");
+        assert!(!container.wait().expect("reaped").success());
+        assert!(roots.iter().all(|root| !root.join(&prefix).exists()));
     }
 
     #[test]

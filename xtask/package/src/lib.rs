@@ -20,11 +20,10 @@ mod tree;
 
 use std::io::Write;
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use host::{architecture, output, read, sha256};
+use host::{architecture, sha256};
 pub use release::Release;
 use tree::Tree;
 
