@@ -8,9 +8,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::tree::Tree;
-use crate::release::Release;
 use crate::host::{architecture, output, read};
+use crate::release::Release;
+use crate::tree::Tree;
 
 const SCRIPTS: [(&str, &str); 2] = [
     ("DEBIAN/postinst", include_str!("../debian/postinst")),
@@ -47,10 +47,10 @@ pub(crate) fn build(release: &Release, files: &[u8], glibc_minor: u32) -> Result
         );
     }
     debian.directory("usr/bin");
-    debian.copy(
+    debian.file(
         &format!("usr/share/doc/corten-{version}/copyright"),
-        &release.source.join("LICENSE"),
-    )?;
+        release.licence()?,
+    );
 
     let scratch = tempfile::tempdir()?;
     let (root, package) = (scratch.path().join("root"), scratch.path().join("out.deb"));

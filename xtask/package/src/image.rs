@@ -8,10 +8,10 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use crate::tree::Tree;
-use crate::release::Release;
-use crate::host::{architecture, read, sha256};
 use crate::elf;
+use crate::host::{architecture, read, sha256};
+use crate::release::Release;
+use crate::tree::Tree;
 
 const LAUNCHER: &str = "/usr/bin/corten";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -72,10 +72,7 @@ fn root_filesystem(release: &Release) -> Result<Tree> {
     tree.file("etc/group", "root:x:0:\ncorten:x:65532:\n");
     tree.file("etc/nsswitch.conf", "hosts: files dns\n");
     tree.file("etc/ssl/certs/ca-certificates.crt", public_roots()?);
-    tree.copy(
-        "usr/share/doc/corten/copyright",
-        &release.source.join("LICENSE"),
-    )?;
+    tree.file("usr/share/doc/corten/copyright", release.licence()?);
     for package in ["ca-certificates", "libc6", "libstdc++6"] {
         let notice = format!("/usr/share/doc/{package}/copyright");
         tree.copy(&notice, Path::new(&notice))?;

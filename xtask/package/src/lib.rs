@@ -6,9 +6,10 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//! deb, image     the Debian package; the OCI image
-//! elf, tree      the libraries of a binary; files in memory
-//! release, host  the inputs; this machine's files and programs
+//! deb, image  the Debian package; the OCI image
+//! elf, tree   the libraries of a binary; files in memory
+//! release     the inputs
+//! host        this machine's files and programs
 //! ```
 
 mod deb;
@@ -85,8 +86,8 @@ impl Release {
                 elf::stripped(&self.binaries.join(name))?,
             );
         }
+        tree.file(&format!("{prefix}/share/LICENSE"), self.licence()?);
         for (to, from) in [
-            ("LICENSE", "LICENSE"),
             ("monitoring", "helm/corten/files"),
             ("runbooks", "docs/runbooks"),
         ] {
@@ -99,6 +100,7 @@ impl Release {
     fn chart(&self) -> Result<Vec<u8>> {
         let mut tree = Tree::default();
         tree.copy("corten", &self.source.join("helm/corten"))?;
+        tree.file("corten/LICENSE", self.licence()?);
         self.gzip(&tree.tar(self.mtime)?)
     }
 
@@ -113,4 +115,3 @@ impl Release {
         if self.fast { 1 } else { 19 }
     }
 }
-

@@ -1,6 +1,13 @@
 //! What goes into the packages.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+
+use crate::host::read;
+
+/// Every Debian system has it.
+const LICENCE_TEXT: &str = "/usr/share/common-licenses/Apache-2.0";
 
 /// The inputs of all packages.
 #[derive(Clone, Debug, clap::Args)]
@@ -22,3 +29,13 @@ pub struct Release {
     pub fast: bool,
 }
 
+impl Release {
+    /// The project's notice, and the whole licence: its section 4(a) asks that recipients get a copy.
+    pub(crate) fn licence(&self) -> Result<Vec<u8>> {
+        let (notice, text) = (
+            read(&self.source.join("LICENSE"))?,
+            read(Path::new(LICENCE_TEXT))?,
+        );
+        Ok([notice, text].concat())
+    }
+}
