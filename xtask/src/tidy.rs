@@ -12,9 +12,9 @@ use anyhow::{Context, Result, bail};
 
 use crate::edges::TABLE;
 
-/// Files longer than this fail; the aim is under 300 (style 9).
+/// Files longer than this fail; the aim is under 300 (style 6).
 const LINES_MAX: usize = 800;
-/// Inline tests longer than this move to a file of their own (style 9).
+/// Inline tests longer than this move to a file of their own (style 6).
 const INLINE_TEST_LINES_MAX: usize = 200;
 
 #[derive(Debug, clap::Args)]
@@ -27,7 +27,7 @@ pub(crate) fn run(_args: &Args) -> Result<()> {
         return Ok(());
     }
     bail!(
-        "tidy found {} fault(s):\n{}",
+        "tidy found {} error(s); the style rules are in CONTRIBUTING.md:\n{}",
         faults.len(),
         faults.join("\n")
     )
@@ -72,15 +72,15 @@ fn tracked(root: &Path) -> Result<Vec<String>> {
 
 fn rust_file(file: &str, text: &str, faults: &mut Vec<String>) {
     if !text.starts_with("//!") {
-        faults.push(format!("{file}: opens without a `//!` header (style 58)"));
+        faults.push(format!("{file}: opens without a `//!` header (style 7)"));
     }
     if file.ends_with("/mod.rs") {
-        faults.push(format!("{file}: use x.rs beside x/, not mod.rs (style 8)"));
+        faults.push(format!("{file}: use x.rs beside x/, not mod.rs (style 5)"));
     }
     let lines: Vec<&str> = text.lines().collect();
     if lines.len() > LINES_MAX {
         faults.push(format!(
-            "{file}: {} lines, the wall is {LINES_MAX} (style 9)",
+            "{file}: {} lines, the wall is {LINES_MAX} (style 6)",
             lines.len()
         ));
     }
@@ -91,7 +91,7 @@ fn rust_file(file: &str, text: &str, faults: &mut Vec<String>) {
         let length = lines.len() - start;
         if length > INLINE_TEST_LINES_MAX {
             faults.push(format!(
-                "{file}: {length} lines of inline tests; move them to a tests.rs (style 9)"
+                "{file}: {length} lines of inline tests; move them to a tests.rs (style 6)"
             ));
         }
     }
@@ -111,7 +111,7 @@ fn manifest(file: &str, text: &str, faults: &mut Vec<String>) -> Result<()> {
         != Some(true)
     {
         faults.push(format!(
-            "{file}: does not take the workspace's lints (style 70)"
+            "{file}: does not take the workspace's lints (style 4)"
         ));
     }
     let Some(edges) = TABLE.iter().find(|e| e.name == name) else {
@@ -128,13 +128,13 @@ fn manifest(file: &str, text: &str, faults: &mut Vec<String>) -> Result<()> {
         };
         for (dependency, value) in table {
             if value.get("workspace").and_then(toml::Value::as_bool) != Some(true) {
-                faults.push(format!("{file}: {dependency} names its version here; the workspace table is the only place (style 73)"));
+                faults.push(format!("{file}: {dependency} names its version here; the workspace table is the only place (style 3)"));
             }
             let allowed = edges.normal.contains(&dependency.as_str())
                 || (dev && edges.dev.contains(&dependency.as_str()));
             if dependency.starts_with("corten") && !allowed && dependency != name {
                 faults.push(format!(
-                    "{file}: {name} -> {dependency} is not an edge of the table (style 4)"
+                    "{file}: {name} -> {dependency} is not an edge of the table (style 1)"
                 ));
             }
         }

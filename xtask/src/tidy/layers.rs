@@ -27,7 +27,9 @@ pub(super) fn check(src: &str, read: Read<'_>, errors: &mut Vec<String>) -> Resu
     };
     found.file(&lib, src, &[])?;
     for module in found.modules.iter().filter(|it| !layers.contains_key(*it)) {
-        errors.push(format!("{lib}: the list of layers lacks `{module}` (style 76)"));
+        errors.push(format!(
+            "{lib}: the list of layers lacks `{module}` (style 2)"
+        ));
     }
     for (file, from, name) in &found.imports {
         let to = found.reexports.get(name).unwrap_or(name);
@@ -38,7 +40,9 @@ pub(super) fn check(src: &str, read: Read<'_>, errors: &mut Vec<String>) -> Resu
             (None, _) => true,
         };
         if !points_down {
-            errors.push(format!("{file}: `{from}` imports `{to}`, which is not below it in {lib} (style 76)"));
+            errors.push(format!(
+                "{file}: `{from}` imports `{to}`, which is not below it in {lib} (style 2)"
+            ));
         }
     }
     Ok(())
@@ -89,20 +93,32 @@ impl Crate<'_> {
         self.walk(tokens, file, folder, path)
     }
 
-    fn walk(&mut self, tokens: TokenStream, file: &str, folder: &str, path: &[String]) -> Result<()> {
+    fn walk(
+        &mut self,
+        tokens: TokenStream,
+        file: &str,
+        folder: &str,
+        path: &[String],
+    ) -> Result<()> {
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
         let mut rest = tokens.as_slice();
         while let [first, after @ ..] = rest {
             rest = after;
             match (first, after) {
                 (TokenTree::Punct(hash), [TokenTree::Group(attribute), item @ ..])
-                    if hash.as_char() == '#' && attribute.to_string().replace(' ', "") == "[cfg(test)]" =>
+                    if hash.as_char() == '#'
+                        && attribute.to_string().replace(' ', "") == "[cfg(test)]" =>
                 {
                     rest = after_item(item);
                 }
-                (TokenTree::Ident(word), [TokenTree::Ident(name), body, next @ ..]) if word == "mod" => {
+                (TokenTree::Ident(word), [TokenTree::Ident(name), body, next @ ..])
+                    if word == "mod" =>
+                {
                     rest = next;
-                    let (inner, below) = ([path, &[name.to_string()]].concat(), format!("{folder}/{name}"));
+                    let (inner, below) = (
+                        [path, &[name.to_string()]].concat(),
+                        format!("{folder}/{name}"),
+                    );
                     if let TokenTree::Group(body) = body {
                         self.walk(body.stream(), file, &below, &inner)?;
                         continue;
@@ -112,18 +128,23 @@ impl Crate<'_> {
                     }
                     self.file(&format!("{below}.rs"), &below, &inner)?;
                 }
-                (TokenTree::Ident(word), [TokenTree::Ident(source), tree @ ..]) if word == "use" && path.is_empty() => {
+                (TokenTree::Ident(word), [TokenTree::Ident(source), tree @ ..])
+                    if word == "use" && path.is_empty() =>
+                {
                     rest = after_item(tree);
                     for name in identifiers(&tree[..tree.len() - rest.len()]) {
                         self.reexports.insert(name, source.to_string());
                     }
                 }
-                (TokenTree::Ident(word), _) if !path.is_empty() && (word == "crate" || word == "super") => {
+                (TokenTree::Ident(word), _)
+                    if !path.is_empty() && (word == "crate" || word == "super") =>
+                {
                     let (supers, target) = after_supers(after);
                     rest = target;
                     if word == "crate" || supers + 1 == path.len() {
                         let import = |name| (file.to_owned(), path[0].clone(), name);
-                        self.imports.extend(first_segments(target).into_iter().map(import));
+                        self.imports
+                            .extend(first_segments(target).into_iter().map(import));
                     }
                 }
                 (TokenTree::Group(group), _) => self.walk(group.stream(), file, folder, path)?,
@@ -141,7 +162,9 @@ fn is(token: &TokenTree, character: char) -> bool {
 /// What follows the first `;`, or the first block that is not part of a `use`.
 fn after_item(tokens: &[TokenTree]) -> &[TokenTree] {
     let ends = |(index, token): (usize, &TokenTree)| match token {
-        TokenTree::Group(group) => group.delimiter() == Delimiter::Brace && !(index > 0 && is(&tokens[index - 1], ':')),
+        TokenTree::Group(group) => {
+            group.delimiter() == Delimiter::Brace && !(index > 0 && is(&tokens[index - 1], ':'))
+        }
         other => is(other, ';'),
     };
     let end = tokens.iter().enumerate().position(ends);
@@ -179,7 +202,9 @@ fn identifiers(tokens: &[TokenTree]) -> Vec<String> {
     for (index, token) in tokens.iter().enumerate() {
         match token {
             TokenTree::Group(group) => names.extend(identifiers(&Vec::from_iter(group.stream()))),
-            TokenTree::Ident(name) if !tokens.get(index + 1).is_some_and(|next| is(next, ':')) => names.push(name.to_string()),
+            TokenTree::Ident(name) if !tokens.get(index + 1).is_some_and(|next| is(next, ':')) => {
+                names.push(name.to_string())
+            }
             _ => {}
         }
     }
@@ -243,7 +268,10 @@ fn in_lib() {}";
             ("top", "use crate::{left, One, Foreign};"),
             ("one", "use crate::{one, other};"),
             ("left/inner", "use super::top; pub(crate) fn f() {}"),
-            ("left", "/// See [`crate::top`].\nconst A: &str = \"crate::top\";"),
+            (
+                "left",
+                "/// See [`crate::top`].\nconst A: &str = \"crate::top\";",
+            ),
             ("left", "#[cfg(test)] mod tests { use crate::top; }"),
         ] {
             assert_eq!(errors(file, text), [""; 0], "{text}");
@@ -253,6 +281,9 @@ fn in_lib() {}";
     #[test]
     fn every_module_must_be_listed() {
         let errors = errors("lib", &format!("{LIB} mod new;"));
-        assert!(matches!(&*errors, [one] if one.contains("lacks `new`")), "{errors:?}");
+        assert!(
+            matches!(&*errors, [one] if one.contains("lacks `new`")),
+            "{errors:?}"
+        );
     }
 }

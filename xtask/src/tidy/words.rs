@@ -1,4 +1,4 @@
-//! Readability checks: retired words (style 13) and the length of table cells in docs (style 62).
+//! Readability checks: retired words (style 8) and the length of table cells in docs (style 11).
 //!
 //! Words are matched whole, also inside `snake_case` and `CamelCase` names.
 
@@ -41,7 +41,7 @@ pub(super) fn check(file: &str, text: &str, faults: &mut Vec<String>) {
         for word in *retired {
             if words.contains(&format!(" {word} ")) {
                 faults.push(format!(
-                    "{file}: \"{word}\" is retired; use: {term} (style 13)"
+                    "{file}: \"{word}\" is retired; use: {term} (style 8)"
                 ));
             }
         }
@@ -51,7 +51,7 @@ pub(super) fn check(file: &str, text: &str, faults: &mut Vec<String>) {
             let too_long = |cell: &str| cell.trim().chars().count() > CELL_CHARS_MAX;
             if line.starts_with('|') && line.split('|').any(too_long) {
                 faults.push(format!(
-                    "{file}:{number}: a table cell has over {CELL_CHARS_MAX} characters (style 62)"
+                    "{file}:{number}: a table cell has over {CELL_CHARS_MAX} characters (style 11)"
                 ));
             }
         }
