@@ -42,7 +42,7 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &["corten-syntax"],
         dev: &[],
     },
-    // The JSON code of the typed kinds, compiled once: docs/decisions/0032.
+    // The JSON code of the typed kinds, compiled once: docs/decisions/0033.
     Edges {
         name: "corten-codec",
         normal: &[],
@@ -96,7 +96,13 @@ pub(crate) const TABLE: &[Edges] = &[
     // The apiserver reaches the store only through its gRPC API; tests start one in process.
     Edges {
         name: "corten-apiserver",
-        normal: &["corten-base", "corten-proto", "corten-syntax", "corten-cel", "corten-api"],
+        normal: &[
+            "corten-base",
+            "corten-proto",
+            "corten-syntax",
+            "corten-cel",
+            "corten-api",
+        ],
         dev: &["corten-store", "corten-client"],
     },
     Edges {
