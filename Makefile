@@ -134,8 +134,9 @@ sim: setup-build ## Simulate whole clusters under faults: SEEDS=n of them, or wi
 sim-store: setup-build ## Simulate the store alone, with faults of its disks; the same variables
 	@$(ENV); $(SEEDS_ENV) cargo test --workspace --locked --lib -- --exact --ignored --nocapture sim::runs::more_seeds_hold
 
-check: setup-build ## Format, lints, tidy: never writes
-	@$(ENV); step "format and lints"; cargo fmt --all --check; cargo clippy --workspace --all-targets --locked -- -D warnings; cargo run -q --locked -p xtask -- tidy; cargo run -q --locked -p xtask -- deps; times
+check: setup-build ## Format, lints, rustdoc, tidy: never writes
+	@$(ENV); step "format and lints"; cargo fmt --all --check; cargo clippy --workspace --all-targets --locked -- -D warnings; \
+	  RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --lib --no-deps --locked; cargo run -q --locked -p xtask -- tidy; cargo run -q --locked -p xtask -- deps; times
 
 fix: setup-build ## What check wants, written
 	@$(ENV); cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged; cargo fmt --all

@@ -48,7 +48,7 @@ fn plan<K: Object>(view: Option<&View<K>>, name: &str) -> Plan {
 pub struct Claims {
     /// All claims.
     pub claims: Cache<PersistentVolumeClaim>,
-    /// All pods, with the index [`BY_CLAIM`].
+    /// All pods, with the index `BY_CLAIM`.
     pub pods: Cache<Pod>,
 }
 

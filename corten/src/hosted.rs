@@ -1,7 +1,7 @@
 //! `corten hosted`: the entry points of the pods of `helm/corten`.
 //!
 //! Each computes its role's settings from the release's name and the mounted Secret; the role's own flags override them. Only
-//! the [`keeper`](crate::hosted::keeper) calls the management cluster's API. See docs/decisions/0017-hosted-control-plane.md.
+//! the [`keeper`] calls the management cluster's API. See docs/decisions/0017-hosted-control-plane.md.
 
 mod check;
 pub mod keeper;

@@ -1,7 +1,7 @@
 //! Runs [`crate::fairness::core`] with a lock, a clock and waiting requests.
 //!
 //! Classification and waiting happen outside the lock. `config_sync` loads schemas and levels, and `permit` releases
-//! seats as the response is sent. Invariant: a dispatched ticket leaves exactly once, when its [`Seat`] is dropped, and
+//! seats as the response is sent. Invariant: a dispatched ticket leaves exactly once, when its `Seat` is dropped, and
 //! a queued ticket is cancelled when its client disconnects.
 //!
 //! ```text

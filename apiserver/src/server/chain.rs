@@ -1,6 +1,6 @@
 //! The filter chain: authentication, impersonation, flow control, authorization, then dispatch to a handler.
 //!
-//! [`FilterChain::run_filters`] has the steps in order. Invariant: every handler gets an authenticated [`Caller`]. REST
+//! `FilterChain::run_filters` has the steps in order. Invariant: every handler gets an authenticated [`Caller`]. REST
 //! requests are authorized here; gRPC methods authorize their own calls, because the target is in the message.
 
 mod dispatch;

@@ -1,12 +1,12 @@
 //! Verdicts, and which objects a change enqueues.
 
 use corten_api::kinds;
-use corten_client::ObjectName;
 use corten_client::cache::{CacheOptions, Change, MetaCache};
-use corten_client::{PartialObject, Target};
+use corten_client::{ObjectName, PartialObject, Target};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::cached_kind::Kind;
 
 fn object(value: Value) -> PartialObject {
     serde_json::from_value(value).expect("object")

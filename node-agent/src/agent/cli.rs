@@ -92,7 +92,7 @@ pub struct Args {
     /// Another image store on this machine, from which images are imported on demand.
     #[arg(long)]
     additional_image_store: Option<PathBuf>,
-    /// Directory with <registry>/hosts.toml (mirrors, CAs), like containerd's config_path.
+    /// Directory with `<registry>/hosts.toml` (mirrors, CAs), like containerd's config_path.
     #[arg(long)]
     registries: Option<PathBuf>,
     /// Percent of the disk in use at which unused images are removed; 100 turns it off [default: 85]

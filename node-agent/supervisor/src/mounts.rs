@@ -87,7 +87,7 @@ pub fn lower_directories(layers: &[PathBuf]) -> Vec<&Path> {
 }
 
 /// Mounts the container's root at `<dir>/rootfs`: the layers below, `<dir>/upper` on top. For a container with a user
-/// namespace it is where [`Users::root`] says, and the layers' owners are the namespace's.
+/// namespace it is where `Users::root` says, and the layers' owners are the namespace's.
 ///
 /// The layers are named through short links in `<dir>/l`, because mount options must fit one page.
 pub fn mount_overlay(dir: &Path, layers: &[PathBuf], users: Option<&Users>) -> io::Result<()> {

@@ -107,3 +107,19 @@ fn the_chart_has_the_version_of_the_workspace() {
         "{chart}"
     );
 }
+
+#[test]
+fn every_package_has_the_text_of_the_licence() {
+    let dir = binaries();
+    package(dir.path(), "0.9.0");
+    for unpack in [
+        "dpkg-deb --fsys-tarfile *.deb | tar -xO --wildcards '*/copyright'",
+        "tar --zstd -xOf *.tar.zst --wildcards '*/LICENSE'",
+        "tar -xOzf *.tgz corten/LICENSE",
+        "skopeo copy -q --insecure-policy oci-archive:$(ls *.oci.tar) dir:copy; \
+         for blob in copy/*; do tar -xOf $blob --wildcards '*corten/copyright' || true; done",
+    ] {
+        let text = sh(dir.path(), unpack);
+        assert!(text.contains("END OF TERMS AND CONDITIONS"), "{unpack}");
+    }
+}
