@@ -279,18 +279,11 @@ impl Store {
     /// Tries a linearizable read on each member. Returns the errors in configuration order, with `None` for a healthy
     /// member.
     pub async fn member_errors(&self) -> Vec<Option<String>> {
-        let read = |member: endpoints::Member| async move {
-            let nothing = pb::RangeRequest {
-                key: b"health".to_vec().into(),
-                ..Default::default()
-            };
-            member.kv().range(nothing).await
-        };
-        let answers = self.inner.endpoints.each(read).await;
-        let health_error = |answer: Result<_, tonic::Status>| {
-            answer.err().map(|status| status.message().to_owned())
-        };
-        answers.into_iter().map(health_error).collect()
+        let probes = self.inner.endpoints.probe_all().await;
+        let errors = probes.into_iter().map(Result::err);
+        errors
+            .map(|error| error.map(|status| status.message().to_owned()))
+            .collect()
     }
 
     /// Applies a transaction at most once. After [`Error::UnknownOutcome`] it may have been applied, or may still be.

@@ -1,6 +1,7 @@
 //! Connections to the store's members: round-robin over lazy channels, with retries during leader elections.
 //!
 //! Invariant: only transient errors are retried, for at most [`RETRY_TIMEOUT`]; for writes, the caller decides which.
+//! A member that fails is tried last until a probe finds it healthy, so one that hangs delays only the first requests.
 
 mod discovery;
 
@@ -15,10 +16,11 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use corten_base::backoff::Backoff;
 use corten_base::net::{self, Io};
+use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::TlsFiles;
 use corten_base::trace;
 use corten_proto::etcd::etcdserverpb::{
-    kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient,
+    RangeRequest, kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient,
 };
 use hyper_util::rt::TokioIo;
 use tonic::service::interceptor::InterceptedService;
@@ -29,6 +31,8 @@ use tonic::{Code, Request, Status};
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one attempt, so that a partitioned member cannot use up the total.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The pause between two probes of a failing member.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Above the store's own limit for values, with room for a page of large objects.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
@@ -67,10 +71,12 @@ pub struct Endpoints {
 struct Rotation(AtomicUsize);
 
 impl Rotation {
-    /// An endless round-robin sequence of member indexes.
-    fn order(&self, members: usize) -> impl Iterator<Item = usize> + use<> {
-        let first = self.0.fetch_add(1, Ordering::Relaxed) % members.max(1);
-        (0..members).cycle().skip(first)
+    /// Each member once, round-robin, with the failing ones last.
+    fn order(&self, members: &[Member]) -> Vec<usize> {
+        let first = self.0.fetch_add(1, Ordering::Relaxed) % members.len();
+        let mut order: Vec<usize> = (first..members.len()).chain(0..first).collect();
+        order.sort_by_cached_key(|index| members[*index].failing.load(Ordering::Relaxed));
+        order
     }
 }
 
@@ -80,7 +86,7 @@ pub(super) struct Member {
     /// Empty for a store in this process.
     url: Arc<str>,
     channel: Channel,
-    /// Whether its latest request failed for a transient reason.
+    /// Set when a request fails for a transient reason, and cleared by the probe that this starts.
     failing: Arc<AtomicBool>,
 }
 
@@ -110,6 +116,42 @@ impl Member {
     pub(super) fn lease(&self) -> LeaseClient<Traced> {
         LeaseClient::with_interceptor(self.channel.clone(), stamp as Stamp)
     }
+
+    /// Marks the member as failing, and probes it until it is healthy or no longer a member.
+    fn failed(&self) {
+        if self.failing.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (channel, failing) = (self.channel.clone(), Arc::downgrade(&self.failing));
+        spawn("store-probe", TaskKind::Background, async move {
+            while failing.strong_count() > 0
+                && probe(channel.clone())
+                    .await
+                    .is_err_and(|it| is_transient(&it))
+            {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+            if let Some(failing) = failing.upgrade() {
+                failing.store(false, Ordering::Relaxed);
+            }
+        });
+    }
+}
+
+/// A linearizable read, which succeeds only on a member that is part of a quorum.
+async fn probe(channel: Channel) -> Result<(), Status> {
+    let nothing = RangeRequest {
+        key: b"health".to_vec().into(),
+        ..RangeRequest::default()
+    };
+    attempt(KvClient::new(channel).range(nothing)).await?;
+    Ok(())
+}
+
+async fn attempt<T>(request: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let late = |_| Status::deadline_exceeded("the store member did not answer");
+    let response = tokio::time::timeout(ATTEMPT_TIMEOUT, request).await;
+    response.map_err(late)?
 }
 
 impl Endpoints {
@@ -142,24 +184,14 @@ impl Endpoints {
     /// The next member in turn.
     pub(super) fn pick(&self) -> Member {
         let members = self.members.load();
-        let turn = self.requests.order(members.len()).next();
-        members[turn.unwrap_or(0)].clone()
+        members[self.requests.order(&members)[0]].clone()
     }
 
-    /// Runs a request on every member at once, each with the time of one attempt.
-    pub(super) async fn each<T, F, Fut>(&self, request: F) -> Vec<Result<T, Status>>
-    where
-        F: Fn(Member) -> Fut,
-        Fut: Future<Output = Result<T, Status>>,
-    {
-        let ask = |member: &Member| {
-            let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, request(member.clone()));
-            async move {
-                let late = |_| Status::deadline_exceeded("the store member did not answer");
-                attempt.await.map_err(late)?
-            }
-        };
-        futures::future::join_all(self.members.load_full().iter().map(ask)).await
+    /// Probes all members at once. The results are in the order of the configuration.
+    pub(super) async fn probe_all(&self) -> Vec<Result<(), Status>> {
+        let members = self.members.load_full();
+        let probes = members.iter().map(|member| probe(member.channel.clone()));
+        futures::future::join_all(probes).await
     }
 
     /// Runs an idempotent request, retrying on one member after another.
@@ -168,19 +200,10 @@ impl Endpoints {
         F: FnMut(Member) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        let members = self.members.load_full();
-        round_robin(
-            self.requests.order(members.len()),
-            &members,
-            request,
-            is_transient,
-        )
-        .await
+        self.writing(request, is_transient).await
     }
 
-    /// Runs a write, and repeats it on one member after another while `may_repeat` agrees; that sees every failure. The
-    /// first attempt avoids failing members, since one that hangs leaves the outcome unknown. Reads find out when they are
-    /// back.
+    /// Runs a write, and repeats it on one member after another while `may_repeat` agrees; that sees every failure.
     pub(super) async fn writing<T, F, Fut>(
         &self,
         request: F,
@@ -191,13 +214,7 @@ impl Endpoints {
         Fut: Future<Output = Result<T, Status>>,
     {
         let members = self.members.load_full();
-        let mut order: Vec<usize> = self
-            .requests
-            .order(members.len())
-            .take(members.len())
-            .collect();
-        order.sort_by_cached_key(|index| members[*index].failing.load(Ordering::Relaxed));
-        round_robin(order.into_iter().cycle(), &members, request, may_repeat).await
+        round_robin(&self.requests, &members, request, may_repeat).await
     }
 
     /// Opens a watch with retries. Each watch starts at the next member, because a member can accept watches while it
@@ -208,18 +225,12 @@ impl Endpoints {
         Fut: Future<Output = Result<T, Status>>,
     {
         let members = self.members.load_full();
-        round_robin(
-            self.watches.order(members.len()),
-            &members,
-            request,
-            is_transient,
-        )
-        .await
+        round_robin(&self.watches, &members, request, is_transient).await
     }
 }
 
 async fn round_robin<T, F, Fut>(
-    mut order: impl Iterator<Item = usize>,
+    rotation: &Rotation,
     members: &[Member],
     mut request: F,
     mut may_repeat: impl FnMut(&Status) -> bool,
@@ -230,17 +241,16 @@ where
 {
     let deadline = tokio::time::Instant::now() + RETRY_TIMEOUT;
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+    let mut order = rotation.order(members).into_iter().cycle();
     loop {
         let member = &members[order.next().unwrap_or(0)];
-        let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, request(member.clone())).await;
-        let late = |_| Err(Status::deadline_exceeded("the store member did not answer"));
-        let attempt = attempt.unwrap_or_else(late);
-        let failing = attempt.as_ref().is_err_and(is_transient);
-        member.failing.store(failing, Ordering::Relaxed);
-        let status = match attempt {
-            Ok(answer) => return Ok(answer),
+        let status = match attempt(request(member.clone())).await {
+            Ok(response) => return Ok(response),
             Err(status) => status,
         };
+        if is_transient(&status) {
+            member.failed();
+        }
         let wait = backoff.next_delay();
         if !may_repeat(&status) || tokio::time::Instant::now() + wait >= deadline {
             return Err(status);
@@ -385,10 +395,43 @@ mod tests {
         assert!(is_not_proposed(&corrupt));
         let mut answers = [Err(corrupt), Ok(())].into_iter();
         let request = |_| std::future::ready(answers.next().unwrap());
-        round_robin(0..2, &members, request, is_transient)
+        round_robin(&Rotation::default(), &members, request, is_transient)
             .await
             .unwrap();
         assert!(members[0].failing.load(Ordering::Relaxed));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_hangs_delays_only_one_request() {
+        let members = ["a", "b", "c"].map(|url| Member {
+            url: url.into(),
+            ..member("http://127.0.0.1:1", None).unwrap()
+        });
+        let endpoints = Endpoints::of(members.to_vec());
+        let hung = AtomicUsize::new(0);
+        let request = async |member: Member| {
+            if &*member.url == "b" {
+                hung.fetch_add(1, Ordering::Relaxed);
+                std::future::pending::<()>().await;
+            }
+            Ok(())
+        };
+        for _ in 0..9 {
+            endpoints.retrying(&request).await.unwrap();
+            endpoints.opening(&request).await.unwrap();
+            tokio::time::sleep(RETRY_TIMEOUT).await;
+        }
+        assert_eq!(hung.into_inner(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_failing_member_is_used_again_once_it_is_healthy() {
+        let member = Endpoints::in_process(corten_store::memory::channel()).pick();
+        member.failed();
+        assert!(member.failing.load(Ordering::Relaxed));
+        while member.failing.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     #[tokio::test]
@@ -404,20 +447,12 @@ mod tests {
         )));
     }
 
-    #[test]
-    fn watches_reach_a_healthy_member() {
-        // One of three members is healthy. Requests and watches alternate.
-        let (requests, watches) = (Rotation::default(), Rotation::default());
-        for works in 0..3 {
-            for _ in 0..10 {
-                assert!(requests.order(3).take(3).any(|member| member == works));
-                assert!(watches.order(3).take(3).any(|member| member == works));
-            }
-        }
-        // A member that accepts watches but stalls is not tried first again.
-        let first = || watches.order(3).next();
-        let (one, two, three) = (first(), first(), first());
-        assert!(one != two && two != three && one != three);
-        assert_eq!(Rotation::default().order(0).next(), None);
+    // A member can accept watches and then stall, which does not mark it as failing.
+    #[tokio::test]
+    async fn each_watch_starts_at_the_next_member() {
+        let members = [(); 3].map(|()| member("http://127.0.0.1:1", None).unwrap());
+        let watches = Rotation::default();
+        let orders = [(); 3].map(|()| watches.order(&members));
+        assert_eq!(orders, [[0, 1, 2], [1, 2, 0], [2, 0, 1]]);
     }
 }
