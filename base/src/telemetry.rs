@@ -61,6 +61,9 @@ pub enum TelemetryError {
     Twice(String),
 }
 
+/// openraft logs every step of every election at info level: 50 lines a second on a member that is cut off.
+const DEFAULT_FILTER: &str = "info,openraft=error";
+
 /// Flushes spans when dropped; keep it until the process ends.
 #[must_use]
 pub struct Guard(Option<SdkTracerProvider>);
@@ -79,7 +82,7 @@ pub fn init(config: &TelemetryConfig, component: &'static str) -> Result<Guard, 
     let filter_text = config
         .log_level
         .clone()
-        .unwrap_or_else(|| "info".to_owned());
+        .unwrap_or_else(|| DEFAULT_FILTER.to_owned());
     let filter = EnvFilter::try_new(&filter_text).map_err(|error| TelemetryError::Filter {
         filter: filter_text,
         reason: error.to_string(),
