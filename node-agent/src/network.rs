@@ -17,6 +17,7 @@ mod routes;
 mod sysctl;
 
 use std::collections::HashMap;
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use corten_api::rules::ip::{Family, nth};
 use corten_api::rules::network_policy;
-use corten_base::command::{CommandError, run};
+use corten_base::command::run;
+use corten_net::{conntrack, link, nftables};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 
@@ -105,14 +107,10 @@ impl BridgeNetwork {
             |port: &&HostPort| others().any(|(_, held)| held.iter().any(|held| held.meets(port)));
         if let Some(port) = ports.iter().find(taken) {
             // nft would refuse the whole table.
-            let HostPort {
-                protocol,
-                host_port,
-                ..
-            } = port;
-            return Err(failed(format!(
-                "host port {host_port}/{protocol} belongs to another pod"
-            )));
+            return Err(NetworkError::HostPortTaken {
+                port: port.host_port,
+                protocol: port.protocol.clone(),
+            });
         }
         let mut wanted = all.clone();
         if ports.is_empty() {
@@ -130,7 +128,7 @@ impl BridgeNetwork {
         let table =
             |family| hostports::table(family, &self.config.table, wanted.values().flatten());
         let script: String = Family::ALL.into_iter().filter(in_use).map(table).collect();
-        run("nft", &["-f", "-"], &script).await.map_err(failed)?;
+        run("nft", &["-f", "-"], &script).await?;
         // Update only on success, so that the next call retries a failure.
         *all = wanted;
         Ok(())
@@ -146,9 +144,8 @@ impl BridgeNetwork {
                 .extend(lease.host_ports);
         }
         for (sandbox, ports) in sandboxes {
-            links::attach(&links::veth_name(&sandbox), &self.config.bridge)
-                .await
-                .map_err(failed)?;
+            let (veth, bridge) = (links::veth_name(&sandbox), self.config.bridge.clone());
+            netlink(move || links::attach(&veth, &bridge)).await?;
             // One pod's failure must not block networking for the others.
             if let Err(error) = self.set_host_ports(&sandbox, ports).await {
                 tracing::warn!(sandbox, %error, "a sandbox has lost its host ports");
@@ -160,16 +157,22 @@ impl BridgeNetwork {
 
 /// The pod CIDRs of the leases, one a line.
 const CIDR_FILE: &str = "cidr";
-const NOT_READY: &str = "the Node has no pod CIDR yet";
 
 fn open_pool(state_dir: &Path, cidr: IpNet) -> Result<Arc<Pool>, IpamError> {
     let leases = Family::of(cidr).choose("leases", "leases6");
     Pool::open(&state_dir.join(leases), cidr).map(Arc::new)
 }
 
-fn failed(error: impl std::fmt::Display) -> NetworkError {
-    NetworkError {
-        cause: error.to_string(),
+/// Runs requests to the kernel on the blocking pool: they wait for a lock that all network namespaces share.
+async fn netlink<T: Send + 'static>(
+    requests: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    corten_base::tasks::blocking(requests).await?
+}
+
+impl From<IpamError> for NetworkError {
+    fn from(error: IpamError) -> Self {
+        Self::Addresses(error.into())
     }
 }
 
@@ -178,15 +181,13 @@ impl PodNetwork for BridgeNetwork {
     async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool {
         for ip in ips {
             let set = network_policy::known_set(Family::of(*ip));
-            let listing = run(
-                "nft",
-                &["list", "set", "inet", network_policy::TABLE, set],
-                "",
-            )
-            .await;
+            let ip = *ip;
+            let owner =
+                netlink(move || Ok(nftables::comment(network_policy::TABLE, set, ip)?)).await;
+            let owner =
+                owner.inspect_err(|error| tracing::warn!(%error, "cannot read the proxy's rules"));
             // The address alone may still be there for the pod that had it before.
-            if !listing.is_ok_and(|text| text.contains(&format!(" {ip} comment \"{sandbox_id}\"")))
-            {
+            if owner.ok().flatten().as_deref() != Some(sandbox_id) {
                 return false;
             }
         }
@@ -206,22 +207,19 @@ impl PodNetwork for BridgeNetwork {
             open.cloned()
                 .map_or_else(|| open_pool(state_dir, *cidr), Ok)
         };
-        let pools: Vec<_> = pod_cidrs
-            .iter()
-            .map(pool)
-            .collect::<Result<_, _>>()
-            .map_err(failed)?;
+        let pools: Vec<_> = pod_cidrs.iter().map(pool).collect::<Result<_, _>>()?;
         let renumber =
             known.is_empty() || known.iter().any(|pool| !pod_cidrs.contains(&pool.cidr()));
-        links::ensure_bridge(bridge, pod_cidrs, *mtu, renumber)
-            .await
-            .map_err(failed)?;
+        let (name, cidrs, mtu) = (bridge.clone(), pod_cidrs.to_vec(), *mtu);
+        netlink(move || links::ensure_bridge(&name, &cidrs, mtu, renumber)).await?;
         let lines: Vec<String> = pod_cidrs.iter().map(ToString::to_string).collect();
-        std::fs::write(state_dir.join(CIDR_FILE), lines.join("\n")).map_err(failed)?;
+        let file = state_dir.join(CIDR_FILE);
+        std::fs::write(&file, lines.join("\n"))
+            .map_err(|cause| NetworkError::Write(file, cause))?;
         for cidr in pod_cidrs {
             sysctl::forwarding(Family::of(*cidr));
         }
-        links::load_bridge_filter().await;
+        sysctl::load_bridge_filter().await;
         if !self.is_configured() {
             self.restore(&pools).await?;
         }
@@ -231,45 +229,43 @@ impl PodNetwork for BridgeNetwork {
         Ok(())
     }
 
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), NetworkError> {
         if !self.is_configured() {
-            return Err(NOT_READY.to_owned());
+            return Err(NetworkError::NoPodCidr);
         }
         // Checked on every call, so the node becomes ready once an operator fixes it.
         let filter = |pool: &Arc<Pool>| {
-            links::filter_bridge(&sysctl::bridge_filter(Family::of(pool.cidr())))
+            sysctl::filter_bridge(&sysctl::bridge_filter(Family::of(pool.cidr())))
         };
         self.pools().iter().try_for_each(filter)
     }
 
     async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
         if !self.is_configured() {
-            return Err(failed(NOT_READY));
+            return Err(NetworkError::NoPodCidr);
         }
         let pools = self.pools();
         let ips = pools.iter().map(|pool| pool.acquire(&request.sandbox_id));
-        let ips: PodIps = ips.collect::<Result<_, _>>().map_err(failed)?;
+        let ips: PodIps = ips.collect::<Result<_, _>>()?;
         let addresses = ips
             .iter()
             .zip(&pools)
             .map(|(ip, pool)| IpNet::new_assert(*ip, pool.cidr().prefix_len()))
             .collect();
         let wiring = links::Wiring {
-            bridge: &self.config.bridge,
-            netns: &request.netns,
+            bridge: self.config.bridge.clone(),
+            netns: request.netns.clone(),
             veth: links::veth_name(&request.sandbox_id),
             addresses,
             mtu: self.config.mtu,
         };
-        if !links::is_wired(&wiring).await {
-            links::wire(&wiring).await?;
-        }
+        netlink(move || links::wire(&wiring)).await?;
         let ports: Vec<_> = ips.iter().map(|ip| host_ports(&request.pod, *ip)).collect();
         self.set_host_ports(&request.sandbox_id, ports.concat())
             .await?;
         // Record only the ports that were installed: a restarted agent restores them.
         for (pool, ports) in pools.iter().zip(ports) {
-            pool.update(&request.sandbox_id, ports).map_err(failed)?;
+            pool.update(&request.sandbox_id, ports)?;
         }
         Ok(ips)
     }
@@ -282,39 +278,37 @@ impl PodNetwork for BridgeNetwork {
             .filter_map(|pool| Some(pool.find(&request.sandbox_id)?.ip))
             .collect();
         if ips.is_empty() {
-            return Err(failed("no address was handed out to this sandbox"));
+            return Err(NetworkError::NoAddress);
         }
-        if !links::exists(&links::veth_name(&request.sandbox_id)).await {
-            return Err(failed("the sandbox has lost its interface"));
+        let veth = links::veth_name(&request.sandbox_id);
+        if !netlink(move || Ok(link::exists(&veth)?)).await? {
+            return Err(NetworkError::NoInterface);
         }
         Ok(ips)
     }
 
     async fn teardown(&self, sandbox_id: &str, _netns: Option<&Path>) -> Result<(), NetworkError> {
         self.set_host_ports(sandbox_id, Vec::new()).await?;
-        links::remove(&links::veth_name(sandbox_id))
-            .await
-            .map_err(failed)?;
-        for pool in self.pools() {
-            if let Some(lease) = pool.find(sandbox_id) {
-                forget_connections(lease.ip).await;
-            }
-            pool.release(sandbox_id).map_err(failed)?;
-        }
-        Ok(())
+        let veth = links::veth_name(sandbox_id);
+        netlink(move || Ok(link::delete(&veth)?)).await?;
+        let pools = self.pools();
+        let leases = pools.iter().filter_map(|pool| pool.find(sandbox_id));
+        forget_connections(leases.map(|lease| lease.ip).collect()).await;
+        Ok(pools.iter().try_for_each(|pool| pool.release(sandbox_id))?)
     }
 }
 
-/// Deletes the conntrack entries of a pod. NetworkPolicies let replies pass, so the next pod with this address would
+/// Deletes the conntrack entries of a pod. NetworkPolicies let replies pass, so the next pod with its address would
 /// inherit its connections.
-async fn forget_connections(ip: IpAddr) {
-    let address = ip.to_string();
-    for end in ["--orig-src", "--reply-src"] {
-        match run("conntrack", &["-D", end, &address], "").await {
-            // It exits with 1 when there was no entry.
-            Ok(_) | Err(CommandError::Failed { .. }) => {}
-            Err(error) => tracing::warn!(%ip, %error, "cannot delete a pod's conntrack entries"),
-        }
+async fn forget_connections(ips: Vec<IpAddr>) {
+    if ips.is_empty() {
+        return;
+    }
+    let is_pods = move |it: &conntrack::Connection| {
+        ips.contains(&it.source.ip()) || ips.contains(&it.reply_source.ip())
+    };
+    if let Err(error) = netlink(move || Ok(conntrack::delete(&is_pods)?)).await {
+        tracing::warn!(%error, "cannot delete a pod's conntrack entries");
     }
 }
 

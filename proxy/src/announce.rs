@@ -5,7 +5,6 @@
 
 mod holder;
 mod interface;
-mod netlink;
 
 use std::time::Duration;
 

@@ -36,7 +36,7 @@ pub enum StartError {
     Client(#[from] corten_client::Error),
     /// The host could not be prepared.
     #[error("cannot prepare the host's network")]
-    Host(#[from] host::HostError),
+    Host(#[from] corten_net::Error),
     /// A port could not be bound.
     #[error("cannot bind {addr} for {what}")]
     Bind {
@@ -114,8 +114,14 @@ impl Proxy {
         Box::pin(async move {
             let config = &self.config;
             host::sysctls().await;
-            host::dns_address(config.dns_ip()).await?;
-            host::service_routes(&config.services(), config.node_ip).await;
+            let (dns, services, node_ip) = (config.dns_ip(), config.services(), config.node_ip);
+            let prepared = corten_base::tasks::blocking(move || {
+                host::service_routes(&services, node_ip);
+                host::dns_address(dns)
+            });
+            prepared
+                .await
+                .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
             if let Some(addr) = config.healthz_bind_address {
                 let bind = |source| StartError::Bind {
                     what: "health",

@@ -53,31 +53,6 @@ pub struct Config {
 }
 
 impl Config {
-    /// This configuration with whatever `flags` set put over it.
-    #[must_use]
-    pub fn overridden_by(mut self, flags: &Self) -> Self {
-        self.client = self.client.overridden_by(&flags.client);
-        macro_rules! take {
-            ($($field:ident),*) => { $( if flags.$field.is_some() { self.$field.clone_from(&flags.$field); } )* };
-        }
-        take!(
-            node_name,
-            node_ip,
-            cluster_cidr,
-            service_cidr,
-            cluster_dns,
-            cluster_domain,
-            healthz_bind_address,
-            ingress_dir,
-            ingress_threads,
-            table
-        );
-        if !flags.upstream_dns.is_empty() {
-            self.upstream_dns.clone_from(&flags.upstream_dns);
-        }
-        self
-    }
-
     /// Pod addresses, upstream's customary range by default.
     pub fn pods(&self) -> PerFamily<IpNet> {
         self.cluster_cidr.unwrap_or_else(|| net([10, 244, 0, 0]))

@@ -6,21 +6,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use corten_api::rules::ip::Family;
-use corten_base::command::{CommandError, run};
+use corten_base::command::run;
+use corten_net::address;
+use corten_net::route::{self, NextHop};
 use ipnet::IpNet;
-use nix::sys::socket::SockaddrStorage;
-use serde_json::Value;
-
-/// Why the host could not be prepared.
-#[derive(Debug, thiserror::Error)]
-pub enum HostError {
-    /// `ip` failed.
-    #[error(transparent)]
-    Command(#[from] CommandError),
-    /// `ip` printed what we cannot read.
-    #[error("cannot read the output of ip: {0}")]
-    Output(#[from] serde_json::Error),
-}
 
 /// Sets what forwarding needs. A read-only /proc (set by whoever runs the host) is reported, not fatal.
 pub async fn sysctls() {
@@ -59,97 +48,37 @@ pub fn subnet_addresses() -> BTreeSet<IpAddr> {
 }
 
 fn interface_addresses() -> impl Iterator<Item = IpNet> {
-    let ip = |address: SockaddrStorage| {
-        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
-    };
-    let found = nix::ifaddrs::getifaddrs()
+    let all = address::list()
         .inspect_err(|error| tracing::warn!(%error, "cannot list this node's addresses"));
-    let addresses = found.into_iter().flatten().filter_map(move |entry| {
-        IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()
-    });
+    let addresses = all.into_iter().flatten().map(|it| it.address);
     addresses.filter(|address| !address.addr().is_loopback())
 }
 
 /// Puts the cluster DNS address on `lo`.
-pub async fn dns_address(ip: IpAddr) -> Result<(), HostError> {
-    // A deprecated address is not chosen as the source of the host's own connections.
-    let flags = Family::of(ip).choose("", "nodad preferred_lft 0");
-    let line = format!("address replace {} dev lo {flags}\n", IpNet::from(ip));
-    run("ip", &["-batch", "-"], &line).await?;
-    Ok(())
+pub fn dns_address(ip: IpAddr) -> corten_net::Result<()> {
+    address::replace_passive("lo", ip, None)
 }
 
 /// A host without a default route cannot even try to reach a Service address: gives it a route through the interface that
 /// carries the node's address. The packet never takes it, since its destination is rewritten first.
-pub async fn service_routes(cidrs: &[IpNet], node_ip: Option<IpAddr>) {
+pub fn service_routes(cidrs: &[IpNet], node_ip: Option<IpAddr>) {
     let Some(node_ip) = node_ip else { return };
     for cidr in cidrs {
-        if let Err(error) = service_route(*cidr, node_ip).await {
+        if let Err(error) = service_route(*cidr, node_ip) {
             tracing::warn!(%cidr, %error, "processes of the host may not reach Services");
         }
     }
 }
 
-async fn service_route(cidr: IpNet, node_ip: IpAddr) -> Result<(), HostError> {
-    let family = Family::of(cidr);
-    let defaults = run(
-        "ip",
-        &[family.choose("-4", "-6"), "route", "show", "default"],
-        "",
-    )
-    .await?;
-    if !defaults.trim().is_empty() {
-        return Ok(());
-    }
-    let addresses = json(&run("ip", &["-json", "address", "show"], "").await?)?;
-    let Some(device) = device_of(&addresses, node_ip) else {
-        return Ok(());
-    };
-    let source = (Family::of(node_ip) == family).then(|| format!("src {node_ip}"));
-    let line = format!(
-        "route replace {cidr} dev {device} {}\n",
-        source.unwrap_or_default()
-    );
-    run("ip", &["-batch", "-"], &line).await?;
-    Ok(())
-}
-
-/// iproute2 prints nothing at all instead of an empty list.
-fn json(text: &str) -> Result<Value, serde_json::Error> {
-    if text.trim().is_empty() {
-        Ok(Value::Array(Vec::new()))
-    } else {
-        serde_json::from_str(text)
-    }
-}
-
-fn device_of(addresses: &Value, ip: IpAddr) -> Option<String> {
-    let wanted = ip.to_string();
-    let carries = |link: &&Value| {
-        link["addr_info"]
-            .as_array()
-            .is_some_and(|infos| infos.iter().any(|info| info["local"] == wanted.as_str()))
-    };
-    addresses.as_array()?.iter().find(carries)?["ifname"]
-        .as_str()
-        .map(str::to_owned)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finds_the_interface_of_an_address() {
-        let links = serde_json::json!([
-            {"ifname": "lo", "addr_info": [{"local": "127.0.0.1"}]},
-            {"ifname": "u0", "addr_info": [{"local": "192.168.77.1"}]},
-        ]);
-        assert_eq!(
-            device_of(&links, IpAddr::from([192, 168, 77, 1])).as_deref(),
-            Some("u0")
-        );
-        assert_eq!(device_of(&links, IpAddr::from([192, 168, 77, 2])), None);
+fn service_route(cidr: IpNet, node_ip: IpAddr) -> corten_net::Result<()> {
+    let own = address::list()?
+        .into_iter()
+        .find(|it| it.address.addr() == node_ip);
+    match own {
+        Some(own) if !route::has_default(cidr.addr())? => {
+            let source = (Family::of(node_ip) == Family::of(cidr)).then_some(node_ip);
+            route::replace(cidr, NextHop::Link(&own.link, source))
+        }
+        _ => Ok(()),
     }
 }

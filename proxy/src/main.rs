@@ -27,8 +27,7 @@ fn main() -> ExitCode {
 #[tokio::main]
 async fn proxy() -> ExitCode {
     let Args { common, flags } = Args::parse();
-    let role = common.run("corten-proxy", async |shutdown| {
-        let config = common.load::<Config>()?.overridden_by(&flags);
+    let role = common.run("corten-proxy", &flags, async |config: Config, shutdown| {
         Proxy::build(config, None)?.run(shutdown).await?;
         Ok(())
     });

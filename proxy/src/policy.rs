@@ -5,7 +5,7 @@
 //!                   └▶ evaluate (one connection) ─▶ the ingress, `corten policy check`
 //! ```
 //!
-//! Invariant: the kernel and [`evaluate`] give the same verdict; `tests/policy` compares them on real packets.
+//! Invariant: the kernel and [`evaluate`] give the same verdict; `tests/kernel` compares them on real packets.
 
 mod allowed;
 mod compile;

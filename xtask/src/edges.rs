@@ -27,6 +27,12 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &["corten-base"],
         dev: &[],
     },
+    // Netlink for the node agent and the proxy: docs/decisions/0034.
+    Edges {
+        name: "corten-net",
+        normal: &[],
+        dev: &[],
+    },
     Edges {
         name: "corten-proto",
         normal: &[],
@@ -128,13 +134,20 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-proto",
             "corten-api",
             "corten-client",
+            "corten-net",
             "corten-supervisor",
         ],
         dev: COMPONENT_TESTS,
     },
     Edges {
         name: "corten-proxy",
-        normal: COMPONENT,
+        normal: &[
+            "corten-base",
+            "corten-net",
+            "corten-proto",
+            "corten-api",
+            "corten-client",
+        ],
         dev: COMPONENT_TESTS,
     },
     Edges {

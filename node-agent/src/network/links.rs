@@ -1,21 +1,24 @@
-//! Links, addresses and routes through iproute2: one `ip -batch` on the host and one inside the sandbox for each pod. Every
-//! function may be called again after a crash half-way.
+//! The bridge, and the veth pair of each sandbox. Every function blocks, and may be called again after a crash half-way.
 
+use std::io;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::PathBuf;
 
-use corten_api::rules::ip::Family;
-use corten_base::command::{CommandError, run};
+use corten_net::link::Mac;
+use corten_net::route::NextHop;
+use corten_net::{address, link, namespace, route};
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 
-use super::{failed, gateway_of, sysctl};
-use crate::traits::NetworkError;
+use super::{gateway_of, sysctl};
+
+/// The name of a pod's end of its veth pair.
+const POD_LINK: &str = "eth0";
 
 /// Everything about one sandbox's link.
-pub(super) struct Wiring<'a> {
-    pub(super) bridge: &'a str,
-    pub(super) netns: &'a Path,
+pub(super) struct Wiring {
+    pub(super) bridge: String,
+    pub(super) netns: PathBuf,
     pub(super) veth: String,
     /// One address per IP family, with the prefix length of its pod CIDR.
     pub(super) addresses: Vec<IpNet>,
@@ -29,182 +32,96 @@ pub(super) fn veth_name(sandbox: &str) -> String {
 }
 
 /// A locally administered MAC address that other hosts can compute from the IP address.
-pub(super) fn mac(ip: IpAddr) -> String {
-    let bytes = match ip {
-        IpAddr::V4(ip) => [&[0xc0][..], &ip.octets()].concat(),
-        IpAddr::V6(ip) => Sha256::digest(ip.octets())[..5].to_vec(),
-    };
-    bytes
-        .iter()
-        .fold("02".to_owned(), |mac, byte| format!("{mac}:{byte:02x}"))
-}
-
-/// The line of `ip -batch` that gives a link an address, usable at once.
-pub(super) fn add_address(address: IpNet, link: &str) -> String {
-    let flags = Family::of(address).choose("", " nodad");
-    format!("address replace {address} dev {link}{flags}\n")
+pub(super) fn mac(ip: IpAddr) -> Mac {
+    let mut mac = [0x02, 0xc0, 0, 0, 0, 0];
+    match ip {
+        IpAddr::V4(ip) => mac[2..].copy_from_slice(&ip.octets()),
+        IpAddr::V6(ip) => mac[1..].copy_from_slice(&Sha256::digest(ip.octets())[..5]),
+    }
+    mac
 }
 
 /// Gives the bridge the gateway address of each CIDR. `renumber` removes its other addresses, which interrupts traffic.
-pub(super) async fn ensure_bridge(
+pub(super) fn ensure_bridge(
     name: &str,
     cidrs: &[IpNet],
     mtu: u32,
     renumber: bool,
-) -> Result<(), CommandError> {
+) -> io::Result<()> {
     if let Some(primary) = cidrs.first()
-        && !exists(name).await
+        && !link::exists(name)?
     {
         // Without an address of its own, a bridge takes a port's, and changes it as pods come and go.
-        let mac = mac(gateway_of(*primary));
-        run(
-            "ip",
-            &[
-                "link", "add", "name", name, "address", &mac, "type", "bridge",
-            ],
-            "",
-        )
-        .await?;
+        link::add_bridge(name, mac(gateway_of(*primary)))?;
     }
     sysctl::ignore_router_advertisements(name);
-    let mut batch = format!("link set dev {name} mtu {mtu} up\n");
+    link::set_up(name, Some(mtu))?;
     if renumber {
-        batch.push_str(&format!("address flush dev {name} scope global\n"));
+        for old in addresses_of(name)? {
+            if !matches!(old, IpNet::V6(net) if net.addr().is_unicast_link_local()) {
+                address::delete(name, old)?;
+            }
+        }
     }
     for cidr in cidrs {
-        batch.push_str(&add_address(
-            IpNet::new_assert(gateway_of(*cidr), cidr.prefix_len()),
+        address::replace(
             name,
-        ));
+            IpNet::new_assert(gateway_of(*cidr), cidr.prefix_len()),
+        )?;
     }
-    run("ip", &["-batch", "-"], &batch).await.map(drop)
+    Ok(())
 }
 
-/// Loads br_netfilter. It may be built in or modprobe may be missing; only the presence of its settings matters.
-pub(super) async fn load_bridge_filter() {
-    if !sysctl::bridge_filter(Family::V4).exists()
-        && let Err(error) = run("modprobe", &["br_netfilter"], "").await
-    {
-        tracing::warn!(%error, "cannot load br_netfilter");
-    }
-}
-
-/// Enables netfilter on bridges. Without it, replies between pods of one node bypass reverse NAT, which breaks Services
-/// between them.
-pub(super) fn filter_bridge(key: &Path) -> Result<(), String> {
-    if !key.exists() {
-        return Err(
-            "the kernel module br_netfilter is not loaded (modprobe br_netfilter): pods of this node could not reach \
-             each other through Services"
-                .to_owned(),
-        );
-    }
-    sysctl::set(key, "1").map_err(|error| format!("cannot set {} to 1: {error}", key.display()))
-}
-
-pub(super) async fn exists(link: &str) -> bool {
-    // Not through /sys: it shows the network namespace of whoever mounted it.
-    run("ip", &["link", "show", "dev", link], "").await.is_ok()
-}
-
-/// Whether the sandbox has its interface with its address already.
-pub(super) async fn is_wired(wiring: &Wiring<'_>) -> bool {
-    if !exists(&wiring.veth).await {
-        return false;
-    }
-    let inside = inside(wiring.netns, &["-o", "address", "show", "dev", "eth0"], "").await;
-    inside.is_ok_and(|out| {
-        wiring
-            .addresses
-            .iter()
-            .all(|address| out.contains(&format!(" {address} ")))
-    })
-}
-
-pub(super) async fn wire(wiring: &Wiring<'_>) -> Result<(), NetworkError> {
-    remove(&wiring.veth).await.map_err(failed)?; // half-made by a process that died
+/// Connects a sandbox to the bridge. An interface that has its addresses already is kept.
+pub(super) fn wire(wiring: &Wiring) -> io::Result<()> {
     let Wiring {
         bridge,
+        netns,
         veth,
-        mtu,
         addresses,
-        ..
+        mtu,
     } = wiring;
-    let peer = format!("p{}", &veth[1..]);
-    let netns = wiring.netns.display();
-    let outside = format!(
-        "link add name {veth} mtu {mtu} type veth peer name {peer} mtu {mtu}\n\
-         link set dev {peer} netns {netns} name eth0\n"
-    );
-    run("ip", &["-batch", "-"], &outside)
-        .await
-        .map_err(failed)?;
-    let has_ipv6 = addresses.iter().any(|address| address.addr().is_ipv6());
-    sysctl::prepare_pod(wiring.netns, has_ipv6)
-        .await
-        .map_err(failed)?;
-    attach(veth, bridge).await.map_err(failed)?;
-    let mut within = "link set dev lo up\nlink set dev eth0 up\n".to_owned();
-    for address in addresses {
-        within.push_str(&add_address(*address, "eth0"));
-        within.push_str(&format!(
-            "route add default via {} dev eth0\n",
-            gateway_of(*address)
-        ));
+    let has_addresses = || -> io::Result<bool> {
+        let present = namespace::within(netns, || addresses_of(POD_LINK))??;
+        Ok(addresses.iter().all(|address| present.contains(address)))
+    };
+    if !(link::exists(veth)? && has_addresses()?) {
+        // A process that died may have left it half-made.
+        link::delete(veth)?;
+        link::add_veth(veth, POD_LINK, netns, *mtu)?;
+        attach(veth, bridge)?;
     }
-    inside(wiring.netns, &["-batch", "-"], &within)
-        .await
-        .map(drop)
-        .map_err(failed)
+    namespace::within(netns, || {
+        sysctl::prepare_pod(POD_LINK, addresses.iter().any(|it| it.addr().is_ipv6()))?;
+        link::set_up("lo", None)?;
+        link::set_up(POD_LINK, None)?;
+        for own in addresses {
+            address::replace(POD_LINK, *own)?;
+            let default = IpNet::new_assert(own.addr(), 0);
+            route::replace(default, NextHop::Gateway(gateway_of(*own)))?;
+        }
+        Ok(())
+    })?
 }
 
 /// Puts a sandbox's interface on the bridge, which it has left if the bridge was removed and made again.
-pub(super) async fn attach(veth: &str, bridge: &str) -> Result<(), CommandError> {
-    if !exists(veth).await {
-        return Ok(()); // the sandbox is detected as broken and rebuilt
+pub(super) fn attach(veth: &str, bridge: &str) -> io::Result<()> {
+    // A sandbox without its interface is detected as broken and rebuilt.
+    if link::exists(veth)? {
+        link::attach(veth, bridge)?;
+        link::set_up(veth, None)?;
     }
-    let script = format!(
-        "link set dev {veth} master {bridge} up\n\
-         link set dev {veth} type bridge_slave hairpin on\n"
-    );
-    run("ip", &["-batch", "-"], &script).await.map(drop)
+    Ok(())
 }
 
-/// Removes a link; absent is fine.
-pub(super) async fn remove(link: &str) -> Result<(), CommandError> {
-    if !exists(link).await {
-        return Ok(());
-    }
-    match run("ip", &["link", "delete", "dev", link], "").await {
-        Err(error) if exists(link).await => Err(error),
-        _ => Ok(()), // it may go by itself when its namespace does
-    }
-}
-
-async fn inside(netns: &Path, args: &[&str], input: &str) -> Result<String, CommandError> {
-    let net = format!("--net={}", netns.display());
-    let mut all = vec![net.as_str(), "ip"];
-    all.extend_from_slice(args);
-    run("nsenter", &all, input).await
+fn addresses_of(link: &str) -> io::Result<Vec<IpNet>> {
+    let own = address::list()?.into_iter().filter(|it| it.link == link);
+    Ok(own.map(|it| it.address).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_node_whose_bridge_skips_address_translation_is_not_ready() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let key = dir.path().join("bridge-nf-call-iptables");
-        let absent = filter_bridge(&key).expect_err("no module");
-        assert!(absent.contains("modprobe br_netfilter"), "{absent}");
-        for found in ["0\n", "1\n"] {
-            std::fs::write(&key, found).expect("key");
-            assert_eq!(filter_bridge(&key), Ok(()));
-            let now = std::fs::read_to_string(&key).expect("key");
-            assert_eq!(now.trim(), "1");
-        }
-    }
 
     #[test]
     fn names_fit_the_kernel() {

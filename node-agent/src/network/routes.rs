@@ -12,16 +12,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, PerFamily, pod_cidrs};
-use corten_base::command::{CommandError, run};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::Cache;
+use corten_net::link::Vxlan;
+use corten_net::route::NextHop;
+use corten_net::{address, link, neighbor, route};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 
-use super::links::{self, mac};
-use super::sysctl;
+use super::links::mac;
+use super::{netlink, sysctl};
 
 /// How pods of other hosts are reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -54,6 +57,7 @@ const VXLAN_ID: u32 = 1;
 const RESYNC: Duration = Duration::from_secs(60);
 
 /// Sets routes as nodes come, go and move.
+#[derive(Clone)]
 pub struct RouteReconciler {
     /// This node's name.
     pub node: String,
@@ -93,9 +97,13 @@ impl RouteReconciler {
         let mut resync = tokio::time::interval_at(tokio::time::Instant::now() + RESYNC, RESYNC);
         resync.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            if let Err(error) = self.sync(&mut applied).await {
-                tracing::warn!(%error, "cannot set routes to other nodes; trying again");
-            }
+            let reconciler = self.clone();
+            let synced = netlink(move || {
+                reconciler.sync(&mut applied);
+                Ok(applied)
+            });
+            let Ok(now) = synced.await else { return };
+            applied = now;
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
@@ -106,7 +114,7 @@ impl RouteReconciler {
         }
     }
 
-    async fn sync(&self, applied: &mut Applied) -> Result<(), CommandError> {
+    fn sync(&self, applied: &mut Applied) {
         let nodes = self.nodes.list();
         let refused = refused_cidrs(&nodes, &self.node, self.cluster_cidr);
         for (node, pods) in refused.difference(&applied.refused) {
@@ -121,8 +129,10 @@ impl RouteReconciler {
         let own = nodes.iter().find(|node| name(node) == self.node);
         let own = own.map(|node| pod_cidrs(node)).unwrap_or_default();
         for (pods, peer) in &applied.peers {
-            if !wanted.contains_key(pods) {
-                self.forget(peer, &wanted).await;
+            if !wanted.contains_key(pods)
+                && let Err(error) = self.forget(peer, &wanted)
+            {
+                tracing::warn!(%pods, %error, "cannot delete the route to a node");
             }
         }
         let is_same =
@@ -135,18 +145,20 @@ impl RouteReconciler {
             refused,
         };
         if applied.routed.len() == applied.peers.len() {
-            return Ok(());
+            return;
         }
-        let local = segments(&run("ip", &["-o", "address", "show"], "").await?);
+        let local: Vec<IpNet> = match address::list() {
+            Ok(all) => all.into_iter().map(|it| it.address).collect(),
+            Err(error) => {
+                return tracing::warn!(%error, "cannot set routes to other nodes; trying again");
+            }
+        };
         let mut vxlan_made = false;
         for (pods, peer) in &applied.peers {
             if applied.routed.contains(pods) {
                 continue;
             }
-            match self
-                .route(peer, &local, &applied.own, &mut vxlan_made)
-                .await
-            {
+            match self.route(peer, &local, &applied.own, &mut vxlan_made) {
                 Ok(()) => drop(applied.routed.insert(*pods)),
                 // One node's bad address must not cut off the others.
                 Err(error) => {
@@ -154,101 +166,64 @@ impl RouteReconciler {
                 }
             }
         }
-        Ok(())
     }
 
-    async fn route(
+    fn route(
         &self,
         peer: &Peer,
-        local: &[(IpAddr, IpNet)],
+        local: &[IpNet],
         own: &[IpNet],
         vxlan_made: &mut bool,
-    ) -> Result<(), CommandError> {
+    ) -> corten_net::Result<()> {
         if let Some((host, next_hop)) = self.hosts.of(Family::of(peer.pods)).zip(peer.next_hop)
             && is_direct(self.overlay, local, host, next_hop)
         {
-            let line = format!("route replace {} via {next_hop}\n", peer.pods);
-            return run("ip", &["-batch", "-"], &line).await.map(drop);
+            return route::replace(peer.pods, NextHop::Gateway(next_hop));
         }
         if !*vxlan_made {
-            self.ensure_vxlan(own).await?;
+            self.ensure_vxlan(own)?;
             *vxlan_made = true;
         }
-        self.tunnel(peer).await
+        let (name, mac, gateway) = (&self.vxlan, mac(peer.host), peer.pods.network());
+        neighbor::replace_fdb(name, mac, peer.host)?;
+        neighbor::replace(name, gateway, mac)?;
+        route::replace(peer.pods, NextHop::OnLink(gateway, name))
     }
 
-    /// Removes a peer's route and tunnel entries. They may already be gone with their link.
-    async fn forget(&self, peer: &Peer, remaining: &BTreeMap<IpNet, Peer>) {
-        let (name, mac, host) = (&self.vxlan, mac(peer.host), peer.host.to_string());
-        let gateway = peer.pods.network().to_string();
-        let _ = run("ip", &["route", "delete", &peer.pods.to_string()], "").await;
-        let _ = run("ip", &["neighbour", "delete", &gateway, "dev", name], "").await;
-        if remaining.values().all(|other| other.host != peer.host) {
-            let entry = [
-                "fdb",
-                "delete",
-                &mac,
-                "dev",
-                name,
-                "dst",
-                &host,
-                "self",
-                "permanent",
-            ];
-            let _ = run("bridge", &entry, "").await;
+    /// Removes a peer's route and tunnel entries.
+    fn forget(&self, peer: &Peer, remaining: &BTreeMap<IpNet, Peer>) -> corten_net::Result<()> {
+        let (name, is_last) = (
+            &self.vxlan,
+            remaining.values().all(|other| other.host != peer.host),
+        );
+        let mut result = route::delete(peer.pods).and(neighbor::delete(name, peer.pods.network()));
+        if is_last {
+            result = result.and(neighbor::delete_fdb(name, mac(peer.host), peer.host));
         }
+        result
     }
 
-    async fn ensure_vxlan(&self, own: &[IpNet]) -> Result<(), CommandError> {
-        let name = &self.vxlan;
-        if !links::exists(name).await {
-            let make = format!(
-                "link add {name} address {} type vxlan id {VXLAN_ID} local {} dstport {VXLAN_PORT} nolearning\n",
-                mac(self.hosts.primary()),
-                self.hosts.primary()
-            );
-            run("ip", &["-batch", "-"], &make).await?;
+    fn ensure_vxlan(&self, own: &[IpNet]) -> corten_net::Result<()> {
+        let (name, local) = (&self.vxlan, self.hosts.primary());
+        if !link::exists(name)? {
+            let vxlan = Vxlan {
+                id: VXLAN_ID,
+                local,
+                port: VXLAN_PORT,
+                mac: mac(local),
+            };
+            link::add_vxlan(name, vxlan)?;
         }
         sysctl::ignore_router_advertisements(name);
         // Set the MTU explicitly: the default for a link without a parent would cause fragmentation.
-        let mut batch = format!("link set dev {name} mtu {} up\n", self.mtu);
-        batch.extend(
-            own.iter()
-                .map(|cidr| links::add_address(cidr.network().into(), name)),
-        );
-        run("ip", &["-batch", "-"], &batch).await.map(drop)
-    }
-
-    async fn tunnel(&self, peer: &Peer) -> Result<(), CommandError> {
-        let (name, mac, gateway) = (&self.vxlan, mac(peer.host), peer.pods.network());
-        let host = peer.host.to_string();
-        run(
-            "bridge",
-            &[
-                "fdb",
-                "replace",
-                &mac,
-                "dev",
-                name,
-                "dst",
-                &host,
-                "self",
-                "permanent",
-            ],
-            "",
-        )
-        .await?;
-        let batch = format!(
-            "neighbour replace {gateway} lladdr {mac} dev {name} nud permanent\n\
-             route replace {} via {gateway} dev {name} onlink\n",
-            peer.pods
-        );
-        run("ip", &["-batch", "-"], &batch).await.map(drop)
+        link::set_up(name, Some(self.mtu))?;
+        own.iter()
+            .try_for_each(|cidr| address::replace(name, cidr.network().into()))
     }
 }
 
 fn name(node: &Node) -> &str {
-    node.metadata.name.as_deref().unwrap_or_default()
+    node.metadata.name()
 }
 
 /// The pod CIDRs that get no route, each with its node. Of two that overlap, this node's counts, or else the older node's.
@@ -307,21 +282,14 @@ fn peers(node: &Node, own: &str, underlay: Family) -> Vec<Peer> {
     pod_cidrs(node).into_iter().filter_map(peer).collect()
 }
 
-/// Our own address with the networks of the interface that carries it, from `ip -o address`.
-fn segments(text: &str) -> Vec<(IpAddr, IpNet)> {
-    let nets = text
-        .lines()
-        .filter_map(|line| line.split_whitespace().nth(3)?.parse::<IpNet>().ok());
-    nets.map(|net| (net.addr(), net.trunc())).collect()
-}
-
-fn is_direct(overlay: Overlay, local: &[(IpAddr, IpNet)], own: IpAddr, peer: IpAddr) -> bool {
+/// `local` has the addresses of this host, each with the prefix length of its subnet.
+fn is_direct(overlay: Overlay, local: &[IpNet], own: IpAddr, peer: IpAddr) -> bool {
     match overlay {
         Overlay::Direct => true,
         Overlay::Vxlan => false,
         Overlay::Auto => local
             .iter()
-            .any(|(address, net)| *address == own && net.contains(&peer)),
+            .any(|net| net.addr() == own && net.contains(&peer)),
     }
 }
 

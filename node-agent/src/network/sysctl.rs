@@ -6,7 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use corten_api::rules::ip::Family;
-use nix::sched::{CloneFlags, setns};
+use corten_base::command::run;
+
+use crate::traits::NetworkError;
 
 /// One directory per interface, and `all` and `default`. Absent on a kernel without IPv6.
 const IPV6: &str = "/proc/sys/net/ipv6/conf";
@@ -41,18 +43,11 @@ pub(super) fn ignore_router_advertisements(link: &str) {
     }
 }
 
-/// Prepares a pod's `eth0` before it is up. A pod without an IPv6 address gets no link-local one either.
-pub(super) async fn prepare_pod(netns: &Path, has_ipv6: bool) -> io::Result<()> {
-    let netns = std::fs::File::open(netns)?;
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    let prepare = move || {
-        setns(netns, CloneFlags::CLONE_NEWNET)?;
-        static_ipv6("eth0")?;
-        set_ipv6("eth0", "disable_ipv6", if has_ipv6 { "0" } else { "1" })
-    };
-    // `setns` is per thread, so it must not run on one of tokio's.
-    std::thread::Builder::new().spawn(move || sender.send(prepare()))?;
-    receiver.await.map_err(io::Error::other)?
+/// Prepares a pod's link before it is up, from inside its namespace.
+/// A pod without an IPv6 address gets no link-local one either.
+pub(super) fn prepare_pod(link: &str, has_ipv6: bool) -> io::Result<()> {
+    static_ipv6(link)?;
+    set_ipv6(link, "disable_ipv6", if has_ipv6 { "0" } else { "1" })
 }
 
 /// Duplicate address detection would delay the first packet by a second, and these addresses are unique.
@@ -73,8 +68,26 @@ pub(super) fn bridge_filter(family: Family) -> PathBuf {
     format!("/proc/sys/net/bridge/bridge-nf-call-{}tables", family.nft()).into()
 }
 
+/// Loads br_netfilter. It may be built in or modprobe may be missing; only the presence of its settings matters.
+pub(super) async fn load_bridge_filter() {
+    if !bridge_filter(Family::V4).exists()
+        && let Err(error) = run("modprobe", &["br_netfilter"], "").await
+    {
+        tracing::warn!(%error, "cannot load br_netfilter");
+    }
+}
+
+/// Enables netfilter on bridges. Without it, replies between pods of one node bypass reverse NAT, which breaks Services
+/// between them.
+pub(super) fn filter_bridge(key: &Path) -> Result<(), NetworkError> {
+    if !key.exists() {
+        return Err(NetworkError::NoBridgeFilter);
+    }
+    set(key, "1").map_err(|cause| NetworkError::Write(key.to_owned(), cause))
+}
+
 /// Writes only a different value, since /proc/sys may be read-only.
-pub(super) fn set(key: &Path, value: &str) -> io::Result<()> {
+fn set(key: &Path, value: &str) -> io::Result<()> {
     if is(key, value) {
         Ok(())
     } else {
@@ -89,6 +102,20 @@ fn is(key: &Path, value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_whose_bridge_skips_address_translation_is_not_ready() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let key = dir.path().join("bridge-nf-call-iptables");
+        let absent = filter_bridge(&key).expect_err("no module").to_string();
+        assert!(absent.contains("modprobe br_netfilter"), "{absent}");
+        for found in ["0\n", "1\n"] {
+            std::fs::write(&key, found).expect("key");
+            filter_bridge(&key).expect("enabled");
+            let now = std::fs::read_to_string(&key).expect("key");
+            assert_eq!(now.trim(), "1");
+        }
+    }
 
     #[test]
     fn an_uplink_keeps_listening_to_its_router_when_forwarding_starts() {

@@ -13,8 +13,8 @@ use crate::traits::Policies;
 
 /// How long one start waits. It then fails, which shows in the pod's status, and is tried again.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The first and the longest pause between reads of the kernel; each read is a process.
-const POLL: (Duration, Duration) = (Duration::from_millis(4), Duration::from_millis(250));
+/// The first and the longest pause between reads of the kernel.
+const POLL: (Duration, Duration) = (Duration::from_millis(4), Duration::from_millis(50));
 
 /// Waits until containers may start in the sandbox with these addresses; a hostNetwork pod has none.
 pub(super) async fn wait(shared: &Shared, ips: &[IpAddr]) -> Result<(), SpecError> {

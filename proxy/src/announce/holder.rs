@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::load_balancer::{
     ADDRESS, CANDIDATES, EXCLUDED_NODE, LEASE_LABEL, LEASE_NAMESPACE,
 };
@@ -90,10 +91,7 @@ impl Announcer {
 
     /// Runs until the Lease is deleted. One that is created again has a task of its own.
     async fn compete(self, ip: IpAddr, mut lease: Arc<Lease>) {
-        let config = election(
-            lease.metadata.name.as_deref().unwrap_or_default(),
-            &self.node,
-        );
+        let config = election(lease.metadata.name(), &self.node);
         let mut cached = Arc::clone(&lease);
         let (mut observed, mut since) = (lease.spec.clone(), Instant::now());
         let mut next_write = since;
@@ -210,12 +208,7 @@ fn holder(lease: &Lease) -> &str {
 }
 
 fn annotation<'a>(lease: &'a Lease, key: &str) -> Option<&'a str> {
-    lease
-        .metadata
-        .annotations
-        .as_ref()?
-        .get(key)
-        .map(String::as_str)
+    lease.metadata.annotation(key)
 }
 
 #[cfg(test)]

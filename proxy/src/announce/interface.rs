@@ -7,13 +7,12 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use corten_net::address;
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
-use nix::sys::socket::{
-    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrStorage, sendto, socket,
-};
+use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket};
 
-use super::{lifetime_seconds, netlink};
+use super::lifetime_seconds;
 
 /// The announced addresses of a host, on whichever interface.
 #[async_trait]
@@ -67,11 +66,12 @@ impl Interface {
     }
 
     fn find(wanted: impl Fn(IpNet) -> bool) -> io::Result<Option<Self>> {
-        let entries: Vec<_> = getifaddrs()?.collect();
-        Ok(entries.iter().find_map(|entry| {
-            let own = IpNet::with_netmask(ip_of(entry.address?)?, ip_of(entry.netmask?)?).ok()?;
-            let name = wanted(own).then(|| entry.interface_name.clone())?;
-            let mut same = entries.iter().filter(|other| other.interface_name == name);
+        let links: Vec<_> = getifaddrs()?.collect();
+        let matching = address::list()?
+            .into_iter()
+            .filter(|own| wanted(own.address));
+        Ok(matching.map(|own| own.link).find_map(|name| {
+            let mut same = links.iter().filter(|other| other.interface_name == name);
             let link = same.find_map(|other| other.address?.as_link_addr().copied())?;
             Some(Self { name, link })
         }))
@@ -87,12 +87,8 @@ impl Interface {
 
     /// Removes the address, unless it has expired already.
     pub async fn remove(&self, ip: IpAddr) -> io::Result<()> {
-        let index = self.index()?;
-        tokio::task::spawn_blocking(move || netlink::delete(index, ip)).await?
-    }
-
-    fn index(&self) -> io::Result<u32> {
-        u32::try_from(self.link.ifindex()).map_err(io::Error::other)
+        let name = self.name.clone();
+        Ok(tokio::task::spawn_blocking(move || address::delete(&name, ip.into())).await??)
     }
 
     fn add_in_time(&self, ip: IpAddr, mut elapsed: impl FnMut() -> Duration) -> io::Result<bool> {
@@ -102,9 +98,10 @@ impl Interface {
             if set.replace(seconds) == Some(seconds) {
                 return self.announce(ip).map(|()| true);
             }
-            netlink::replace(self.index()?, ip, seconds)?;
+            address::replace_passive(&self.name, ip, Some(seconds))?;
         }
-        netlink::delete(self.index()?, ip).map(|()| false)
+        address::delete(&self.name, ip.into())?;
+        Ok(false)
     }
 
     fn announce(&self, ip: IpAddr) -> io::Result<()> {
@@ -130,11 +127,6 @@ impl Interface {
         )?;
         Ok(())
     }
-}
-
-fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
-    let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
-    v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
 }
 
 /// An Ethernet broadcast with an ARP announcement (RFC 5227): a request whose sender and target are both the address.

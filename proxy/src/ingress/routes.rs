@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::gateway::objects::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
 use corten_api::rules::selector::LabelMap;
 use corten_api::rules::{gateway, ingress};
@@ -77,10 +78,10 @@ impl Objects {
     /// The Secrets that [`Objects::build`] needs.
     pub(super) fn secrets(&self) -> BTreeSet<ObjectName> {
         let gateways = gateway::resolve(&self.gateway_classes, &self.gateways, &self.grants);
-        let of_ingresses = self.ingresses.iter().flat_map(|it| {
-            ingress::secrets_of(it)
-                .map(|name| (it.metadata.namespace.as_deref().unwrap_or_default(), name))
-        });
+        let of_ingresses = self
+            .ingresses
+            .iter()
+            .flat_map(|it| ingress::secrets_of(it).map(|name| (it.metadata.namespace(), name)));
         let all = gateways
             .iter()
             .flat_map(gateway::Resolved::secrets)

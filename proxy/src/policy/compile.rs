@@ -12,6 +12,7 @@
 
 use std::net::IpAddr;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::ip::Family;
 use corten_api::rules::network_policy::known_set;
 use ipnet::IpNet;
@@ -271,7 +272,7 @@ fn range<T: PartialEq + std::fmt::Display>(first: T, last: T) -> String {
 
 /// The API server assigns UIDs, so one is safe inside a script.
 fn uid(pod: &PodInfo) -> &str {
-    pod.metadata.uid.as_deref().unwrap_or_default()
+    pod.metadata.uid()
 }
 
 /// The first bytes of a SHA-256 in hex. With a weaker hash, users could choose names that put them in another group.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::selector::compile;
 use corten_client::ObjectName;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
@@ -81,7 +82,7 @@ fn nearest(
 }
 
 fn name(policy: &NetworkPolicy) -> &str {
-    policy.metadata.name.as_deref().unwrap_or_default()
+    policy.metadata.name()
 }
 
 fn peer(peer: &NetworkPolicyPeer) -> String {

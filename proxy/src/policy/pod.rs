@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use corten_api::codec::Decode;
+use corten_api::rules::MetaExt;
 use corten_api::rules::pod::{is_terminal, long_running_containers};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::object::Cached;
@@ -41,7 +42,7 @@ impl PodInfo {
     }
 
     pub fn namespace(&self) -> &str {
-        self.metadata.namespace.as_deref().unwrap_or_default()
+        self.metadata.namespace()
     }
 
     /// The number of a named container port.

@@ -1,13 +1,13 @@
 //! Deletes stale UDP conntrack entries.
 //!
 //! An entry pins a flow to its first endpoint for as long as the client keeps sending. Once it is deleted, the next
-//! packet is balanced by the current rules. Selection is pure; the `conntrack` tool lists and deletes.
+//! packet is balanced by the current rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use corten_api::rules::ip::Family;
-use corten_base::command::{CommandError, run};
+use corten_net::conntrack::{self, Connection};
 
 use super::model::{Model, PortName, Protocol, ServicePort};
 use super::ruleset::Scope;
@@ -22,32 +22,15 @@ pub struct Flow {
 }
 
 impl Flow {
-    /// `udp 17 29 src=.. dst=.. sport=.. dport=.. [UNREPLIED] src=.. dst=.. sport=.. dport=.. mark=0 use=1`
-    fn parse(line: &str) -> Option<Self> {
-        let pairs = line
-            .split_whitespace()
-            .filter_map(|word| word.split_once('='));
-        let mut values = pairs
-            .filter(|(key, _)| matches!(*key, "src" | "dst" | "sport" | "dport"))
-            .map(|(_, value)| value);
-        let (_client, service) = (values.next()?, values.next()?.parse().ok()?);
-        let (_client, port) = (values.next()?, values.next()?.parse().ok()?);
-        let (endpoint, _) = (values.next()?.parse().ok()?, values.next()?);
-        Some(Self {
-            service: SocketAddr::new(service, port),
-            endpoint: SocketAddr::new(endpoint, values.next()?.parse().ok()?),
-        })
-    }
-
     fn is_translated(&self) -> bool {
         self.service != self.endpoint
     }
 }
 
 /// Node state needed to attribute a flow to a Service.
-pub struct Context<'a> {
+pub struct Context {
     /// The ranges of the cluster.
-    pub scope: &'a Scope,
+    pub scope: Scope,
     /// This node's own addresses, where node ports are.
     pub node_addresses: BTreeSet<IpAddr>,
     /// Cluster addresses of Services that another proxy serves.
@@ -68,13 +51,36 @@ pub fn may_make_flows_stale(before: &Model, now: &Model) -> bool {
     lost || udp(now).any(|(name, _)| !before.contains_key(name))
 }
 
-/// The stale flows in `listing` (output of `conntrack -L`): to removed endpoints, started while the Service had no
-/// endpoint, or to deleted Services and ports. `before` is the previous model, empty at startup.
-pub fn stale(listing: &str, before: &Model, now: &Model, context: &Context<'_>) -> BTreeSet<Flow> {
-    let frontends = Frontends::new(before, now, context.scope);
-    let is_stale = |flow: &Flow| {
+/// Deletes the stale UDP flows of the scope's IP family from the kernel, and returns them. It blocks.
+pub fn delete_stale(
+    before: &Model,
+    now: &Model,
+    context: &Context,
+) -> corten_net::Result<BTreeSet<Flow>> {
+    let is_stale = stale(before, now, context);
+    let flow = |connection: &Connection| Flow {
+        service: connection.destination,
+        endpoint: connection.reply_source,
+    };
+    let deleted =
+        conntrack::delete(&|connection| connection.is_udp && is_stale(&flow(connection)))?;
+    Ok(deleted.iter().map(flow).collect())
+}
+
+/// Selects the flows to removed endpoints, those started while the Service had no endpoint, and those to deleted Services
+/// and ports. `before` is the previous model, empty at startup.
+fn stale<'a>(
+    before: &'a Model,
+    now: &'a Model,
+    context: &'a Context,
+) -> impl Fn(&Flow) -> bool + 'a {
+    let frontends = Frontends::new(before, now, &context.scope);
+    move |flow| {
         let address = &flow.service.ip();
-        if context.scope.node_local.contains(address) || context.others.contains(address) {
+        if Family::of(*address) != context.scope.family()
+            || context.scope.node_local.contains(address)
+            || context.others.contains(address)
+        {
             return false;
         }
         let at_node = || {
@@ -90,9 +96,7 @@ pub fn stale(listing: &str, before: &Model, now: &Model, context: &Context<'_>) 
             // Its Service was deleted before this process started.
             None => flow.is_translated() && context.scope.service_cidr.contains(address),
         }
-    };
-    let flows = listing.lines().filter_map(Flow::parse);
-    flows.filter(is_stale).collect()
+    }
 }
 
 /// Service ports by frontend address; `None` for those only in the previous model.
@@ -132,47 +136,17 @@ impl<'a> Frontends<'a> {
     }
 }
 
-pub(crate) fn udp(model: &Model) -> impl Iterator<Item = (&PortName, &ServicePort)> {
+/// The part of the model that flows depend on.
+pub(crate) fn udp_ports(model: &Model) -> Model {
+    udp(model)
+        .map(|(name, port)| (name.clone(), port.clone()))
+        .collect()
+}
+
+fn udp(model: &Model) -> impl Iterator<Item = (&PortName, &ServicePort)> {
     model
         .iter()
         .filter(|(_, port)| port.protocol == Protocol::Udp)
-}
-
-/// The kernel's UDP entries of one family, as `conntrack` prints them.
-pub async fn list(family: Family) -> Result<String, CommandError> {
-    run(
-        "conntrack",
-        &["-L", "-f", family.choose("ipv4", "ipv6"), "-p", "udp"],
-        "",
-    )
-    .await
-}
-
-/// Deletes the flows. `conntrack` exits with 1 when there was none, which is no fault: clients come and go.
-pub async fn delete(stale: &BTreeSet<Flow>) {
-    for flow in stale {
-        let [service, endpoint] = [flow.service, flow.endpoint];
-        let (service_port, endpoint_port) =
-            (service.port().to_string(), endpoint.port().to_string());
-        let (service_ip, endpoint_ip) = (service.ip().to_string(), endpoint.ip().to_string());
-        let args = [
-            "-D",
-            "-p",
-            "udp",
-            "--orig-dst",
-            &service_ip,
-            "--orig-port-dst",
-            &service_port,
-            "--reply-src",
-            &endpoint_ip,
-            "--reply-port-src",
-            &endpoint_port,
-        ];
-        match run("conntrack", &args, "").await {
-            Ok(_) | Err(CommandError::Failed { .. }) => {}
-            Err(error) => tracing::warn!(%error, "stale UDP flows may linger"),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -5,21 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, cluster_ips, source_ranges};
+use corten_api::rules::keys::LABEL_HEADLESS;
 use corten_api::validation::addresses::meant_ip;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort};
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// Label by which a slice names its Service.
-pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
-
 /// Labels that make node proxies skip a Service or EndpointSlice: it is served by another proxy, or headless.
-const SKIP_LABELS: [&str; 2] = [
-    "service.kubernetes.io/service-proxy-name",
-    "service.kubernetes.io/headless",
-];
+const SKIP_LABELS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", LABEL_HEADLESS];
 
 /// Whether this proxy must leave a Service or a slice alone.
 pub fn is_skipped(metadata: &ObjectMeta) -> bool {
@@ -209,8 +205,8 @@ pub fn service_ports(
     let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
     let make = |port: &ApiPort| {
         let name = PortName {
-            namespace: service.metadata.namespace.clone().unwrap_or_default(),
-            service: service.metadata.name.clone().unwrap_or_default(),
+            namespace: service.metadata.namespace().to_owned(),
+            service: service.metadata.name().to_owned(),
             port: port.name.clone().unwrap_or_default(),
         };
         let protocol = Protocol::parse(port.protocol.as_deref());

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, cluster_ips};
+use corten_api::rules::keys::{LABEL_SERVICE_NAME, LABEL_ZONE};
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use corten_client::ObjectName;
@@ -18,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Interval;
 
 use super::health::{self, HealthPorts};
-use super::model::{Model, PortName, SERVICE_NAME_LABEL, is_skipped, service_ports};
+use super::model::{Model, PortName, is_skipped, service_ports};
 use super::ruleset::{Ruleset, Scope, Table, compute, diff, full};
 use super::{affinity, conntrack};
 use crate::{host, nft};
@@ -34,12 +36,12 @@ const CHECK: Duration = Duration::from_secs(10);
 
 /// The key of [`BY_SERVICE`].
 pub fn service_of(slice: &EndpointSlice) -> Vec<String> {
-    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = slice.metadata.namespace();
     let label = slice
         .metadata
         .labels
         .as_ref()
-        .and_then(|labels| labels.get(SERVICE_NAME_LABEL));
+        .and_then(|labels| labels.get(LABEL_SERVICE_NAME));
     label
         .map(|service| vec![format!("{namespace}/{service}")])
         .unwrap_or_default()
@@ -248,11 +250,7 @@ impl Sync {
         // Flows can become stale without a change of rules.
         self.delete_stale_flows(scope, state.followed.as_ref(), &state.model)
             .await;
-        state.followed = Some(
-            conntrack::udp(&state.model)
-                .map(|(name, port)| (name.clone(), port.clone()))
-                .collect(),
-        );
+        state.followed = Some(conntrack::udp_ports(&state.model));
         true
     }
 
@@ -261,21 +259,20 @@ impl Sync {
         if before.is_some_and(|before| !conntrack::may_make_flows_stale(before, now)) {
             return;
         }
-        let listing = match conntrack::list(scope.family()).await {
-            Ok(listing) => listing,
-            Err(error) => {
-                tracing::warn!(%error, "stale UDP flows may linger");
-                return;
-            }
-        };
         let context = conntrack::Context {
-            scope,
+            scope: scope.clone(),
             node_addresses: host::addresses(),
             others: self.addresses_of_others(),
         };
-        let nothing = Model::new();
-        let before = before.unwrap_or(&nothing);
-        conntrack::delete(&conntrack::stale(&listing, before, now, &context)).await;
+        let (before, now) = (
+            before.cloned().unwrap_or_default(),
+            conntrack::udp_ports(now),
+        );
+        let deleted =
+            corten_base::tasks::blocking(move || conntrack::delete_stale(&before, &now, &context));
+        if let Ok(Err(error)) = deleted.await {
+            tracing::warn!(%error, "stale UDP flows may linger");
+        }
     }
 
     fn addresses_of_others(&self) -> BTreeSet<IpAddr> {
@@ -338,9 +335,7 @@ impl Sync {
 /// The zone that a node is in.
 fn zone(node: &Node) -> Option<&str> {
     let labels = node.metadata.labels.as_ref()?;
-    labels
-        .get("topology.kubernetes.io/zone")
-        .map(String::as_str)
+    labels.get(LABEL_ZONE).map(String::as_str)
 }
 
 fn named(service: &Service) -> Vec<ObjectName> {

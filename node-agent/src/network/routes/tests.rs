@@ -1,12 +1,13 @@
 //! Which routes there are. The last test needs root.
 
+use corten_base::command::run;
+
 use super::*;
 
 #[test]
 fn a_peer_is_direct_only_on_our_own_segment() {
-    let text = "1: lo    inet 127.0.0.1/8 scope host lo\n2: u0    inet 192.168.77.1/24 brd 192.168.77.255 scope global u0\n\
-                    3: cn0    inet 10.244.0.1/24 scope global cn0\n";
-    let local = segments(text);
+    let local = ["127.0.0.1/8", "192.168.77.1/24", "10.244.0.1/24"]
+        .map(|net| net.parse().expect("a network"));
     let own = IpAddr::from([192, 168, 77, 1]);
     for (overlay, peer, expected) in [
         (Overlay::Auto, [192, 168, 77, 2], true),
@@ -112,7 +113,7 @@ async fn check_routes() {
     };
     let mut applied = Applied::default();
     let mut routes = async || {
-        reconciler.sync(&mut applied).await.expect("a pass");
+        reconciler.sync(&mut applied);
         let text = run("ip", &["route"], "").await.expect("routes");
         let lines = text.lines().filter(|line| line.contains("via"));
         lines.map(str::trim).collect::<Vec<_>>().join(", ")

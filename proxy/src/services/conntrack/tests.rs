@@ -1,4 +1,4 @@
-//! Which flows are stale, over listings as `conntrack` prints them. `proxy/tests/kernel.rs` has the same with real flows.
+//! Which flows are stale. `proxy/tests/kernel` has the same with real flows.
 
 use serde_json::json;
 
@@ -54,23 +54,12 @@ fn scope() -> Scope {
 fn ends(service: &str, endpoint: &str, before: &Model, now: &Model) -> bool {
     let [service, endpoint]: [SocketAddr; 2] =
         [service, endpoint].map(|address| address.parse().expect("an address"));
-    let listing = format!(
-        "conntrack v1.4.7 (conntrack-tools): 1 flow entries have been shown.\n\
-         udp      17 29 src=10.244.0.5 dst={} sport=40000 dport={} [UNREPLIED] \
-         src={} dst=10.244.0.5 sport={} dport=40000 mark=0 use=1\n",
-        service.ip(),
-        service.port(),
-        endpoint.ip(),
-        endpoint.port()
-    );
     let context = Context {
-        scope: &scope(),
+        scope: scope(),
         node_addresses: BTreeSet::from([IpAddr::from([192, 0, 2, 1])]),
         others: BTreeSet::from([IpAddr::from([10, 96, 0, 77])]),
     };
-    let found = stale(&listing, before, now, &context);
-    assert!(found.is_empty() || found == BTreeSet::from([Flow { service, endpoint }]));
-    !found.is_empty()
+    stale(before, now, &context)(&Flow { service, endpoint })
 }
 
 #[test]

@@ -144,20 +144,18 @@ fn a_udp_client_follows_the_target_port_and_flows_of_other_ports_stay() {
         apply(Some(&rules), &now).await;
         assert_eq!(by_address.ask().await, 5001, "the kernel keeps to the flow");
         assert!(conntrack::may_make_flows_stale(&before, &now));
-        let listing = conntrack::list(Family::V4).await.expect("flows");
         let context = Context {
-            scope: &scope(),
+            scope: scope(),
             node_addresses: host::addresses(),
             others: BTreeSet::new(),
         };
-        let stale = conntrack::stale(&listing, &before, &now, &context);
+        let stale = conntrack::delete_stale(&before, &now, &context).expect("flows");
         let endpoint = at(IpAddr::from([10, 244, 0, 1]), 5001);
         let flow = |service| Flow { service, endpoint };
         assert_eq!(
             stale,
             [at(cluster_ip, 53), at(NODE, 30053)].map(flow).into()
         );
-        conntrack::delete(&stale).await;
         assert_eq!(by_address.ask().await, 5002);
         assert_eq!(by_node_port.ask().await, 5002);
         assert_eq!(other.ask().await, 5001);

@@ -1,0 +1,28 @@
+//! The kernel's network configuration, over netlink(7). It knows no pod and no Service.
+//!
+//! Each function acts on the network namespace of the calling thread, and blocks until the kernel has responded. That can
+//! take milliseconds, so async code calls them on the blocking pool. Invariant: deleting what does not exist succeeds.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! address, route, neighbor  what is configured on a link
+//! link                      bridges, veth pairs and VXLAN devices
+//! conntrack, nftables       tracked connections; elements of sets
+//! namespace, socket         another network namespace; one netlink request
+//! error                     what failed
+//! ```
+
+#![warn(missing_docs)]
+
+pub mod address;
+pub mod conntrack;
+mod error;
+pub mod link;
+pub mod namespace;
+pub mod neighbor;
+pub mod nftables;
+pub mod route;
+mod socket;
+
+pub use error::{Error, Result};

@@ -1,0 +1,138 @@
+//! Creates, changes and deletes network interfaces, by name.
+
+use std::fs::File;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_route::RouteNetlinkMessage::{DelLink, NewLink};
+use netlink_packet_route::link::{
+    InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVeth, InfoVxlan,
+    LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+};
+
+use crate::error::{Result, during, found};
+use crate::socket::change;
+
+/// An Ethernet address.
+pub type Mac = [u8; 6];
+
+/// Whether a link has this name.
+pub fn exists(name: &str) -> Result<bool> {
+    during(format_args!("look up {name}"), || {
+        Ok(found(index(name))?.is_some())
+    })
+}
+
+/// Not from /sys, which shows the network namespace of whoever mounted it.
+pub(crate) fn index(name: &str) -> io::Result<u32> {
+    Ok(nix::net::if_::if_nametoindex(name)?)
+}
+
+/// Creates a bridge, which is down. Fails if the name is taken.
+pub fn add_bridge(name: &str, mac: Mac) -> Result<()> {
+    let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]);
+    during(format_args!("add the bridge {name}"), || {
+        add(name, vec![LinkAttribute::Address(mac.to_vec()), kind])
+    })
+}
+
+/// Creates a veth pair, which is down. Its end `peer` is in the namespace that is mounted at `netns`.
+pub fn add_veth(name: &str, peer: &str, netns: &Path, mtu: u32) -> Result<()> {
+    during(format_args!("add the veth pair {name}"), || {
+        let netns = File::open(netns)?;
+        let inside = vec![
+            LinkAttribute::Mtu(mtu),
+            LinkAttribute::NetNsFd(netns.as_raw_fd()),
+        ];
+        let peer = InfoData::Veth(InfoVeth::Peer(named(peer, inside)));
+        let kind = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(peer)];
+        add(
+            name,
+            vec![LinkAttribute::Mtu(mtu), LinkAttribute::LinkInfo(kind)],
+        )
+    })
+}
+
+/// A VXLAN device that does not learn: its peers are set with [`crate::neighbor::replace_fdb`].
+#[derive(Clone, Copy, Debug)]
+pub struct Vxlan {
+    /// The VXLAN network identifier.
+    pub id: u32,
+    /// The source address of its UDP packets.
+    pub local: IpAddr,
+    /// Their destination port.
+    pub port: u16,
+    /// The device's own address.
+    pub mac: Mac,
+}
+
+/// Creates a VXLAN device, which is down. Fails if the name is taken.
+pub fn add_vxlan(name: &str, vxlan: Vxlan) -> Result<()> {
+    let local = match vxlan.local {
+        IpAddr::V4(ip) => InfoVxlan::Local(ip),
+        IpAddr::V6(ip) => InfoVxlan::Local6(ip),
+    };
+    let data = vec![
+        InfoVxlan::Id(vxlan.id),
+        local,
+        InfoVxlan::Port(vxlan.port),
+        InfoVxlan::Learning(false),
+    ];
+    let kind = vec![
+        LinkInfo::Kind(InfoKind::Vxlan),
+        LinkInfo::Data(InfoData::Vxlan(data)),
+    ];
+    during(format_args!("add the VXLAN device {name}"), || {
+        add(
+            name,
+            vec![
+                LinkAttribute::Address(vxlan.mac.to_vec()),
+                LinkAttribute::LinkInfo(kind),
+            ],
+        )
+    })
+}
+
+/// Sets a link up, and its MTU in bytes if one is given.
+pub fn set_up(name: &str, mtu: Option<u32>) -> Result<()> {
+    let mut link = named(name, mtu.map(LinkAttribute::Mtu).into_iter().collect());
+    (link.header.flags, link.header.change_mask) = (LinkFlags::Up, LinkFlags::Up);
+    during(format_args!("set {name} up"), || change(NewLink(link), 0))
+}
+
+/// Makes a link a port of the bridge, in hairpin mode: frames may leave by the port that they came in by.
+pub fn attach(name: &str, bridge: &str) -> Result<()> {
+    let hairpin = InfoPortData::BridgePort(vec![InfoBridgePort::HairpinMode(true)]);
+    let port = vec![
+        LinkInfo::PortKind(InfoPortKind::Bridge),
+        LinkInfo::PortData(hairpin),
+    ];
+    during(format_args!("attach {name} to {bridge}"), || {
+        // The kernel takes a port's settings only from a link that is a port already.
+        change(
+            NewLink(named(name, vec![LinkAttribute::Controller(index(bridge)?)])),
+            0,
+        )?;
+        change(NewLink(named(name, vec![LinkAttribute::LinkInfo(port)])), 0)
+    })
+}
+
+/// Deletes a link. Deleting one end of a veth pair deletes both.
+pub fn delete(name: &str) -> Result<()> {
+    during(format_args!("delete {name}"), || {
+        found(change(DelLink(named(name, Vec::new())), 0)).map(drop)
+    })
+}
+
+fn add(name: &str, attributes: Vec<LinkAttribute>) -> io::Result<()> {
+    change(NewLink(named(name, attributes)), NLM_F_CREATE | NLM_F_EXCL)
+}
+
+fn named(name: &str, attributes: Vec<LinkAttribute>) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.attributes = [vec![LinkAttribute::IfName(name.to_owned())], attributes].concat();
+    link
+}

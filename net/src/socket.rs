@@ -1,0 +1,90 @@
+//! Sends netlink requests to the kernel and reads its responses.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use netlink_packet_core::{
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkDeserializable,
+    NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+};
+use netlink_packet_route::RouteNetlinkMessage;
+use nix::errno::Errno;
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
+};
+
+/// The flags that create an object, or replace the one that exists.
+pub(crate) const REPLACE: u16 = NLM_F_CREATE | NLM_F_REPLACE;
+/// The kernel puts at most this much of a dump into one datagram.
+const DATAGRAM_BYTES: usize = 32 << 10;
+
+/// A netlink socket. After an error that is not the kernel's response, a part of the response may be unread.
+pub(crate) struct Socket(OwnedFd);
+
+impl Socket {
+    pub(crate) fn open(protocol: SockProtocol) -> io::Result<Self> {
+        let flags = SockFlag::SOCK_CLOEXEC;
+        Ok(Self(socket(
+            AddressFamily::Netlink,
+            SockType::Raw,
+            flags,
+            protocol,
+        )?))
+    }
+
+    /// Sends a request, and passes each message of the response to `each`.
+    pub(crate) fn request<M>(
+        &self,
+        message: M,
+        flags: u16,
+        each: &mut dyn FnMut(M),
+    ) -> io::Result<()>
+    where
+        M: NetlinkSerializable + NetlinkDeserializable,
+    {
+        // A dump ends with NLMSG_DONE, and any other request with its acknowledgement.
+        let ack = if flags & NLM_F_DUMP == NLM_F_DUMP {
+            0
+        } else {
+            NLM_F_ACK
+        };
+        let mut header = NetlinkHeader::default();
+        header.flags = NLM_F_REQUEST | ack | flags;
+        let mut request = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message));
+        request.finalize();
+        let mut buffer = vec![0; request.buffer_len()];
+        request.serialize(&mut buffer);
+        send(self.0.as_raw_fd(), &buffer, MsgFlags::empty())?;
+        buffer.resize(DATAGRAM_BYTES, 0);
+        loop {
+            let mut rest = match recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
+                Err(Errno::EINTR) => continue,
+                length => &buffer[..length?],
+            };
+            while !rest.is_empty() {
+                let response = NetlinkMessage::<M>::deserialize(rest).map_err(io::Error::other)?;
+                let length = (response.header.length as usize).next_multiple_of(4);
+                rest = rest.get(length..).unwrap_or_default();
+                match response.payload {
+                    NetlinkPayload::InnerMessage(message) => each(message),
+                    NetlinkPayload::Error(error) => return status(error.raw_code()),
+                    NetlinkPayload::Done(done) => return status(done.code),
+                    _ => {}
+                }
+            }
+        }
+    }
+}
+
+/// The kernel sends 0 or a negated errno.
+fn status(code: i32) -> io::Result<()> {
+    match code {
+        0 => Ok(()),
+        _ => Err(io::Error::from_raw_os_error(-code)),
+    }
+}
+
+/// Makes one change by rtnetlink(7). The kernel makes it within the call that sends it.
+pub(crate) fn change(message: RouteNetlinkMessage, flags: u16) -> io::Result<()> {
+    Socket::open(SockProtocol::NetlinkRoute)?.request(message, flags, &mut drop)
+}

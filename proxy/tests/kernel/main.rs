@@ -1,0 +1,4 @@
+//! The proxy's rules in a real kernel.
+
+mod policy;
+mod services;
