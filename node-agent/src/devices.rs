@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::devices::{PodClaim, allocation, is_reserved_for, refers_to, results};
 use corten_base::shutdown::Shutdown;
 use corten_client::Client;
@@ -20,7 +21,7 @@ use self::drivers::Drivers;
 use crate::config::Config;
 use crate::plugins::Handler;
 use crate::supervisor::record::{boot_id, read_json, write_json, write_json_durably};
-use crate::traits::PodRef;
+use crate::traits::{PodRef, SetupError, SourceError};
 
 /// In the pod's directory: the prepared devices by entry of `spec.resourceClaims`.
 const POD_FILE: &str = "devices.json";
@@ -80,7 +81,7 @@ impl Devices {
     }
 
     /// Prepares all claims of the pod. After one success, it needs neither API server nor drivers until a reboot.
-    pub async fn prepare(&self, pod: &Pod, pod_dir: &Path) -> Result<(), String> {
+    pub async fn prepare(&self, pod: &Pod, pod_dir: &Path) -> Result<(), SetupError> {
         let has_claims = pod
             .spec
             .as_ref()
@@ -97,12 +98,11 @@ impl Devices {
             }
             by_entry.insert(entry.entry, devices);
         }
-        write_json(&pod_dir.join(POD_FILE), &ThisBoot::new(by_entry))
-            .map_err(|error| error.to_string())
+        write_json(&pod_dir.join(POD_FILE), &ThisBoot::new(by_entry)).map_err(SetupError::from)
     }
 
     /// Ends the pod's use of its claims. It needs no API object, and can be repeated.
-    pub async fn unprepare(&self, pod_uid: &str) -> Result<(), String> {
+    pub async fn unprepare(&self, pod_uid: &str) -> Result<(), SetupError> {
         let mut result = Ok(());
         for (path, held) in self.checkpoints() {
             if held.pods.contains(pod_uid) {
@@ -117,16 +117,17 @@ impl Devices {
         &self,
         pod_dir: &Path,
         container: &Container,
-        config: &mut serde_json::Value,
-    ) -> Result<(), String> {
+        config: &mut oci_spec::runtime::Spec,
+    ) -> Result<(), SetupError> {
         let mut ids = Vec::new();
         for wanted in container
             .resources
             .iter()
             .flat_map(|resources| resources.claims.iter().flatten())
         {
-            let mut prepared =
-                prepared_for(pod_dir).ok_or("the pod's resource claims are not prepared")?;
+            let mut prepared = prepared_for(pod_dir).ok_or_else(|| {
+                SetupError::Pending("the pod's resource claims are not prepared".to_owned())
+            })?;
             let request = wanted.request.as_deref().unwrap_or_default();
             let serves = |device: &Device| {
                 request.is_empty()
@@ -164,31 +165,40 @@ impl Devices {
         &self,
         pod: &PodRef,
         entry: &PodClaim,
-    ) -> Result<ResourceClaim, String> {
-        let name = entry
-            .claim
-            .as_ref()
-            .ok_or_else(|| format!("the ResourceClaim for {:?} is not created yet", entry.entry))?;
+    ) -> Result<ResourceClaim, SetupError> {
+        let name = entry.claim.as_ref().ok_or_else(|| {
+            SetupError::Pending(format!(
+                "the ResourceClaim for {:?} is not created yet",
+                entry.entry
+            ))
+        })?;
         match self.client.get(&pod.namespace, name).await {
             Ok(claim) if entry.accepts(&claim, &pod.uid) && is_reserved_for(&claim, &pod.uid) => {
                 Ok(claim)
             }
-            Ok(_) => Err(format!("ResourceClaim {name} is not reserved for this pod")),
-            Err(error) => Err(format!("reading ResourceClaim {name}: {error}")),
+            Ok(_) => Err(SetupError::Pending(format!(
+                "ResourceClaim {name} is not reserved for this pod"
+            ))),
+            Err(error) => Err(SourceError::Read {
+                kind: "ResourceClaim",
+                name: name.clone(),
+                cause: error.to_string(),
+            }
+            .into()),
         }
     }
 
-    async fn acquire(&self, new: Checkpoint, pod_uid: &str) -> Result<Vec<Device>, String> {
+    async fn acquire(&self, new: Checkpoint, pod_uid: &str) -> Result<Vec<Device>, SetupError> {
         let _serialized = self.drivers.lock(&new.driver).await;
         // Before the checkpoint: a pod whose driver never ran must remain deletable.
         let connection = self.drivers.connection(&new.driver)?;
         let path = self.dir.join(format!("{}_{}.json", new.uid, new.driver));
         // The API frees a device as soon as its pod has ended or was force-deleted, which may be before it is unprepared.
         if self.checkpoints().iter().any(|(_, old)| old.blocks(&new)) {
-            return Err(format!(
+            return Err(SetupError::Pending(format!(
                 "ResourceClaim {} waits until an earlier allocation is unprepared",
                 new.name
-            ));
+            )));
         }
         let mut held = read_json(&path).unwrap_or(new);
         if held.pods.insert(pod_uid.to_owned()) {
@@ -202,9 +212,9 @@ impl Devices {
         held.save(&path).await.map(|()| devices)
     }
 
-    async fn release(&self, driver: &str, path: &Path, pod_uid: &str) -> Result<(), String> {
+    async fn release(&self, driver: &str, path: &Path, pod_uid: &str) -> Result<(), SetupError> {
         let _serialized = self.drivers.lock(driver).await;
-        let mut held: Checkpoint = read_json(path).map_err(|error| error.to_string())?;
+        let mut held: Checkpoint = read_json(path)?;
         if held.pods.iter().any(|pod| pod != pod_uid) {
             held.pods.remove(pod_uid);
             return held.save(path).await;
@@ -214,7 +224,7 @@ impl Devices {
             held.save(path).await?;
         }
         self.drivers.connection(driver)?.unprepare(&held).await?;
-        std::fs::remove_file(path).map_err(|error| error.to_string())
+        std::fs::remove_file(path).map_err(SetupError::from)
     }
 }
 
@@ -230,9 +240,9 @@ impl Checkpoint {
         }
         let each = by_driver.into_iter().map(|(driver, allocated)| Checkpoint {
             driver: driver.to_owned(),
-            namespace: claim.metadata.namespace.clone().unwrap_or_default(),
-            name: claim.metadata.name.clone().unwrap_or_default(),
-            uid: claim.metadata.uid.clone().unwrap_or_default(),
+            namespace: claim.metadata.namespace().to_owned(),
+            name: claim.metadata.name().to_owned(),
+            uid: claim.metadata.uid().to_owned(),
             allocated,
             pods: BTreeSet::new(),
             prepared: None,
@@ -252,14 +262,14 @@ impl Checkpoint {
             }
     }
 
-    async fn save(&self, path: &Path) -> Result<(), String> {
+    async fn save(&self, path: &Path) -> Result<(), SetupError> {
         let (target, content) = (path.to_owned(), serde_json::json!(self));
         let written = tokio::task::spawn_blocking(move || {
             target.parent().map_or(Ok(()), std::fs::create_dir_all)?;
             write_json_durably(&target, &content)
         });
         let written = written.await.unwrap_or_else(|panic| Err(panic.into()));
-        written.map_err(|error| format!("writing {}: {error}", path.display()))
+        written.map_err(SetupError::host(format!("writing {}", path.display())))
     }
 }
 

@@ -19,6 +19,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::traits::SetupError;
+
 /// The directory is polled: inotify instances are scarce, and shared with all containers that run as root.
 const POLL: Duration = Duration::from_millis(500);
 /// The longest pause between attempts to register one socket.
@@ -43,7 +45,7 @@ pub trait Handler: Send + Sync + 'static {
     /// The plugin type, such as `CSIPlugin`.
     fn kind(&self) -> &str;
     /// Starts to use the plugin. An error is sent to the plugin, and registration is retried.
-    async fn register(&self, plugin: &Plugin) -> Result<(), String>;
+    async fn register(&self, plugin: &Plugin) -> Result<(), SetupError>;
     /// The plugin's socket is gone or was replaced.
     async fn deregister(&self, plugin: &Plugin);
 }
@@ -128,7 +130,7 @@ async fn follow(socket: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
         match register(&socket, &handlers).await {
             Ok(registered) => break registered,
             Err(error) => {
-                tracing::warn!(socket = %socket.display(), error, "cannot register a plugin")
+                tracing::warn!(socket = %socket.display(), %error, "cannot register a plugin")
             }
         }
         if tokio::time::timeout(pause, gone()).await.is_ok() {
@@ -144,12 +146,12 @@ async fn follow(socket: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
 async fn register(
     socket: &Path,
     handlers: &[Arc<dyn Handler>],
-) -> Result<(Arc<dyn Handler>, Plugin), String> {
+) -> Result<(Arc<dyn Handler>, Plugin), SetupError> {
     let mut client = RegistrationClient::new(channel(socket));
     let info = client
         .get_info(InfoRequest {})
         .await
-        .map_err(|status| status.to_string())?
+        .map_err(SetupError::plugin("GetInfo"))?
         .into_inner();
     let endpoint = match info.endpoint.trim_start_matches("unix://") {
         "" => socket,
@@ -163,14 +165,18 @@ async fn register(
     };
     let result = match handlers.iter().find(|it| it.kind() == info.r#type) {
         Some(handler) => handler.register(&plugin).await.map(|()| handler.clone()),
-        None => Err(format!(
+        None => Err(SetupError::Invalid(format!(
             "plugins of type {:?} are not supported",
             info.r#type
-        )),
+        ))),
     };
     let status = RegistrationStatus {
         plugin_registered: result.is_ok(),
-        error: result.as_ref().err().cloned().unwrap_or_default(),
+        error: result
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
     };
     // A registrar exits without an answer when it hears of a failure.
     let _ = client.notify_registration_status(status).await;

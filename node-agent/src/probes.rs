@@ -16,10 +16,25 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::container::runtime::{Container, ContainerRuntime};
 use crate::container::spec::expand::expand_probe_command;
 
+use ProbeError::{Failed, NotRun, TimedOut};
 pub use counts::ProbeCounts;
 
 /// Longest piece of output that goes into an event.
 const OUTPUT_MAX: usize = 2048;
+
+/// Why a probe or hook did not succeed. The text is for the pod's event.
+#[derive(Debug, thiserror::Error)]
+pub enum ProbeError {
+    /// The container responded with a failure, or refused the connection.
+    #[error("{0}")]
+    Failed(String),
+    /// The container did not respond in time.
+    #[error("{0}")]
+    TimedOut(String),
+    /// The container was never asked, so nothing is known about its health.
+    #[error("{0}")]
+    NotRun(String),
+}
 
 /// The container that a probe or hook targets.
 pub struct Target<'a> {
@@ -29,8 +44,8 @@ pub struct Target<'a> {
     pub pod_ip: Option<IpAddr>,
 }
 
-/// Runs one probe. Returns an optional warning on success, and the failure message otherwise.
-pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>, String> {
+/// Runs one probe. Returns an optional warning on success.
+pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>, ProbeError> {
     let seconds = probe.timeout_seconds.filter(|s| *s > 0).unwrap_or(1);
     let timeout = Duration::from_secs(u64::try_from(seconds).unwrap_or(1));
     let work = async {
@@ -48,12 +63,15 @@ pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>,
         }
         if let Some(action) = &probe.grpc {
             let host = host_of(target, None)?;
-            let port =
-                u16::try_from(action.port).map_err(|_| "the port is out of range".to_owned())?;
+            let port = u16::try_from(action.port)
+                .map_err(|_| NotRun("the port is out of range".to_owned()))?;
             let service = action.service.as_deref().unwrap_or("");
-            return grpc::health(&host, port, service).await.map(|()| None);
+            return grpc::health(&host, port, service)
+                .await
+                .map(|()| None)
+                .map_err(Failed);
         }
-        Err("the probe names no action".to_owned())
+        Err(NotRun("the probe names no action".to_owned()))
     };
     // Exec probes enforce the timeout themselves, so that they can kill their process.
     let limit = if probe.exec.is_some() {
@@ -63,7 +81,7 @@ pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>,
     };
     tokio::time::timeout(limit, work)
         .await
-        .unwrap_or_else(|_| Err(format!("timed out after {seconds}s")))
+        .unwrap_or_else(|_| Err(TimedOut(format!("timed out after {seconds}s"))))
 }
 
 /// Runs one lifecycle hook; Ok with a warning, if there is one.
@@ -71,7 +89,7 @@ pub async fn hook(
     target: &Target<'_>,
     handler: &LifecycleHandler,
     timeout: Option<Duration>,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, ProbeError> {
     let work = async {
         if let Some(exec) = &handler.exec {
             let argv = exec.command.as_deref().unwrap_or(&[]);
@@ -91,12 +109,15 @@ pub async fn hook(
         if let Some(tcp) = &handler.tcp_socket {
             return tcp_connect(target, tcp).await.map(|()| None);
         }
-        Err("the hook names no action".to_owned())
+        Err(NotRun("the hook names no action".to_owned()))
     };
     match timeout {
-        Some(limit) => tokio::time::timeout(limit, work)
-            .await
-            .unwrap_or_else(|_| Err(format!("the grace period of {}s is over", limit.as_secs()))),
+        Some(limit) => tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
+            Err(TimedOut(format!(
+                "the grace period of {}s is over",
+                limit.as_secs()
+            )))
+        }),
         None => work.await,
     }
 }
@@ -105,7 +126,7 @@ async fn command(
     target: &Target<'_>,
     argv: &[String],
     timeout: Option<Duration>,
-) -> Result<(), String> {
+) -> Result<(), ProbeError> {
     match target
         .runtime
         .exec_sync(target.container, argv, timeout)
@@ -113,32 +134,32 @@ async fn command(
     {
         Ok(Some(output)) if output.code == 0 => Ok(()),
         Ok(Some(output)) if output.output.trim().is_empty() => {
-            Err(format!("command exited with code {}", output.code))
+            Err(Failed(format!("command exited with code {}", output.code)))
         }
-        Ok(Some(output)) => Err(output.output.chars().take(OUTPUT_MAX).collect()),
+        Ok(Some(output)) => Err(Failed(output.output.chars().take(OUTPUT_MAX).collect())),
         Ok(None) => {
             let seconds = timeout.map_or(0, |limit| limit.as_secs());
             let argv = quote(&argv.join(" "));
-            Err(format!(
+            Err(TimedOut(format!(
                 "command timed out: {argv} timed out after {seconds}s"
-            ))
+            )))
         }
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(NotRun(error.to_string())),
     }
 }
 
-fn host_of(target: &Target<'_>, named: Option<&str>) -> Result<String, String> {
+fn host_of(target: &Target<'_>, named: Option<&str>) -> Result<String, ProbeError> {
     match named.filter(|host| !host.is_empty()) {
         Some(host) => Ok(host.to_owned()),
         None => target
             .pod_ip
             .map(|ip| ip.to_string())
-            .ok_or_else(|| "the pod has no address".to_owned()),
+            .ok_or_else(|| NotRun("the pod has no address".to_owned())),
     }
 }
 
 /// A port given by number or by the name of a container port.
-fn port_of(target: &Target<'_>, port: &IntOrString) -> Result<u16, String> {
+fn port_of(target: &Target<'_>, port: &IntOrString) -> Result<u16, ProbeError> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
@@ -147,18 +168,18 @@ fn port_of(target: &Target<'_>, port: &IntOrString) -> Result<u16, String> {
             let number = named.map(|port| port.container_port);
             number
                 .or_else(|| name.parse().ok())
-                .ok_or_else(|| format!("port {name} not found"))?
+                .ok_or_else(|| NotRun(format!("port {name} not found")))?
         }
     };
     let valid = u16::try_from(number).ok().filter(|number| *number > 0);
-    valid.ok_or_else(|| format!("invalid port number: {number}"))
+    valid.ok_or_else(|| NotRun(format!("invalid port number: {number}")))
 }
 
 fn http_request(
     target: &Target<'_>,
     get: &HTTPGetAction,
     agent: &'static str,
-) -> Result<http::Request, String> {
+) -> Result<http::Request, ProbeError> {
     Ok(http::Request {
         https: get.scheme.as_deref() == Some("HTTPS"),
         host: host_of(target, get.host.as_deref())?,
@@ -183,11 +204,16 @@ async fn http_within<T>(
     timeout: Duration,
     request: &http::Request,
     work: impl Future<Output = Result<T, http::Failure>>,
-) -> Result<T, String> {
+) -> Result<T, ProbeError> {
     tokio::time::timeout(timeout, work)
         .await
-        .map_err(|_| format!("Get \"{}\": context deadline exceeded", request.url()))?
-        .map_err(|error| format!("Get \"{}\": {error}", request.url()))
+        .map_err(|_| {
+            TimedOut(format!(
+                "Get \"{}\": context deadline exceeded",
+                request.url()
+            ))
+        })?
+        .map_err(|error| Failed(format!("Get \"{}\": {error}", request.url())))
 }
 
 /// Any HTTP status counts as success for a hook.
@@ -195,7 +221,7 @@ async fn http_hook(
     target: &Target<'_>,
     get: &HTTPGetAction,
     timeout: Duration,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, ProbeError> {
     let request = http_request(target, get, "kube-lifecycle")?;
     let in_plain_text = http_within(timeout, &request, http::send_hook(&request)).await?;
     Ok(in_plain_text.then(|| {
@@ -210,7 +236,7 @@ async fn http_probe(
     target: &Target<'_>,
     get: &HTTPGetAction,
     timeout: Duration,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, ProbeError> {
     let request = http_request(target, get, "kube-probe")?;
     let answer = http_within(timeout, &request, http::get(&request)).await?;
     match answer.status {
@@ -219,17 +245,19 @@ async fn http_probe(
             "Probe terminated redirects, Response body: {}",
             answer.body
         ))),
-        status => Err(format!("HTTP probe failed with statuscode: {status}")),
+        status => Err(Failed(format!(
+            "HTTP probe failed with statuscode: {status}"
+        ))),
     }
 }
 
-async fn tcp_connect(target: &Target<'_>, tcp: &TCPSocketAction) -> Result<(), String> {
+async fn tcp_connect(target: &Target<'_>, tcp: &TCPSocketAction) -> Result<(), ProbeError> {
     let host = host_of(target, tcp.host.as_deref())?;
     let port = port_of(target, &tcp.port)?;
     tokio::net::TcpStream::connect((host.as_str(), port))
         .await
         .map(drop)
-        .map_err(|error| format!("dial tcp {host}:{port}: {error}"))
+        .map_err(|error| Failed(format!("dial tcp {host}:{port}: {error}")))
 }
 
 /// Startup, liveness or readiness.

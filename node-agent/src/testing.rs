@@ -84,7 +84,7 @@ impl VolumeService for PlainVolumes {
             let host_path = request.pod_dir.join("volumes").join(&volume.name);
             std::fs::create_dir_all(&host_path).map_err(|error| VolumeError {
                 volume: volume.name.clone(),
-                cause: error.to_string(),
+                cause: error.into(),
             })?;
             ready.insert(
                 volume.name,
@@ -116,7 +116,7 @@ impl PodNetwork for LoopbackNetwork {
     async fn configure(&self, _: &[IpNet]) -> Result<(), NetworkError> {
         Ok(())
     }
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), NetworkError> {
         Ok(())
     }
     async fn setup(&self, _: &NetworkRequest) -> Result<PodIps, NetworkError> {

@@ -3,12 +3,15 @@
 //! killed between any two calls and will ask again with the same arguments.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use corten_api::rules::MetaExt;
+use corten_base::command::CommandError;
 use corten_client::events::EventKind;
 use ipnet::IpNet;
 use k8s_openapi::api::authentication::v1::TokenRequest;
@@ -30,9 +33,9 @@ impl PodRef {
     /// The reference of an API object; missing metadata becomes empty text, which admission never lets through.
     pub fn of(pod: &Pod) -> Self {
         Self {
-            namespace: pod.metadata.namespace.clone().unwrap_or_default(),
-            name: pod.metadata.name.clone().unwrap_or_default(),
-            uid: pod.metadata.uid.clone().unwrap_or_default(),
+            namespace: pod.metadata.namespace().to_owned(),
+            name: pod.metadata.name().to_owned(),
+            uid: pod.metadata.uid().to_owned(),
         }
     }
 }
@@ -40,6 +43,76 @@ impl PodRef {
 impl std::fmt::Display for PodRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}_{}({})", self.name, self.namespace, self.uid)
+    }
+}
+
+/// Why a pod's sandbox, volume or device, or a plugin for them, cannot be set up or torn down. The text goes into events.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum SetupError {
+    /// No retry helps until somebody changes the pod, another object, the driver or the node.
+    #[error("{0}")]
+    Invalid(String),
+    /// Another component has yet to do its part.
+    #[error("{0}")]
+    Pending(String),
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error(transparent)]
+    Image(#[from] ImageError),
+    #[error(transparent)]
+    Api(Arc<corten_client::Error>),
+    /// A call to a plugin failed.
+    #[error("{call}: {:?}: {}", .status.code(), .status.message())]
+    Plugin { call: String, status: tonic::Status },
+    /// The host's kernel, a file or a program failed.
+    #[error(transparent)]
+    Host(Arc<io::Error>),
+    #[error("pod network: {0}")]
+    Network(Arc<NetworkError>),
+    /// Several steps that do not depend on each other failed.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Several(Vec<SetupError>),
+}
+
+impl SetupError {
+    /// For `map_err`: names the operation that an error of the host belongs to, as in "cannot make /a".
+    pub fn host<E: Into<io::Error>>(operation: impl std::fmt::Display) -> impl FnOnce(E) -> Self {
+        move |error| {
+            let error = error.into();
+            io::Error::new(error.kind(), format!("{operation}: {error}")).into()
+        }
+    }
+
+    /// For `map_err`: names the call that a plugin's error belongs to.
+    pub fn plugin(call: impl Into<String>) -> impl FnOnce(tonic::Status) -> Self {
+        move |status| Self::Plugin {
+            call: call.into(),
+            status,
+        }
+    }
+}
+
+impl From<io::Error> for SetupError {
+    fn from(error: io::Error) -> Self {
+        Self::Host(Arc::new(error))
+    }
+}
+
+impl From<tokio::task::JoinError> for SetupError {
+    fn from(error: tokio::task::JoinError) -> Self {
+        io::Error::from(error).into()
+    }
+}
+
+impl From<corten_client::Error> for SetupError {
+    fn from(error: corten_client::Error) -> Self {
+        Self::Api(Arc::new(error))
+    }
+}
+
+impl From<NetworkError> for SetupError {
+    fn from(error: NetworkError) -> Self {
+        Self::Network(Arc::new(error))
     }
 }
 
@@ -268,7 +341,7 @@ pub struct PreparedVolume {
 #[error("MountVolume.SetUp failed for volume {volume:?} : {cause}")]
 pub struct VolumeError {
     pub volume: String,
-    pub cause: String,
+    pub cause: SetupError,
 }
 
 /// Volumes of pods on this host.
@@ -305,10 +378,30 @@ pub struct NetworkRequest {
 }
 
 /// A failure of the pod network; the sandbox is retried.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("pod network: {cause}")]
-pub struct NetworkError {
-    pub cause: String,
+#[derive(Debug, thiserror::Error)]
+pub enum NetworkError {
+    #[error("the Node has no pod CIDR yet")]
+    NoPodCidr,
+    #[error(
+        "the kernel module br_netfilter is not loaded (modprobe br_netfilter): pods of this node could not reach each other \
+         through Services"
+    )]
+    NoBridgeFilter,
+    #[error("host port {port}/{protocol} belongs to another pod")]
+    HostPortTaken { port: u16, protocol: String },
+    #[error("no address was handed out to this sandbox")]
+    NoAddress,
+    #[error("the sandbox has lost its interface")]
+    NoInterface,
+    /// The pod CIDR has no free address, or its leases cannot be read or written.
+    #[error(transparent)]
+    Addresses(Box<dyn std::error::Error + Send + Sync>),
+    #[error("cannot write {0}: {1}")]
+    Write(PathBuf, io::Error),
+    #[error(transparent)]
+    Netlink(#[from] io::Error),
+    #[error(transparent)]
+    Nft(#[from] CommandError),
 }
 
 /// The network of pods on this host (never called for hostNetwork pods).
@@ -317,7 +410,7 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// Called once the Node has pod CIDRs, and again when they change.
     async fn configure(&self, pod_cidrs: &[IpNet]) -> Result<(), NetworkError>;
     /// Err with the reason while pods cannot be wired; becomes the message of the Node's Ready condition.
-    fn ready(&self) -> Result<(), String>;
+    fn ready(&self) -> Result<(), NetworkError>;
     /// Wires the sandbox (host ports included); again with the same id gives the same addresses.
     async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError>;
     /// The addresses of a sandbox that was set up by an earlier process; Err makes the agent rebuild it.

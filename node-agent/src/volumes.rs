@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::container::spec::containers;
 use crate::supervisor::record::boot_id;
 use crate::traits::{
-    ObjectSource, PodRef, PreparedVolume, VolumeError, VolumeRequest, VolumeService,
+    ObjectSource, PodRef, PreparedVolume, SetupError, VolumeError, VolumeRequest, VolumeService,
 };
 use csi::Storage;
 
@@ -71,7 +71,7 @@ impl Volumes {
         request: &VolumeRequest,
         volume: &Volume,
         deadline: Option<Instant>,
-    ) -> Result<PreparedVolume, String> {
+    ) -> Result<PreparedVolume, SetupError> {
         let dir = directory(&request.pod_dir, &volume.name);
         if let Some(host) = &volume.host_path {
             return host_path::prepare(host);
@@ -98,7 +98,9 @@ impl Volumes {
             },
             None => Some(content.await?.ok_or_else(|| {
                 let kind = kind_of(volume);
-                format!("volume type {kind:?} is not supported by this version of Corten")
+                SetupError::Invalid(format!(
+                    "volume type {kind:?} is not supported by this version of Corten"
+                ))
             })?),
         };
         if let Some(payload) = payload {
@@ -116,7 +118,7 @@ impl Volumes {
         &self,
         request: &VolumeRequest,
         volume: &Volume,
-    ) -> Result<Option<Payload>, String> {
+    ) -> Result<Option<Payload>, SetupError> {
         content::Reader {
             source: &*self.source,
             tokens: &self.tokens,
@@ -126,7 +128,7 @@ impl Volumes {
         .await
     }
 
-    async fn write(&self, dir: &Path, pod: &Pod, payload: &Payload) -> Result<(), String> {
+    async fn write(&self, dir: &Path, pod: &Pod, payload: &Payload) -> Result<(), SetupError> {
         let (dir, payload, group) = (dir.to_owned(), payload.clone(), fs_group(pod));
         let work = corten_base::tasks::blocking(move || {
             if payload.sensitive {
@@ -134,10 +136,12 @@ impl Volumes {
             } else {
                 make(&dir)?
             }
-            atomic::write(&dir, &payload.files, group)
-                .map_err(|error| format!("cannot write the files of {}: {error}", dir.display()))
+            atomic::write(&dir, &payload.files, group).map_err(SetupError::host(format!(
+                "cannot write the files of {}",
+                dir.display()
+            )))
         });
-        work.await.map_err(|error| error.to_string())?
+        work.await?
     }
 }
 
@@ -169,7 +173,7 @@ impl VolumeService for Volumes {
 
     async fn refresh(&self, request: &VolumeRequest) -> Result<(), VolumeError> {
         // One failing volume must not block the others, such as expiring tokens.
-        let mut failed: Vec<(&str, String)> = Vec::new();
+        let mut failed: Vec<(&str, SetupError)> = Vec::new();
         for volume in volumes(&request.pod) {
             let refreshed = async {
                 match self.content(request, volume).await? {
@@ -199,10 +203,10 @@ impl VolumeService for Volumes {
         if failed.is_empty() {
             return Ok(());
         }
-        let (names, causes): (Vec<&str>, Vec<String>) = failed.into_iter().unzip();
+        let (names, causes): (Vec<&str>, _) = failed.into_iter().unzip();
         Err(VolumeError {
             volume: names.join(", "),
-            cause: causes.join("; "),
+            cause: SetupError::Several(causes),
         })
     }
 
@@ -222,13 +226,12 @@ impl VolumeService for Volumes {
         self.tokens.forget(&pod.uid);
         let root = pod_dir.join("volumes");
         let work = corten_base::tasks::blocking(move || {
-            crate::host::mounts::remove_tree(&root)
-                .map_err(|error| format!("cannot remove {}: {error}", root.display()))
+            crate::host::mounts::remove_tree(&root).map_err(SetupError::host(format!(
+                "cannot remove {}",
+                root.display()
+            )))
         });
-        let mut done = work
-            .await
-            .map_err(|error| error.to_string())
-            .and_then(|done| done);
+        let mut done = work.await.map_err(SetupError::from).and_then(|done| done);
         if let Some(storage) = &self.storage {
             done = done.and(storage.teardown(&pod.uid).await);
         }
@@ -283,14 +286,16 @@ fn kind_of(volume: &Volume) -> String {
     keys.next().cloned().unwrap_or_else(|| "none".to_owned())
 }
 
-fn make(dir: &Path) -> Result<(), String> {
-    std::fs::create_dir_all(dir).map_err(|error| format!("cannot make {}: {error}", dir.display()))
+fn make(dir: &Path) -> Result<(), SetupError> {
+    std::fs::create_dir_all(dir).map_err(SetupError::host(format!("cannot make {}", dir.display())))
 }
 
-fn set_mode(path: &Path, mode: u32) -> Result<(), String> {
+fn set_mode(path: &Path, mode: u32) -> Result<(), SetupError> {
     let permissions = std::os::unix::fs::PermissionsExt::from_mode(mode);
-    std::fs::set_permissions(path, permissions)
-        .map_err(|error| format!("cannot set the mode of {}: {error}", path.display()))
+    std::fs::set_permissions(path, permissions).map_err(SetupError::host(format!(
+        "cannot set the mode of {}",
+        path.display()
+    )))
 }
 
 /// The initial mode and group of a directory. The pod may change them later.
@@ -315,7 +320,7 @@ impl Access {
 }
 
 /// Creates a directory and its permissions atomically. An existing one is left unchanged.
-fn make_once(dir: &Path, access: Access) -> Result<(), String> {
+fn make_once(dir: &Path, access: Access) -> Result<(), SetupError> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -324,12 +329,13 @@ fn make_once(dir: &Path, access: Access) -> Result<(), String> {
     let aside = dir.with_file_name(format!(".{name}.new"));
     make(&aside)?;
     if let Some(group) = access.group {
-        std::os::unix::fs::chown(&aside, None, Some(group)).map_err(|error| {
-            format!("cannot give {} to group {group}: {error}", aside.display())
-        })?;
+        std::os::unix::fs::chown(&aside, None, Some(group)).map_err(SetupError::host(format!(
+            "cannot give {} to group {group}",
+            aside.display()
+        )))?;
     }
     set_mode(&aside, access.mode)?;
-    std::fs::rename(&aside, dir).map_err(|error| format!("cannot make {}: {error}", dir.display()))
+    std::fs::rename(&aside, dir).map_err(SetupError::host(format!("cannot make {}", dir.display())))
 }
 
 /// Mounts a file system of this type at the directory, unless one is mounted there.
@@ -338,7 +344,7 @@ fn ensure_mounted(
     kind: &str,
     option: Option<String>,
     access: Access,
-) -> Result<(), String> {
+) -> Result<(), SetupError> {
     make(dir)?;
     if is_mount_point(dir) {
         return Ok(());
@@ -356,12 +362,10 @@ fn ensure_mounted(
     if kind == "tmpfs" && mount_with(&format!("{options},noswap")).is_ok() {
         return Ok(());
     }
-    mount_with(&options).map_err(|error| {
-        format!(
-            "cannot mount {kind} ({options}) at {}: {error}",
-            dir.display()
-        )
-    })
+    mount_with(&options).map_err(SetupError::host(format!(
+        "cannot mount {kind} ({options}) at {}",
+        dir.display()
+    )))
 }
 
 fn is_mount_point(dir: &Path) -> bool {

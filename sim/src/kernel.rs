@@ -184,15 +184,13 @@ impl ContainerRuntime for Kernel {
             boot_id: boot_id(),
             started_at: Timestamp::now(),
         };
-        let seconds = text(&request.config["process"]["args"][1]).parse().ok();
-        let mut env = request.config["process"]["env"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let config = serde_json::json!(request.config);
+        let seconds = text(&config["process"]["args"][1]).parse().ok();
+        let mut env = config["process"]["env"].as_array().into_iter().flatten();
         let has_address = env.any(|it| text(it).starts_with("KUBERNETES_SERVICE_HOST="));
         assert!(has_address, "{name} starts without the API's address");
         let mut state = self.lock();
-        let mounts = request.config["mounts"].as_array().into_iter().flatten();
+        let mounts = config["mounts"].as_array().into_iter().flatten();
         let sources = mounts.map(|mount| text(&mount["source"]));
         let volumes = sources
             .filter(|source| source.contains("~csi"))
@@ -333,11 +331,6 @@ impl Addresses for Kernel {
     }
 }
 
-fn no_network(cause: &str) -> NetworkError {
-    let cause = cause.to_owned();
-    NetworkError { cause }
-}
-
 #[async_trait]
 impl PodNetwork for Kernel {
     async fn configure(&self, pod_cidrs: &[IpNet]) -> Result<(), NetworkError> {
@@ -345,8 +338,8 @@ impl PodNetwork for Kernel {
         Ok(())
     }
 
-    fn ready(&self) -> Result<(), String> {
-        self.lock().cidr.map(drop).ok_or("no pod CIDR".to_owned())
+    fn ready(&self) -> Result<(), NetworkError> {
+        self.lock().cidr.map(drop).ok_or(NetworkError::NoPodCidr)
     }
 
     async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
@@ -354,17 +347,17 @@ impl PodNetwork for Kernel {
         if let Some(address) = state.addresses.get(&request.sandbox_id) {
             return Ok(vec![*address]);
         }
-        let cidr = state.cidr.ok_or_else(|| no_network("no pod CIDR"))?;
+        let cidr = state.cidr.ok_or(NetworkError::NoPodCidr)?;
         state.allocated += 1;
         let next = cidr.hosts().nth(state.allocated);
-        let next = next.ok_or_else(|| no_network("no free address"))?;
+        let next = next.ok_or_else(|| NetworkError::Addresses("none is free".into()))?;
         state.addresses.insert(request.sandbox_id.clone(), next);
         Ok(vec![next])
     }
 
     async fn check(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
         let address = self.lock().addresses.get(&request.sandbox_id).copied();
-        Ok(vec![address.ok_or_else(|| no_network("no address"))?])
+        Ok(vec![address.ok_or(NetworkError::NoAddress)?])
     }
 
     async fn has_policies(&self, _: &str, _: &[IpAddr]) -> bool {

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::{LABEL_OS, TAINT_MEMORY_PRESSURE};
 use corten_api::rules::node_affinity::RequiredNodeAffinity;
 use corten_api::rules::pod::EVICTED;
 use corten_api::rules::qos::QosClass;
@@ -78,7 +80,7 @@ impl Admission {
         allocator: &Allocator,
         pod: &Pod,
     ) -> Result<Vec<Shortfall>, Rejection> {
-        let here = allocator.others(pod.metadata.uid.as_deref().unwrap_or_default());
+        let here = allocator.others(pod.metadata.uid());
         let evaluate = |node: &Node, others: &[&Pod]| {
             let node_state = NodeState {
                 node,
@@ -209,7 +211,7 @@ fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Rejection> {
     }
     if names == ["MemoryPressure"] {
         let taint = k8s_openapi::api::core::v1::Taint {
-            key: "node.kubernetes.io/memory-pressure".to_owned(),
+            key: TAINT_MEMORY_PRESSURE.to_owned(),
             effect: "NoSchedule".to_owned(),
             ..Default::default()
         };
@@ -225,7 +227,7 @@ fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Rejection> {
 /// Rejects pods for another operating system.
 fn check_system(pod: &Pod) -> Result<(), Rejection> {
     let label = pod.metadata.labels.as_ref();
-    let label = label.and_then(|labels| labels.get("kubernetes.io/os"));
+    let label = label.and_then(|labels| labels.get(LABEL_OS));
     if label.is_some_and(|system| system != "linux") {
         let cause = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
         return Err(Rejection::new("PodOSSelectorNodeLabelDoesNotMatch", cause));

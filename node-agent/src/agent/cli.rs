@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
+use corten_base::config::{load, to_table, with_flags};
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 use corten_client::{Client, ClientConfig};
@@ -14,26 +15,31 @@ use crate::config::Config;
 
 /// Runs the pods bound to this node on an OCI runtime (crun, runc) and reports their status. Stopping or killing it
 /// leaves the containers running; the next start adopts them.
-#[derive(Parser, Debug)]
+#[derive(Parser, Debug, serde::Serialize)]
 #[command(name = "corten-node-agent", version = corten_base::version::version())]
 pub struct Args {
     /// Configuration file (TOML); flags win over it.
     #[arg(long, env = "CORTEN_NODE_CONFIG")]
+    #[serde(skip)]
     config: Option<PathBuf>,
     /// Print the resulting configuration and exit.
     #[arg(long)]
+    #[serde(skip)]
     dump_config: bool,
     /// Name of this node; the host's name by default.
     #[arg(long)]
     node_name: Option<String>,
     /// IP addresses of the node; detected by default.
     #[arg(long, value_delimiter = ',')]
+    #[serde(rename = "node_ips")]
     node_ip: Vec<IpAddr>,
     /// Labels for the node, as key=value.
     #[arg(long, value_delimiter = ',')]
+    #[serde(skip)]
     node_labels: Vec<String>,
     /// Taints for a new node, as key=value:Effect.
     #[arg(long, value_delimiter = ',')]
+    #[serde(rename = "register_taints")]
     register_with_taints: Vec<String>,
     /// Pods, containers, images: survives a reboot [default: /var/lib/corten/node]
     #[arg(long)]
@@ -85,6 +91,7 @@ pub struct Args {
     max_pods: Option<u32>,
     /// Use the RuntimeDefault seccomp profile for pods that name none.
     #[arg(long)]
+    #[serde(skip)]
     seccomp_default: bool,
     /// Unsafe sysctls that pods may set, such as net.core.* or kernel.msgmax.
     #[arg(long, value_delimiter = ',')]
@@ -110,82 +117,17 @@ pub struct Args {
     telemetry: TelemetryConfig,
 }
 
-fn put<T>(slot: &mut T, flag: Option<T>) {
-    if let Some(value) = flag {
-        *slot = value;
-    }
-}
-
 impl Args {
     /// The configuration that these flags and the named file make.
     pub fn resolve(self) -> Result<Config, corten_base::config::ConfigError> {
-        let mut config: Config = corten_base::config::load(self.config.as_deref())?;
-        put(&mut config.node_name, self.node_name);
-        put(&mut config.data_dir, self.data_dir);
-        put(&mut config.run_dir, self.run_dir);
-        put(&mut config.pod_log_dir, self.pod_log_dir);
-        put(&mut config.kubelet_dir, self.kubelet_dir.map(Some));
-        put(&mut config.volume_dir, self.volume_dir);
-        put(&mut config.runtime, self.runtime);
-        put(&mut config.cgroup_prefix, self.cgroup_prefix);
-        put(&mut config.listen, self.listen);
-        put(&mut config.admin_listen, self.admin_listen);
-        put(&mut config.cluster_domain, self.cluster_domain);
-        put(&mut config.cluster_cidr, self.cluster_cidr.map(Some));
-        put(&mut config.max_pods, self.max_pods);
-        put(
-            &mut config.image_gc_high_threshold,
-            self.image_gc_high_threshold,
-        );
-        put(
-            &mut config.image_gc_low_threshold,
-            self.image_gc_low_threshold,
-        );
-        put(
-            &mut config.image_age_min_seconds,
-            self.image_age_min_seconds,
-        );
+        let mut config: Config = with_flags(&load(self.config.as_deref())?, &self)?;
         config.seccomp_default |= self.seccomp_default;
-        config.tls_ca = self.tls_ca.or(config.tls_ca);
-        config.tls_cert = self.tls_cert.or(config.tls_cert);
-        config.tls_key = self.tls_key.or(config.tls_key);
-        config.additional_image_store = self
-            .additional_image_store
-            .or(config.additional_image_store);
-        config.registries = self.registries.or(config.registries);
-        put(&mut config.node_ips, some_list(self.node_ip));
-        put(&mut config.cluster_dns, some_list(self.cluster_dns));
-        put(
-            &mut config.register_taints,
-            some_list(self.register_with_taints),
-        );
-        put(
-            &mut config.allowed_unsafe_sysctls,
-            some_list(self.allowed_unsafe_sysctls),
-        );
         for label in self.node_labels {
             let (key, value) = label.split_once('=').unwrap_or((&label, ""));
             config.node_labels.insert(key.to_owned(), value.to_owned());
         }
-        config.client = config.client.overridden_by(&self.client);
-        put(
-            &mut config.telemetry.log_format,
-            self.telemetry.log_format.map(Some),
-        );
-        put(
-            &mut config.telemetry.log_level,
-            self.telemetry.log_level.map(Some),
-        );
-        put(
-            &mut config.telemetry.otlp_endpoint,
-            self.telemetry.otlp_endpoint.map(Some),
-        );
         Ok(config)
     }
-}
-
-fn some_list<T>(list: Vec<T>) -> Option<Vec<T>> {
-    (!list.is_empty()).then_some(list)
 }
 
 /// Entry point of the binary.
@@ -197,10 +139,10 @@ pub fn agent_main() -> ExitCode {
         Err(error) => return fail(&error),
     };
     if dump {
-        return match toml::to_string_pretty(&config) {
-            Ok(text) => {
+        return match to_table(&config) {
+            Ok(table) => {
                 use std::io::Write;
-                let _ = std::io::stdout().write_all(text.as_bytes());
+                let _ = std::io::stdout().write_all(table.to_string().as_bytes());
                 ExitCode::SUCCESS
             }
             Err(error) => fail(&error),
@@ -256,6 +198,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_flag_is_a_key_of_the_configuration() {
+        use clap::CommandFactory;
+        for flag in Args::command()
+            .get_arguments()
+            .filter(|it| it.get_id() != "config")
+        {
+            let name = format!("--{}", flag.get_long().expect("a long flag"));
+            let values = ["1", "192.0.2.1", "192.0.2.1:1", "192.0.2.0/24", "json"]
+                .map(|it| format!("{name}={it}"));
+            let mut parsed = values
+                .iter()
+                .chain([&name])
+                .filter_map(|word| Args::try_parse_from(["agent", word]).ok());
+            parsed.next().expect(&name).resolve().expect(&name);
+        }
+    }
+
+    #[test]
     fn flags_win_over_defaults() {
         let args = Args::parse_from([
             "agent",
@@ -272,7 +232,7 @@ mod tests {
         assert_eq!(config.resolved_node_name(), "n1");
         assert_eq!(config.node_labels.get("a").map(String::as_str), Some("b"));
         assert_eq!((config.max_pods, config.cluster_dns.len()), (7, 1));
-        let text = toml::to_string_pretty(&config).expect("dumps");
+        let text = to_table(&config).expect("dumps").to_string();
         let back: Config = toml::from_str(&text).expect("reads its own dump");
         assert_eq!(back.max_pods, 7);
     }

@@ -6,6 +6,7 @@ mod exec;
 pub mod pty;
 mod session;
 pub mod spawn;
+mod staging;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use serde_json::Value;
+use oci_spec::runtime::{Process, Spec};
 use sha2::{Digest, Sha256};
 
 use super::sandbox::Sandbox;
@@ -21,9 +22,8 @@ use super::sandbox::owned::Owner;
 use super::spec::sysctls::Setting;
 use crate::cgroup::{Cgroups, ContainerStats};
 use crate::supervisor::record::{
-    ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, process_start_ticks,
+    ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, process_start_ticks, read_json,
 };
-use crate::supervisor::staged;
 use crate::traits::{StreamRequest, StreamSession};
 
 /// A container known to a runtime.
@@ -39,7 +39,7 @@ pub struct StartRequest {
     pub container: Container,
     /// RuntimeClass handler; empty for the default.
     pub handler: String,
-    pub config: Value,
+    pub config: Spec,
     pub layers: Vec<PathBuf>,
     pub tty: bool,
     pub stdin: bool,
@@ -179,7 +179,8 @@ impl OciRuntime {
             .runtimes
             .get(&request.handler)
             .ok_or_else(|| RuntimeError::UnknownHandler(request.handler.clone()))?;
-        let (staged, users) = staged::take(&mut request.config);
+        let staged = staging::take_staged(&mut request.config);
+        let users = staging::take_root(&mut request.config);
         Ok(SuperviseSpec {
             id: request.container.id.clone(),
             runtime: runtime.clone(),
@@ -193,7 +194,7 @@ impl OciRuntime {
             log_max_files: self.settings.log_max_files,
             cgroup_path: request.cgroup_path.clone(),
             supervisor_cgroup: self.settings.supervisor_cgroup.clone(),
-            shared: take_shared(&mut request.config, &request.container.dir.0),
+            shared: staging::take_shared(&mut request.config, &request.container.dir.0),
             staged,
             users,
             cover: self.cover_for(runtime),
@@ -250,19 +251,14 @@ fn signal_recorded(started: &StartedRecord, signal: i32) {
     }
 }
 
-/// Takes the sources of the mounts that are shared both ways, and points the mounts at the supervisor's clones.
-fn take_shared(config: &mut serde_json::Value, dir: &Path) -> Vec<PathBuf> {
-    let mounts = config["mounts"].as_array_mut().into_iter().flatten();
-    let shared = mounts.filter(|mount| {
-        let mut options = mount["options"].as_array().into_iter().flatten();
-        options.any(|option| option == crate::container::spec::mounts::SHARED)
-    });
-    let sources = shared.enumerate().map(|(index, mount)| {
-        let source = PathBuf::from(mount["source"].as_str().unwrap_or_default());
-        mount["source"] = serde_json::json!(crate::supervisor::mounts::shared_point(dir, index));
-        source
-    });
-    sources.collect()
+/// The description of a container's first process, from the configuration that it was created with.
+pub fn first_process(dir: &ContainerDir) -> io::Result<Process> {
+    // The rest is not read: earlier releases copied a Localhost seccomp profile into it unchecked.
+    #[derive(serde::Deserialize)]
+    struct Config {
+        process: Process,
+    }
+    Ok(read_json::<Config>(&dir.oci_config())?.process)
 }
 
 #[async_trait]

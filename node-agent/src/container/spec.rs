@@ -1,5 +1,5 @@
 //! From a pod to an OCI runtime configuration. Pure: everything that must be read from the host or the API comes in as
-//! arguments, and the same inputs give the same bytes. It creates no files and calls no runtime.
+//! arguments, and the same inputs give the same configuration. It creates no files and calls no runtime.
 
 pub mod env;
 pub mod expand;
@@ -8,6 +8,7 @@ pub mod user;
 
 pub mod apparmor;
 pub mod capabilities;
+pub mod devices;
 pub mod generate;
 pub mod mounts;
 pub mod seccomp;
@@ -78,6 +79,13 @@ pub fn containers(pod: &Pod) -> Vec<(ContainerKind, Container)> {
         .flatten()
         .map(|container| (ContainerKind::Ephemeral, as_container(container)));
     init.chain(app).chain(ephemeral).collect()
+}
+
+/// A part of the OCI configuration with nothing set. The library's `Default` is an example container instead, with a host
+/// name, mounts and inheritable capabilities.
+pub(crate) fn blank<T: serde::de::DeserializeOwned>() -> T {
+    // Only a process has required fields, and the other types ignore these.
+    serde_json::from_str(r#"{"user": {}, "cwd": "/"}"#).expect("all other fields are optional")
 }
 
 /// Why a container's configuration cannot be made. The text is shown in the container's waiting state.

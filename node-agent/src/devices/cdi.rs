@@ -6,29 +6,106 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use corten_api::decode::{Encoding, parse};
-use serde_json::{Value, json};
+use oci_spec::runtime::{Hook, LinuxDevice, LinuxDeviceType, Spec};
+use serde::Deserialize;
+use serde_json::Value;
 
-const HOOKS: [&str; 6] = [
-    "prestart",
-    "createRuntime",
-    "createContainer",
-    "startContainer",
-    "poststart",
-    "poststop",
-];
+use crate::container::spec::{blank, devices, mounts};
+use crate::traits::SetupError;
+
+/// The devices of one kind.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SpecFile {
+    kind: String,
+    devices: Vec<Device>,
+    /// [`Edits`] that are common to the devices.
+    #[serde(default)]
+    container_edits: Value,
+}
+
+/// It is decoded only when it is used, so that an invalid device does not hide the others.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Device {
+    #[serde(default)]
+    name: Value,
+    #[serde(default)]
+    container_edits: Value,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Edits {
+    env: Option<Vec<String>>,
+    device_nodes: Option<Vec<DeviceNode>>,
+    mounts: Option<Vec<Mount>>,
+    hooks: Option<Vec<NamedHook>>,
+    additional_gids: Option<Vec<u32>>,
+    #[serde(flatten)]
+    unsupported: serde_json::Map<String, Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DeviceNode {
+    path: PathBuf,
+    host_path: Option<PathBuf>,
+    r#type: Option<String>,
+    major: Option<i64>,
+    minor: Option<i64>,
+    file_mode: Option<u32>,
+    permissions: Option<String>,
+    uid: Option<u32>,
+    gid: Option<u32>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Mount {
+    host_path: PathBuf,
+    container_path: String,
+    r#type: Option<String>,
+    options: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct NamedHook {
+    hook_name: Stage,
+    #[serde(flatten)]
+    hook: Hook,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Stage {
+    Prestart,
+    CreateRuntime,
+    CreateContainer,
+    StartContainer,
+    Poststart,
+    Poststop,
+}
 
 /// Later directories take precedence. A repeated ID counts once, and so do the edits common to a spec's devices.
-pub(super) fn inject(dirs: &[PathBuf], ids: &[String], config: &mut Value) -> Result<(), String> {
+pub(super) fn inject(
+    dirs: &[PathBuf],
+    ids: &[String],
+    config: &mut Spec,
+) -> Result<(), SetupError> {
     if ids.is_empty() {
         return Ok(());
     }
-    let specs: Vec<Vec<Value>> = dirs.iter().rev().map(|dir| read_specs(dir)).collect();
+    let specs: Vec<Vec<SpecFile>> = dirs.iter().rev().map(|dir| read_specs(dir)).collect();
     let mut applied = HashSet::new();
     for id in ids {
-        for holder in resolve(&specs, id)? {
-            if applied.insert(std::ptr::from_ref(holder)) {
-                apply(&holder["containerEdits"], config)
-                    .map_err(|cause| format!("CDI device {id}: {cause}"))?;
+        for edits in resolve(&specs, id)? {
+            if !edits.is_null() && applied.insert(std::ptr::from_ref(edits)) {
+                let invalid = |cause| SetupError::Invalid(format!("CDI device {id}: {cause}"));
+                let edits =
+                    Edits::deserialize(edits).map_err(|error| invalid(error.to_string()))?;
+                apply(edits, config).map_err(invalid)?;
             }
         }
     }
@@ -36,7 +113,7 @@ pub(super) fn inject(dirs: &[PathBuf], ids: &[String], config: &mut Value) -> Re
 }
 
 /// A broken file is skipped, since it may be another vendor's.
-fn read_specs(dir: &Path) -> Vec<Value> {
+fn read_specs(dir: &Path) -> Vec<SpecFile> {
     let files = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
@@ -48,154 +125,149 @@ fn read_specs(dir: &Path) -> Vec<Value> {
             "yaml" => Encoding::Yaml,
             _ => return None,
         };
-        let spec = parse(&std::fs::read(&path).ok()?, encoding);
-        spec.inspect_err(
-            |error| tracing::warn!(path = %path.display(), %error, "skipping a CDI spec"),
-        )
-        .ok()
+        let skip = |error: &dyn std::fmt::Display| tracing::warn!(path = %path.display(), %error, "skipping a CDI spec");
+        let spec = parse(&std::fs::read(&path).ok()?, encoding).inspect_err(|error| skip(error));
+        serde_json::from_value(spec.ok()?)
+            .inspect_err(|error| skip(error))
+            .ok()
     };
     files.filter_map(read).collect()
 }
 
-/// The spec and the device.
-fn resolve<'s>(dirs: &'s [Vec<Value>], id: &str) -> Result<[&'s Value; 2], String> {
+/// The edits of the spec, and those of the device.
+fn resolve<'s>(dirs: &'s [Vec<SpecFile>], id: &str) -> Result<[&'s Value; 2], SetupError> {
     let (kind, name) = id.split_once('=').unwrap_or((id, ""));
     for specs in dirs {
-        let devices = specs.iter().flat_map(|spec| {
-            items(&spec["devices"])
-                .iter()
-                .map(move |device| [spec, device])
-        });
-        let mut found =
-            devices.filter(|[spec, device]| spec["kind"] == kind && device["name"] == name);
+        let mut found = specs
+            .iter()
+            .filter(|spec| spec.kind == kind)
+            .flat_map(|spec| {
+                let named = spec.devices.iter().filter(|device| device.name == name);
+                named.map(|device| [&spec.container_edits, &device.container_edits])
+            });
         match (found.next(), found.next()) {
             (Some(only), None) => return Ok(only),
-            (Some(_), Some(_)) => return Err(format!("CDI device {id} is defined twice")),
+            (Some(_), Some(_)) => {
+                return Err(SetupError::Invalid(format!(
+                    "CDI device {id} is defined twice"
+                )));
+            }
             (None, _) => {}
         }
     }
-    Err(format!("unresolvable CDI device {id}"))
+    Err(SetupError::Pending(format!("unresolvable CDI device {id}")))
 }
 
-fn apply(edits: &Value, config: &mut Value) -> Result<(), String> {
-    for (kind, entries) in edits
-        .as_object()
+/// The error says which edit is invalid.
+fn apply(edits: Edits, config: &mut Spec) -> Result<(), String> {
+    if let Some((other, _)) = edits.unsupported.iter().find(|(_, value)| !value.is_null()) {
+        return Err(format!("the edit {other:?} is not supported"));
+    }
+    let process = config.process_mut().get_or_insert_with(blank);
+    for variable in edits.env.into_iter().flatten() {
+        let end = variable
+            .find('=')
+            .ok_or_else(|| format!("the variable {variable:?} has no value"))?;
+        put(process.env_mut(), variable.clone(), |old| {
+            old.starts_with(&variable[..=end])
+        });
+    }
+    let user = process.user_mut();
+    // The specification says to ignore the root group.
+    for gid in edits
+        .additional_gids
         .into_iter()
         .flatten()
-        .filter(|(_, entries)| !entries.is_null())
+        .filter(|gid| *gid != 0)
     {
-        let add = match kind.as_str() {
-            "env" => add_variable,
-            "deviceNodes" => add_device,
-            "mounts" => add_mount,
-            "hooks" => add_hook,
-            "additionalGids" => add_group,
-            other => return Err(format!("the edit {other:?} is not supported")),
-        };
-        for entry in items(entries) {
-            add(entry, config).ok_or_else(|| format!("cannot apply {entry} of {kind}"))?;
+        put(user.additional_gids_mut(), gid, |old| *old == gid);
+    }
+    let owner = (user.uid(), user.gid());
+    for node in edits.device_nodes.iter().flatten() {
+        let device = device(node, owner)
+            .ok_or_else(|| format!("the host has no device for {}", node.path.display()))?;
+        let linux = config.linux_mut().get_or_insert_with(blank);
+        if device.typ() != LinuxDeviceType::P {
+            let rule = devices::allow(&device, node.permissions.as_deref().unwrap_or("rwm"));
+            put(
+                linux.resources_mut().get_or_insert_default().devices_mut(),
+                rule,
+                |_| false,
+            );
         }
+        put(linux.devices_mut(), device, |old| *old.path() == node.path);
+    }
+    for edit in edits.mounts.iter().flatten() {
+        let options: Vec<&str> = edit.options.iter().flatten().map(String::as_str).collect();
+        let kind = edit.r#type.as_deref().unwrap_or("bind");
+        let mount = mounts::mount(kind, &edit.host_path, &edit.container_path, &options);
+        put(config.mounts_mut(), mount, |old| {
+            old.destination() == Path::new(&edit.container_path)
+        });
+    }
+    for NamedHook { hook_name, hook } in edits.hooks.into_iter().flatten() {
+        let hooks = config.hooks_mut().get_or_insert_default();
+        let list = match hook_name {
+            Stage::Prestart => hooks.prestart_mut(),
+            Stage::CreateRuntime => hooks.create_runtime_mut(),
+            Stage::CreateContainer => hooks.create_container_mut(),
+            Stage::StartContainer => hooks.start_container_mut(),
+            Stage::Poststart => hooks.poststart_mut(),
+            Stage::Poststop => hooks.poststop_mut(),
+        };
+        put(list, hook, |_| false);
     }
     Ok(())
 }
 
-fn add_variable(entry: &Value, config: &mut Value) -> Option<()> {
-    let prefix = format!("{}=", entry.as_str()?.split_once('=')?.0);
-    put(&mut config["process"]["env"], entry.clone(), |old| {
-        old.as_str().is_some_and(|old| old.starts_with(&prefix))
-    })
-}
-
-fn add_group(entry: &Value, config: &mut Value) -> Option<()> {
-    match entry.as_u64()? {
-        // The specification says to ignore the root group.
-        0 => Some(()),
-        _ => put(
-            &mut config["process"]["user"]["additionalGids"],
-            entry.clone(),
-            |old| old == entry,
-        ),
-    }
-}
-
-fn add_mount(entry: &Value, config: &mut Value) -> Option<()> {
-    let destination = entry["containerPath"].as_str()?;
-    let mount = json!({"destination": destination, "source": entry["hostPath"].as_str()?,
-        "type": entry["type"].as_str().unwrap_or("bind"), "options": items(&entry["options"])});
-    put(&mut config["mounts"], mount, |old| {
-        old["destination"] == destination
-    })
-}
-
-fn add_hook(entry: &Value, config: &mut Value) -> Option<()> {
-    let stage = entry["hookName"]
-        .as_str()
-        .filter(|stage| HOOKS.contains(stage))?;
-    let mut hook = entry.clone();
-    hook.as_object_mut()?.remove("hookName");
-    put(&mut config["hooks"][stage], hook, |_| false)
-}
-
-/// What the spec leaves out comes from the host's device node. The owner defaults to the container's user.
-fn add_device(entry: &Value, config: &mut Value) -> Option<()> {
-    let path = entry["path"].as_str()?;
-    let mut device = match (entry["type"].as_str(), entry["major"].as_u64().unwrap_or(0)) {
-        (Some(kind @ "p"), major) | (Some(kind), major @ 1..) => {
-            json!({"type": kind, "major": major, "minor": entry["minor"].as_u64().unwrap_or(0)})
+/// What the spec leaves out comes from the host's device node. The owner defaults to the container's user and group.
+fn device(node: &DeviceNode, (uid, gid): (u32, u32)) -> Option<LinuxDevice> {
+    let given = node.r#type.as_deref().and_then(|kind| kind.parse().ok());
+    let (kind, major, minor) = match (given, node.major.unwrap_or(0)) {
+        (Some(kind @ LinuxDeviceType::P), major) | (Some(kind), major @ 1..) => {
+            (kind, major, node.minor.unwrap_or(0))
         }
-        _ => host_device(entry["hostPath"].as_str().unwrap_or(path))?,
+        _ => host_device(node.host_path.as_ref().unwrap_or(&node.path))?,
     };
-    if device["type"] != "p" {
-        let mut rule = device.clone();
-        rule["allow"] = json!(true);
-        rule["access"] = json!(entry["permissions"].as_str().unwrap_or("rwm"));
-        put(&mut config["linux"]["resources"]["devices"], rule, |_| {
-            false
-        })?;
-    }
-    device["path"] = json!(path);
-    device["fileMode"] = json!(entry["fileMode"].as_u64().unwrap_or(0o666) & 0o777);
-    for owner in ["uid", "gid"] {
-        device[owner] = entry
-            .get(owner)
-            .unwrap_or(&config["process"]["user"][owner])
-            .clone();
-    }
-    put(&mut config["linux"]["devices"], device, |old| {
-        old["path"] == path
-    })
+    let mut device = LinuxDevice::default();
+    device
+        .set_path(node.path.clone())
+        .set_typ(kind)
+        .set_major(major)
+        .set_minor(minor)
+        .set_file_mode(Some(node.file_mode.unwrap_or(0o666) & 0o777))
+        .set_uid(node.uid.or(Some(uid)))
+        .set_gid(node.gid.or(Some(gid)));
+    Some(device)
 }
 
-fn host_device(path: &str) -> Option<Value> {
+/// Its type, and its major and minor number.
+fn host_device(path: &Path) -> Option<(LinuxDeviceType, i64, i64)> {
     let node = std::fs::metadata(path).ok()?;
     let kind = match node.file_type() {
-        kind if kind.is_char_device() => "c",
-        kind if kind.is_block_device() => "b",
-        kind if kind.is_fifo() => "p",
+        kind if kind.is_char_device() => LinuxDeviceType::C,
+        kind if kind.is_block_device() => LinuxDeviceType::B,
+        kind if kind.is_fifo() => LinuxDeviceType::P,
         _ => return None,
     };
-    Some(
-        json!({"type": kind, "major": rustix::fs::major(node.rdev()), "minor": rustix::fs::minor(node.rdev())}),
-    )
+    Some((
+        kind,
+        rustix::fs::major(node.rdev()).into(),
+        rustix::fs::minor(node.rdev()).into(),
+    ))
 }
 
 /// Appends to a list that may be absent, after removing what the item replaces.
-fn put(list: &mut Value, item: Value, is_replaced: impl Fn(&Value) -> bool) -> Option<()> {
-    if list.is_null() {
-        *list = json!([]);
-    }
-    let list = list.as_array_mut()?;
+fn put<T>(list: &mut Option<Vec<T>>, item: T, is_replaced: impl Fn(&T) -> bool) {
+    let list = list.get_or_insert_default();
     list.retain(|old| !is_replaced(old));
     list.push(item);
-    Some(())
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     const SPEC: &str = "
@@ -213,9 +285,13 @@ devices:
             .iter()
             .map(|name| format!("example.com/gpu={name}"))
             .collect();
+        let process =
+            json!({"cwd": "/", "env": ["GPU=all", "GPUS=2"], "user": {"uid": 7, "gid": 8}});
         let mut config =
-            json!({"process": {"env": ["GPU=all", "GPUS=2"], "user": {"uid": 7, "gid": 8}}});
-        inject(&[dir.path().to_owned()], &ids, &mut config).map(|()| config)
+            serde_json::from_value(json!({"ociVersion": "1", "process": process})).unwrap();
+        let done = inject(&[dir.path().to_owned()], &ids, &mut config);
+        done.map(|()| json!(config))
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -223,7 +299,8 @@ devices:
         let node = json!({"path": "/dev/gpu", "type": "c", "major": 1, "minor": 5, "fileMode": 0o666, "uid": 7, "gid": 8});
         let rule = json!({"allow": true, "type": "c", "major": 1, "minor": 5, "access": "r"});
         let expected = json!({
-            "process": {"env": ["GPUS=2", "GPU=a"], "user": {"uid": 7, "gid": 8, "additionalGids": [44]}},
+            "ociVersion": "1",
+            "process": {"cwd": "/", "env": ["GPUS=2", "GPU=a"], "user": {"uid": 7, "gid": 8, "additionalGids": [44]}},
             "hooks": {"poststop": [{"path": "/bin/true"}]},
             "linux": {"devices": [node], "resources": {"devices": [rule]}},
         });

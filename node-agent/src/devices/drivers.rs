@@ -13,15 +13,17 @@ use corten_client::object::Target;
 use corten_client::options::{DeleteOptions, ListOptions};
 use corten_proto::plugins::dra::dra_plugin_client::DraPluginClient;
 use corten_proto::plugins::dra::{
-    Claim, NodePrepareResourcesRequest, NodeUnprepareResourcesRequest,
+    self, Claim, NodePrepareResourcesRequest, NodeUnprepareResourcesRequest,
 };
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
+use tonic::Status;
 use tonic::transport::Channel;
 
 use super::{Checkpoint, Device};
 use crate::plugins::{Handler, Plugin};
+use crate::traits::SetupError;
 
 const SERVICE: &str = "v1.DRAPlugin";
 /// How long a driver may be away, as for an update, and keep its slices; upstream's value.
@@ -61,7 +63,7 @@ impl Drivers {
         lock.lock_owned().await
     }
 
-    pub(super) fn connection(&self, driver: &str) -> Result<Connection, String> {
+    pub(super) fn connection(&self, driver: &str) -> Result<Connection, SetupError> {
         match self
             .plugins
             .lock()
@@ -69,7 +71,9 @@ impl Drivers {
             .rfind(|plugin| plugin.name == driver)
         {
             Some(plugin) => Ok(Connection(DraPluginClient::new(plugin.channel.clone()))),
-            None => Err(format!("DRA driver {driver} is not registered")),
+            None => Err(SetupError::Pending(format!(
+                "DRA driver {driver} is not registered"
+            ))),
         }
     }
 
@@ -110,18 +114,18 @@ impl Handler for Drivers {
         "DRAPlugin"
     }
 
-    async fn register(&self, plugin: &Plugin) -> Result<(), String> {
+    async fn register(&self, plugin: &Plugin) -> Result<(), SetupError> {
         if !dns1123_subdomain(&plugin.name.to_ascii_lowercase()).is_empty() {
-            return Err(format!(
+            return Err(SetupError::Invalid(format!(
                 "the driver name {:?} is not a DNS subdomain",
                 plugin.name
-            ));
+            )));
         }
         if !plugin.versions.iter().any(|version| version == SERVICE) {
-            return Err(format!(
+            return Err(SetupError::Invalid(format!(
                 "the driver offers {:?}, but only {SERVICE} is supported",
                 plugin.versions
-            ));
+            )));
         }
         self.plugins.lock().push(plugin.clone());
         Ok(())
@@ -136,61 +140,56 @@ impl Handler for Drivers {
 }
 
 impl Connection {
-    pub(super) async fn prepare(mut self, claim: &Checkpoint) -> Result<Vec<Device>, String> {
-        let failed = |cause: &str| {
-            format!(
-                "{} did not prepare ResourceClaim {}: {cause}",
-                claim.driver, claim.name
-            )
-        };
-        let response = self
-            .0
-            .node_prepare_resources(NodePrepareResourcesRequest {
+    pub(super) async fn prepare(mut self, claim: &Checkpoint) -> Result<Vec<Device>, SetupError> {
+        let call = async {
+            let request = NodePrepareResourcesRequest {
                 claims: wire(claim),
-            })
-            .await;
-        let mut answers = response
-            .map_err(|status| failed(status.message()))?
-            .into_inner()
-            .claims;
-        let answer = answers
-            .remove(&claim.uid)
-            .ok_or_else(|| failed(UNANSWERED))?;
-        let devices = answer.devices.into_iter().map(|it| Device {
-            requests: it.request_names,
-            cdi_ids: it.cdi_device_ids,
-        });
-        if answer.error.is_empty() {
-            Ok(devices.collect())
-        } else {
-            Err(failed(&answer.error))
-        }
+            };
+            let mut response = self.0.node_prepare_resources(request).await?.into_inner();
+            let result = response
+                .claims
+                .remove(&claim.uid)
+                .ok_or_else(|| Status::unknown(UNANSWERED))?;
+            status(&result.error)?;
+            let device = |it: dra::Device| Device {
+                requests: it.request_names,
+                cdi_ids: it.cdi_device_ids,
+            };
+            Ok(result.devices.into_iter().map(device).collect())
+        };
+        let what = format!(
+            "{} did not prepare ResourceClaim {}",
+            claim.driver, claim.name
+        );
+        call.await.map_err(SetupError::plugin(what))
     }
 
-    pub(super) async fn unprepare(mut self, claim: &Checkpoint) -> Result<(), String> {
-        let failed = |cause: &str| {
-            format!(
-                "{} did not unprepare ResourceClaim {}: {cause}",
-                claim.driver, claim.name
+    pub(super) async fn unprepare(mut self, claim: &Checkpoint) -> Result<(), SetupError> {
+        let call = async {
+            let request = NodeUnprepareResourcesRequest {
+                claims: wire(claim),
+            };
+            let response = self.0.node_unprepare_resources(request).await?.into_inner();
+            status(
+                response
+                    .claims
+                    .get(&claim.uid)
+                    .map_or(UNANSWERED, |result| &result.error),
             )
         };
-        let response = self
-            .0
-            .node_unprepare_resources(NodeUnprepareResourcesRequest {
-                claims: wire(claim),
-            })
-            .await;
-        let answers = response
-            .map_err(|status| failed(status.message()))?
-            .into_inner()
-            .claims;
-        match answers
-            .get(&claim.uid)
-            .map_or(UNANSWERED, |answer| &answer.error)
-        {
-            "" => Ok(()),
-            cause => Err(failed(cause)),
-        }
+        let what = format!(
+            "{} did not unprepare ResourceClaim {}",
+            claim.driver, claim.name
+        );
+        call.await.map_err(SetupError::plugin(what))
+    }
+}
+
+/// A driver reports the failure of one claim as a text, which is empty on success.
+fn status(error: &str) -> tonic::Result<()> {
+    match error {
+        "" => Ok(()),
+        _ => Err(Status::unknown(error)),
     }
 }
 

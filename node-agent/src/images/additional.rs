@@ -3,6 +3,7 @@
 //! That store's owner may remove images at any time, so layers are hard-linked or copied. Invariant: the additional
 //! store is never modified.
 
+use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -47,7 +48,9 @@ fn take_over(store: &Store, mut record: ImageRecord) -> Result<ImageRecord, Imag
         let own = store.layer_path(&name);
         if !own.is_dir() {
             let scratch = store.scratch();
-            copy(layer, &scratch).map_err(|cause| ImageError::Store { cause })?;
+            copy(layer, &scratch).map_err(|error| ImageError::Store {
+                cause: error.to_string(),
+            })?;
             store.commit_layer(&scratch, &name)?;
         }
         *layer = own;
@@ -56,12 +59,12 @@ fn take_over(store: &Store, mut record: ImageRecord) -> Result<ImageRecord, Imag
 }
 
 /// Copies a layer with owners, modes, times, attributes and devices.
-fn copy(from: &Path, to: &Path) -> Result<(), String> {
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let run = |how: &str| {
         let mut command = Command::new("cp");
         command.args(["--archive", how, "--"]).arg(from).arg(to);
         let output = command.stdin(Stdio::null()).output();
-        output.map_err(|error| format!("cannot run cp: {error}"))
+        output.map_err(|error| io::Error::other(format!("cannot run cp: {error}")))
     };
     if run("--link")?.status.success() {
         return Ok(());
@@ -74,5 +77,8 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
     let first = stderr.lines().next().unwrap_or_default();
-    Err(format!("cannot copy {}: {first}", from.display()))
+    Err(io::Error::other(format!(
+        "cannot copy {}: {first}",
+        from.display()
+    )))
 }

@@ -1,6 +1,7 @@
 //! One pull: ask the hosts in turn, manifest and configuration first, then the layers that are not here yet, each streamed
 //! to disk, checked, and unpacked while the next is on its way.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -151,28 +152,23 @@ impl Puller<'_> {
         if present.is_dir() {
             return Ok((present, 0, size));
         }
-        let fail = |cause: String| ImageError::Pull {
+        let fail = |error: io::Error| ImageError::Pull {
             image: source.image.to_owned(),
-            cause,
+            cause: error.to_string(),
         };
         let blob = self.store.scratch();
-        download(source, layer, &blob).await.map_err(&fail)?;
+        download(source, layer, &blob).await.map_err(fail)?;
         let (store, diff_id) = (Arc::clone(self.store), diff_id.to_owned());
         // The blocking task owns the blob, because it keeps running if the pull is cancelled.
-        let unpacked =
-            tokio::task::spawn_blocking(move || -> Result<std::path::PathBuf, String> {
-                let file = std::fs::File::open(&*blob).map_err(|e| e.to_string())?;
-                let into = store.scratch();
-                unpack(file, &into, &diff_id).map_err(|e| e.to_string())?;
-                store
-                    .commit_layer(&into, &diff_id)
-                    .map_err(|e| e.to_string())
-            });
-        let path = unpacked
-            .await
-            .map_err(|e| fail(e.to_string()))?
-            .map_err(&fail)?;
-        Ok((path, size, size))
+        let unpacked = tokio::task::spawn_blocking(move || {
+            let into = store.scratch();
+            unpack(std::fs::File::open(&*blob)?, &into, &diff_id).map_err(io::Error::other)?;
+            store
+                .commit_layer(&into, &diff_id)
+                .map_err(io::Error::other)
+        });
+        let path = unpacked.await.unwrap_or_else(|panic| Err(panic.into()));
+        Ok((path.map_err(fail)?, size, size))
     }
 }
 
@@ -184,35 +180,35 @@ struct Source<'a> {
 }
 
 /// The library checks the digest while the stream is read; the size is checked here.
-async fn download(source: &Source<'_>, layer: &OciDescriptor, to: &Path) -> Result<(), String> {
+async fn download(source: &Source<'_>, layer: &OciDescriptor, to: &Path) -> io::Result<()> {
     let mut blob = source
         .client
         .pull_blob_stream(source.target, layer)
         .await
-        .map_err(|e| describe(&e))?;
+        .map_err(|e| io::Error::other(describe(&e)))?;
     // Create it synchronously: on another thread it could appear after a cancelled pull has cleaned up.
-    let file = std::fs::File::create(to).map_err(|e| e.to_string())?;
+    let file = std::fs::File::create(to)?;
     let mut file = tokio::fs::File::from_std(file);
     let limit = u64::try_from(layer.size).unwrap_or_default();
     let mut written = 0_u64;
     while let Some(chunk) = blob.stream.next().await {
-        let chunk = chunk.map_err(|e| e.to_string())?;
+        let chunk = chunk?;
         written += chunk.len() as u64;
         if written > limit {
-            return Err(format!(
+            return Err(io::Error::other(format!(
                 "blob {} is larger than its manifest says",
                 layer.digest
-            ));
+            )));
         }
-        file.write_all(&chunk).await.map_err(|e| e.to_string())?;
+        file.write_all(&chunk).await?;
     }
     if written != limit {
-        return Err(format!(
+        return Err(io::Error::other(format!(
             "blob {} ended after {written} of {limit} bytes",
             layer.digest
-        ));
+        )));
     }
-    file.flush().await.map_err(|e| e.to_string())
+    file.flush().await
 }
 
 fn failure(

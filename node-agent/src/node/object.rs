@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules::keys::{
+    LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_OS, LABEL_OS_BETA,
+};
 use corten_api::rules::resources::is_extended_resource;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -53,11 +56,11 @@ fn architecture() -> &'static str {
 pub(super) fn node(keeper: &NodeReporter) -> Node {
     let mut labels = keeper.labels.clone();
     for (name, value) in [
-        ("kubernetes.io/hostname", keeper.name.as_str()),
-        ("kubernetes.io/os", "linux"),
-        ("kubernetes.io/arch", architecture()),
-        ("beta.kubernetes.io/os", "linux"),
-        ("beta.kubernetes.io/arch", architecture()),
+        (LABEL_HOSTNAME, keeper.name.as_str()),
+        (LABEL_OS, "linux"),
+        (LABEL_ARCH, architecture()),
+        (LABEL_OS_BETA, "linux"),
+        (LABEL_ARCH_BETA, architecture()),
     ] {
         labels
             .entry(name.to_owned())
@@ -237,7 +240,7 @@ fn conditions(keeper: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<No
             "KubeletReady",
             "node agent is posting ready status".to_owned(),
         ),
-        Err(cause) => make("Ready", "False", "KubeletNotReady", cause),
+        Err(cause) => make("Ready", "False", "KubeletNotReady", cause.to_string()),
     };
     vec![
         pressure(

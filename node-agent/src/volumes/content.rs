@@ -12,8 +12,9 @@ use k8s_openapi::api::core::v1::{
 use super::atomic::File;
 use super::tokens::Tokens;
 use super::{fs_group, fs_user};
+use crate::container::spec::SpecError;
 use crate::container::spec::env::{PodFacts, field_value, resource_value};
-use crate::traits::{ObjectSource, SourceError, VolumeRequest};
+use crate::traits::{ObjectSource, SetupError, SourceError, VolumeRequest};
 
 /// Upstream's default mode of such files.
 const MODE_DEFAULT: i32 = 0o644;
@@ -34,7 +35,7 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     /// The payload of a volume, or `None` when it is of another kind.
-    pub(super) async fn read(&self, volume: &Volume) -> Result<Option<Payload>, String> {
+    pub(super) async fn read(&self, volume: &Volume) -> Result<Option<Payload>, SetupError> {
         let mut payload = Payload::default();
         if let Some(map) = &volume.config_map {
             let projection = ConfigMapProjection {
@@ -80,7 +81,7 @@ impl Reader<'_> {
         source: &VolumeProjection,
         mode: Option<i32>,
         payload: &mut Payload,
-    ) -> Result<(), String> {
+    ) -> Result<(), SetupError> {
         if let Some(map) = &source.config_map {
             self.config_map(map, mode, payload).await
         } else if let Some(secret) = &source.secret {
@@ -104,7 +105,7 @@ impl Reader<'_> {
             }
             Ok(())
         } else {
-            Err("clusterTrustBundle and podCertificate projections are not supported by this version of Corten".to_owned())
+            Err(SetupError::Invalid("clusterTrustBundle and podCertificate projections are not supported by this version of Corten".to_owned()))
         }
     }
 
@@ -113,14 +114,14 @@ impl Reader<'_> {
         map: &ConfigMapProjection,
         mode: Option<i32>,
         payload: &mut Payload,
-    ) -> Result<(), String> {
+    ) -> Result<(), SetupError> {
         let found = match self
             .source
             .config_map(&self.request.pod_ref.namespace, &map.name)
             .await
         {
             Err(SourceError::NotFound { .. }) if map.optional == Some(true) => return Ok(()),
-            other => other.map_err(|error| error.to_string())?,
+            other => other?,
         };
         let what = || format!("configmap {:?}", map.name);
         select(
@@ -138,7 +139,7 @@ impl Reader<'_> {
         secret: &SecretProjection,
         mode: Option<i32>,
         payload: &mut Payload,
-    ) -> Result<(), String> {
+    ) -> Result<(), SetupError> {
         payload.sensitive = true;
         let found = match self
             .source
@@ -146,7 +147,7 @@ impl Reader<'_> {
             .await
         {
             Err(SourceError::NotFound { .. }) if secret.optional == Some(true) => return Ok(()),
-            other => other.map_err(|error| error.to_string())?,
+            other => other?,
         };
         let what = || format!("secret {:?}", secret.name);
         select(
@@ -164,7 +165,7 @@ impl Reader<'_> {
         items: impl Iterator<Item = &'a DownwardAPIVolumeFile>,
         mode: Option<i32>,
         payload: &mut Payload,
-    ) -> Result<(), String> {
+    ) -> Result<(), SetupError> {
         let facts = PodFacts {
             node_name: self.request.node_name.clone(),
             host_ips: self.request.host_ips.clone(),
@@ -172,16 +173,18 @@ impl Reader<'_> {
             allocatable: self.request.node_allocatable.clone(),
         };
         let pod = &self.request.pod;
+        let invalid = |error: SpecError| SetupError::Invalid(error.to_string());
         for item in items {
             let text = match (&item.field_ref, &item.resource_field_ref) {
                 (Some(field), _) => match field.field_path.as_str() {
                     "metadata.labels" => lines(pod.metadata.labels.as_ref()),
                     "metadata.annotations" => lines(pod.metadata.annotations.as_ref()),
-                    _ => field_value(pod, field, &facts).map_err(|error| error.to_string())?,
+                    _ => field_value(pod, field, &facts).map_err(invalid)?,
                 },
                 // In volumes the container is always named; the one passed is never looked at.
-                (None, Some(field)) => resource_value(pod, &Container::default(), field, &facts)
-                    .map_err(|e| e.to_string())?,
+                (None, Some(field)) => {
+                    resource_value(pod, &Container::default(), field, &facts).map_err(invalid)?
+                }
                 (None, None) => continue,
             };
             insert(payload, &item.path, text.into_bytes(), item.mode.or(mode))?;
@@ -229,7 +232,7 @@ fn select(
     mode: Option<i32>,
     payload: &mut Payload,
     what: impl Fn() -> String,
-) -> Result<(), String> {
+) -> Result<(), SetupError> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         return data
             .iter()
@@ -240,11 +243,11 @@ fn select(
             Some(content) => insert(payload, &item.path, content.clone(), item.mode.or(mode))?,
             None if optional == Some(true) => {}
             None => {
-                return Err(format!(
+                return Err(SetupError::Invalid(format!(
                     "{} references non-existent key: {}",
                     what(),
                     item.key
-                ));
+                )));
             }
         }
     }
@@ -257,12 +260,14 @@ fn insert(
     path: &str,
     content: Vec<u8>,
     mode: Option<i32>,
-) -> Result<(), String> {
+) -> Result<(), SetupError> {
     let clean = !path.is_empty()
         && !path.starts_with('/')
         && path.split('/').all(|part| !part.is_empty() && part != "..");
     if !clean || path.starts_with("..") {
-        return Err(format!("path {path:?} is not allowed in a volume"));
+        return Err(SetupError::Invalid(format!(
+            "path {path:?} is not allowed in a volume"
+        )));
     }
     let mode = u32::try_from(mode.unwrap_or(MODE_DEFAULT)).unwrap_or_default() & 0o777;
     let file = File {

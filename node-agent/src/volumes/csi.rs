@@ -5,7 +5,7 @@
 //!                  └─ local, hostPath ─▶ the host's path
 //! ```
 //!
-//! The built-in driver `local` is called through its socket like any other. Errors are texts for the pod's events.
+//! The built-in driver `local` is called through its socket like any other.
 //! Invariant: nothing below the kubelet directory is ever deleted recursively.
 
 mod drivers;
@@ -34,7 +34,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use crate::api::ClusterApi;
 use crate::config::Config;
 use crate::plugins::Handler;
-use crate::traits::{PreparedVolume, VolumeRequest};
+use crate::traits::{PreparedVolume, SetupError, VolumeRequest};
 use drivers::Drivers;
 use records::Layout;
 use request::Source;
@@ -104,7 +104,7 @@ impl Storage {
     pub(crate) async fn report_to_new_node(&self) {
         self.drivers.publish_again();
         if let Err(error) = self.report_in_use().await {
-            tracing::warn!(error, "the volumes in use are not reported yet");
+            tracing::warn!(%error, "the volumes in use are not reported yet");
         }
     }
 
@@ -113,7 +113,7 @@ impl Storage {
         &self,
         request: &VolumeRequest,
         wanted: &Volume,
-    ) -> Result<Option<PreparedVolume>, String> {
+    ) -> Result<Option<PreparedVolume>, SetupError> {
         if wanted.csi.is_none() && claim_name(&request.pod, wanted).is_none() {
             return Ok(None);
         }
@@ -134,7 +134,7 @@ impl Storage {
         &self,
         request: &VolumeRequest,
         wanted: &Volume,
-    ) -> Result<(), String> {
+    ) -> Result<(), SetupError> {
         let Some((dir, record)) = self.layout.published(request, wanted) else {
             return Ok(());
         };
@@ -154,19 +154,25 @@ impl Storage {
             Some(claim) => Source::persistent(request, claim, &self.volume(claim).await?),
             None => Source::inline(request, wanted),
         };
-        Box::pin(self.remount(request, source.ok_or("the volume has no CSI source")?)).await
+        Box::pin(self.remount(
+            request,
+            source.ok_or_else(|| SetupError::Invalid("the volume has no CSI source".to_owned()))?,
+        ))
+        .await
     }
 
     async fn mount_any(
         &self,
         request: &VolumeRequest,
         wanted: &Volume,
-    ) -> Result<PreparedVolume, String> {
+    ) -> Result<PreparedVolume, SetupError> {
         let Some(claim) = self.claim(request, wanted).await? else {
             return self
                 .mount(
                     request,
-                    Source::inline(request, wanted).ok_or("the volume has no CSI source")?,
+                    Source::inline(request, wanted).ok_or_else(|| {
+                        SetupError::Invalid("the volume has no CSI source".to_owned())
+                    })?,
                 )
                 .await;
         };
@@ -176,10 +182,10 @@ impl Storage {
             .get::<k8s_openapi::api::core::v1::Node>("", &self.node)
             .await?;
         if !volume::NodeAffinity::of(&volume).matches(&self.node, &node.metadata.labels) {
-            return Err(format!(
+            return Err(SetupError::Invalid(format!(
                 "the node affinity of volume {} excludes this node",
                 volume::name(&volume)
-            ));
+            )));
         }
         match Source::persistent(request, &claim, &volume) {
             Some(source) => self.mount(request, source).await,
@@ -195,38 +201,44 @@ impl Storage {
         &self,
         request: &VolumeRequest,
         wanted: &Volume,
-    ) -> Result<Option<PersistentVolumeClaim>, String> {
+    ) -> Result<Option<PersistentVolumeClaim>, SetupError> {
         let Some(name) = claim_name(&request.pod, wanted) else {
             return Ok(None);
         };
         let pod = &request.pod_ref;
         let claim: PersistentVolumeClaim = self.get(&pod.namespace, &name).await?;
         if wanted.ephemeral.is_some() {
-            claim::check_owner(&claim, &pod.name, &pod.uid)?;
+            claim::check_owner(&claim, &pod.name, &pod.uid).map_err(SetupError::Invalid)?;
         }
         // Pods from before the deletion are protected by the claim's finalizer, also across a reboot.
         let deleted = &claim.metadata.deletion_timestamp;
         if deleted.is_some() && *deleted <= request.pod.metadata.creation_timestamp {
-            return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
+            return Err(SetupError::Pending(format!(
+                "persistentvolumeclaim {name:?} is being deleted"
+            )));
         }
         Ok(Some(claim))
     }
 
-    async fn volume(&self, claim: &PersistentVolumeClaim) -> Result<PersistentVolume, String> {
-        let name = claim::bound_volume(claim).ok_or("the claim is not bound; see its events")?;
+    async fn volume(&self, claim: &PersistentVolumeClaim) -> Result<PersistentVolume, SetupError> {
+        let name = claim::bound_volume(claim).ok_or_else(|| {
+            SetupError::Pending("the claim is not bound; see its events".to_owned())
+        })?;
         let volume = self.get("", name).await?;
         if volume::claim_uid(&volume) != claim.metadata.uid.as_deref() {
-            return Err(format!("volume {name} is bound to another claim"));
+            return Err(SetupError::Invalid(format!(
+                "volume {name} is bound to another claim"
+            )));
         }
         Ok(volume)
     }
 
-    async fn get<K: Object>(&self, namespace: &str, name: &str) -> Result<K, String> {
+    async fn get<K: Object>(&self, namespace: &str, name: &str) -> Result<K, SetupError> {
         let mut pauses = AUTHORIZER_LAG_MS.into_iter().map(Duration::from_millis);
         loop {
             let pause = match (self.client.get(namespace, name).await, pauses.next()) {
                 (Err(Error::Forbidden(_)), Some(pause)) => pause,
-                (result, _) => return result.map_err(text),
+                (result, _) => return result.map_err(SetupError::from),
             };
             tokio::time::sleep(pause).await;
         }
@@ -250,20 +262,10 @@ impl Storage {
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T, SetupError> {
     corten_base::tasks::blocking(work)
-        .await
-        .map_err(text)?
-        .map_err(text)
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
-
-/// Describes a failed CSI call.
-fn failed(call: &'static str) -> impl Fn(tonic::Status) -> String {
-    move |status| format!("{call}: {:?}: {}", status.code(), status.message())
+        .await?
+        .map_err(SetupError::from)
 }
 
 /// Runs a program to its end and returns its output. Unlike `corten_base::command::run` it cannot be cancelled, which

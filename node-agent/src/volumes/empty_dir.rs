@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, ResourceRequirements
 
 use super::{Access, ensure_mounted, fs_group, make_once};
 use crate::container::spec::resources;
-use crate::traits::VolumeRequest;
+use crate::traits::{SetupError, VolumeRequest};
 
 const HUGE_PAGES: &str = "HugePages";
 /// The resource is named after the size of the pages.
@@ -21,7 +21,7 @@ pub(super) fn prepare(
     request: &VolumeRequest,
     source: &EmptyDirVolumeSource,
     dir: &Path,
-) -> Result<(), String> {
+) -> Result<(), SetupError> {
     let access = Access::of_empty_dir(fs_group(&request.pod));
     let medium = source.medium.as_deref().unwrap_or("");
     match medium {
@@ -32,7 +32,10 @@ pub(super) fn prepare(
             let pages = Some(format!("pagesize={size}"));
             ensure_mounted(dir, "hugetlbfs", pages, access)
         }
-        _ => Err(format!("unknown storage medium {}", quote(medium))),
+        _ => Err(SetupError::Invalid(format!(
+            "unknown storage medium {}",
+            quote(medium)
+        ))),
     }
 }
 
@@ -50,7 +53,7 @@ fn memory_size(request: &VolumeRequest, source: &EmptyDirVolumeSource) -> Option
 }
 
 /// The size in bytes of the pages that a medium stands for: one that the pod's containers ask for.
-fn page_size(pod: &Pod, medium: &str) -> Result<i64, String> {
+fn page_size(pod: &Pod, medium: &str) -> Result<i64, SetupError> {
     let spec = pod.spec.as_ref();
     let lists = spec.into_iter().flat_map(|spec| {
         let containers = spec
@@ -66,18 +69,18 @@ fn page_size(pod: &Pod, medium: &str) -> Result<i64, String> {
         .collect();
     let wanted = match medium.strip_prefix(HUGE_PAGES).unwrap_or_default() {
         "" if asked.len() > 1 => {
-            return Err(format!(
+            return Err(SetupError::Invalid(format!(
                 "medium: {medium} can't be used if container requests multiple huge page sizes"
-            ));
+            )));
         }
         "" => asked.first().copied(),
         size => quantity::whole(size.trim_start_matches('-')).filter(|size| asked.contains(size)),
     };
-    wanted.ok_or_else(|| {
+    wanted.ok_or_else(|| SetupError::Invalid(
         format!(
             "medium {medium}: hugePages storage requested, but there is no resource request for huge pages"
         )
-    })
+    ))
 }
 
 #[cfg(test)]
@@ -117,7 +120,7 @@ mod tests {
             let pod = serde_json::from_value(json!({"spec": {"containers": [container]}}));
             match (page_size(&pod.expect("a pod"), medium), wanted) {
                 (Ok(size), Ok(wanted)) => assert_eq!(size, wanted),
-                (Err(error), Err(part)) => assert!(error.contains(part), "{error}"),
+                (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
                 (found, _) => panic!("{asked:?} {medium}: {found:?}"),
             }
         }

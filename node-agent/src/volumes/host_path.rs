@@ -6,12 +6,12 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::HostPathVolumeSource;
 
-use crate::traits::PreparedVolume;
+use crate::traits::{PreparedVolume, SetupError};
 
-pub(crate) fn prepare(source: &HostPathVolumeSource) -> Result<PreparedVolume, String> {
+pub(crate) fn prepare(source: &HostPathVolumeSource) -> Result<PreparedVolume, SetupError> {
     let path = Path::new(&source.path);
     let wanted = source.type_.as_deref().unwrap_or_default();
-    let failed = |error: std::io::Error| format!("cannot make {}: {error}", path.display());
+    let failed = SetupError::host(format!("cannot make {}", path.display()));
     match wanted {
         "DirectoryOrCreate" if !path.exists() => {
             std::fs::DirBuilder::new()
@@ -32,13 +32,12 @@ pub(crate) fn prepare(source: &HostPathVolumeSource) -> Result<PreparedVolume, S
         "" if !path.exists() => std::fs::create_dir_all(path).map_err(failed)?,
         _ => {}
     }
-    let meta = std::fs::metadata(path).map_err(|error| {
-        format!(
-            "hostPath type check failed: {} is not a {}: {error}",
-            path.display(),
-            describe(wanted)
-        )
-    })?;
+    let mismatch = format!(
+        "hostPath type check failed: {} is not a {}",
+        path.display(),
+        describe(wanted)
+    );
+    let meta = std::fs::metadata(path).map_err(SetupError::host(&mismatch))?;
     let kind = meta.file_type();
     let fits = match wanted {
         "Directory" | "DirectoryOrCreate" => kind.is_dir(),
@@ -49,11 +48,7 @@ pub(crate) fn prepare(source: &HostPathVolumeSource) -> Result<PreparedVolume, S
         _ => true,
     };
     if !fits {
-        return Err(format!(
-            "hostPath type check failed: {} is not a {}",
-            path.display(),
-            describe(wanted)
-        ));
+        return Err(SetupError::Invalid(mismatch));
     }
     Ok(PreparedVolume {
         host_path: path.to_owned(),

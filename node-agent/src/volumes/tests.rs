@@ -380,7 +380,7 @@ async fn the_medium_huge_pages_is_a_file_system_of_huge_pages() {
         .setup(&request)
         .await
         .expect_err("no pages asked for");
-    assert!(error.cause.contains("no resource request"), "{error}");
+    assert!(error.to_string().contains("no resource request"), "{error}");
     let resources = json!({"requests": {"hugepages-2Mi": "4Mi"}});
     let spec = &mut Arc::make_mut(&mut request.pod).spec;
     spec.as_mut().expect("spec").containers =

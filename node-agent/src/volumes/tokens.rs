@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::ServiceAccountTokenProjection;
 use parking_lot::Mutex;
 
-use crate::traits::{ObjectSource, VolumeRequest};
+use crate::traits::{ObjectSource, SetupError, VolumeRequest};
 
 /// Upstream's default life of a projected token.
 const EXPIRATION_DEFAULT_SECONDS: i64 = 3_600;
@@ -32,7 +32,7 @@ impl Tokens {
         request: &VolumeRequest,
         place: (&str, usize),
         projection: &ServiceAccountTokenProjection,
-    ) -> Result<String, String> {
+    ) -> Result<String, SetupError> {
         let key = (request.pod_ref.uid.clone(), place.0.to_owned(), place.1);
         if let Some(held) = self.0.lock().get(&key)
             && Instant::now() < held.renew_at
@@ -54,11 +54,10 @@ impl Tokens {
             .unwrap_or(EXPIRATION_DEFAULT_SECONDS);
         let answer = source
             .service_account_token(&request.pod_ref, account, &audiences, seconds)
-            .await
-            .map_err(|error| error.to_string())?;
-        let status = answer
-            .status
-            .ok_or_else(|| "the API server answered without a token".to_owned())?;
+            .await?;
+        let status = answer.status.ok_or_else(|| {
+            SetupError::Invalid("the API server answered without a token".to_owned())
+        })?;
         let life = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
         let renew_at = Instant::now() + (life * 4 / 5).min(AGE_MAX);
         self.0.lock().insert(

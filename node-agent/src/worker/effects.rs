@@ -18,7 +18,7 @@ use crate::probes;
 use crate::supervisor::record::boot_id;
 use crate::traits::{
     ImageError, ImageRequest, NetworkRequest, PodIps, PullPolicy, PullProgress, PullSecret,
-    VolumeRequest,
+    SetupError, VolumeRequest,
 };
 
 /// Performs one action (not `Report` and `Finish`, which are the worker's own).
@@ -112,9 +112,11 @@ async fn setup_volumes(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
     super::layout::write_record(&shared, &pod);
     // Devices share the life cycle of volumes: ready before the first container, released after the last.
     if let Some(devices) = &shared.context.devices
-        && let Err(message) = devices.prepare(&pod, &shared.pod_dir()).await
+        && let Err(error) = devices.prepare(&pod, &shared.pod_dir()).await
     {
-        return Event::DevicesFailed { message };
+        return Event::DevicesFailed {
+            message: error.to_string(),
+        };
     }
     let request = volume_request(&shared, pod, Vec::new());
     let prepared = async {
@@ -156,74 +158,78 @@ async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     if let Some(devices) = &shared.context.devices {
         error = error.or(devices.unprepare(&shared.pod_ref.uid).await.err());
     }
-    Event::VolumesGone { error }
+    Event::VolumesGone {
+        error: error.map(|error| error.to_string()),
+    }
 }
 
 async fn create_sandbox(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
     match try_create_sandbox(&shared, &pod).await {
         Ok(ips) => Event::SandboxReady { ips },
-        Err(message) => Event::SandboxFailed { message },
+        Err(error) => Event::SandboxFailed {
+            message: error.to_string(),
+        },
     }
 }
 
-async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodIps, String> {
+async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodIps, SetupError> {
     super::layout::write_record(shared, pod);
     let context = &shared.context;
     let sandbox = shared.sandbox(pod);
     let cgroup = context.paths.pod_cgroup(&shared.pod_ref.uid);
     let limits = resources::of_pod(pod, context.pod_pids_limit);
     let made = cgroup_of_pod(shared, &cgroup, &limits);
-    made.map_err(|error| format!("making the pod's cgroup {cgroup}: {error}"))?;
+    made.map_err(SetupError::host(format!(
+        "making the pod's cgroup {cgroup}"
+    )))?;
     let name = hostname(pod, &context.dns.domain, &context.node_name);
     // Check again: an adopted pod may have been admitted under a different configuration.
-    let sysctls = sysctls::settings(pod, &context.sysctls)?;
+    let sysctls = sysctls::settings(pod, &context.sysctls).map_err(SetupError::Invalid)?;
     let owner = owner(context, &sandbox, &shared.pod_ref.uid)?;
     context
         .runtime
         .create_sandbox(sandbox.clone(), name, sysctls, owner)
         .await
-        .map_err(|error| format!("making namespaces: {error}"))?;
+        .map_err(SetupError::host("making namespaces"))?;
     let ips = match sandbox.netns() {
         Some(netns) => {
             let request = network_request(shared, pod, netns);
-            context
-                .network
-                .setup(&request)
-                .await
-                .map_err(|error| error.to_string())?
+            context.network.setup(&request).await?
         }
         None => Vec::new(),
     };
     write_files(&sandbox.etc, pod, &ips, &context.dns, &context.node_name)
-        .map_err(|error| format!("writing the pod's files: {error}"))?;
+        .map_err(SetupError::host("writing the pod's files"))?;
     if pod.spec.as_ref().and_then(|s| s.share_process_namespace) == Some(true) {
         pause::ensure(shared, &sandbox, &cgroup).await?;
     }
-    shared
-        .write_sandbox_record(&SandboxRecord {
-            boot_id: boot_id(),
-            ips: ips.clone(),
-        })
-        .map_err(|error| error.to_string())?;
+    shared.write_sandbox_record(&SandboxRecord {
+        boot_id: boot_id(),
+        ips: ips.clone(),
+    })?;
     Ok(ips)
 }
 
 /// The user namespace settings for a pod with `hostUsers: false`. Fails if the pod cannot have one.
-fn owner(context: &NodeContext, sandbox: &Sandbox, uid: &str) -> Result<Option<Owner>, String> {
+fn owner(context: &NodeContext, sandbox: &Sandbox, uid: &str) -> Result<Option<Owner>, SetupError> {
     if sandbox.host_users {
         return Ok(None);
     }
     if !context.host.user_namespaces || !context.host.recursive_read_only {
         let cause =
             "this kernel makes no user namespaces, or cannot map the owners of files to them";
-        return Err(format!("can't set `spec.hostUsers: false`: {cause}"));
+        return Err(SetupError::Invalid(format!(
+            "can't set `spec.hostUsers: false`: {cause}"
+        )));
     }
     if sandbox.host_network || sandbox.host_ipc {
         // API validation also rejects this: the pod's root must not control host namespaces.
-        return Err("a pod with `hostUsers: false` cannot have namespaces of the host".to_owned());
+        return Err(SetupError::Invalid(
+            "a pod with `hostUsers: false` cannot have namespaces of the host".to_owned(),
+        ));
     }
     let first_id = users::first_id(&context.paths.data_dir, uid)
-        .map_err(|error| format!("finding user ids for the pod: {error}"))?;
+        .map_err(SetupError::host("finding user ids for the pod"))?;
     Ok(Some(Owner {
         binary: context.binary.clone(),
         first_id,
@@ -462,7 +468,8 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
                     attempt,
                     kind,
                     ok: result.is_ok(),
-                    output: result.map_or_else(|error| error, Option::unwrap_or_default),
+                    output: result
+                        .map_or_else(|error| error.to_string(), Option::unwrap_or_default),
                 }
             }
             _ => Event::Tick,
@@ -486,6 +493,8 @@ async fn run_hook(
         }
         Err(error) => {
             let container = &target.spec.name;
+            // As a string it is escaped to one line, which the debug bundle relies on to leave the output out.
+            let error = error.to_string();
             tracing::warn!(pod = %shared.pod_ref, container, error, "a lifecycle hook failed");
             false
         }

@@ -13,7 +13,9 @@ use nix::mount::{MsFlags, mount};
 use super::Shared;
 use crate::supervisor::mounts::lower_directories;
 use crate::supervisor::record::write_atomic;
-use crate::traits::{ImageRecord, ImageRequest, PreparedVolume, PullPolicy, VolumeError};
+use crate::traits::{
+    ImageRecord, ImageRequest, PreparedVolume, PullPolicy, SetupError, VolumeError,
+};
 use crate::volumes::{directory, volumes};
 
 /// Holds the image ID of each volume, which keeps the image from garbage collection.
@@ -73,7 +75,7 @@ async fn pull_and_mount(
     pod: &Pod,
     name: &str,
     source: &ImageVolumeSource,
-) -> Result<(), String> {
+) -> Result<(), SetupError> {
     let image = source.reference.clone().unwrap_or_default();
     let request = ImageRequest {
         policy: PullPolicy::of(source.pull_policy.as_deref(), &image),
@@ -81,14 +83,9 @@ async fn pull_and_mount(
         pod: shared.pod_ref.clone(),
         image,
     };
-    let pulled = shared
-        .context
-        .images
-        .ensure_present(&request, None)
-        .await
-        .map_err(|error| error.to_string())?;
+    let pulled = shared.context.images.ensure_present(&request, None).await?;
     mount_layers(&shared.pod_dir(), name, &pulled.record)
-        .map_err(|error| format!("cannot mount the image: {error}"))
+        .map_err(SetupError::host("cannot mount the image"))
 }
 
 fn mount_layers(pod_dir: &Path, name: &str, image: &ImageRecord) -> io::Result<()> {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, VolumeMount};
-use serde_json::Value;
+use oci_spec::runtime::{LinuxSeccomp, Spec};
 
 use super::start::{Request, cgroup_path, previous_run};
 use super::{Shared, subpath};
@@ -18,6 +18,7 @@ use crate::container::spec::env::{self, EnvSources};
 use crate::container::spec::expand::expand_strictly;
 use crate::container::spec::generate::{self, ContainerInputs, PidNamespace};
 use crate::container::spec::mounts::{BindMount, Propagation};
+use crate::container::spec::seccomp;
 use crate::container::spec::{ContainerKind, SpecError, user};
 use crate::host;
 use crate::supervisor::record::{boot_id, read_json, write_json_durably};
@@ -32,7 +33,7 @@ pub(super) async fn configuration(
     shared: &Arc<Shared>,
     request: &Request,
     container: &Container,
-) -> Result<Value, SpecError> {
+) -> Result<Spec, SpecError> {
     let context = &shared.context;
     let env = environment(shared, request).await?;
     let passwd = subpath::read_in_layers(&request.image.layers, "etc/passwd");
@@ -103,7 +104,10 @@ fn pid_namespace(
     }
 }
 
-fn localhost_seccomp(shared: &Shared, request: &Request) -> Result<Option<Value>, SpecError> {
+fn localhost_seccomp(
+    shared: &Shared,
+    request: &Request,
+) -> Result<Option<LinuxSeccomp>, SpecError> {
     let profile = generate::effective_seccomp(&request.pod, &request.spec);
     let Some(name) = profile
         .filter(|p| p.type_ == "Localhost")
@@ -118,7 +122,7 @@ fn localhost_seccomp(shared: &Shared, request: &Request) -> Result<Option<Value>
             path.display()
         ))
     })?;
-    serde_json::from_slice(&text)
+    seccomp::parse(&text)
         .map(Some)
         .map_err(|error| SpecError::Create(format!("seccomp profile {}: {error}", path.display())))
 }
@@ -164,9 +168,12 @@ fn previous_environment(shared: &Shared, request: &Request) -> Option<Vec<(Strin
     if run.image.id != request.image.id || dir.started()?.boot_id != boot_id() {
         return None;
     }
-    let config: Value = read_json(&dir.oci_config()).ok()?;
-    let entries = config["process"]["env"].as_array()?.iter();
-    let pairs = entries.filter_map(|entry| entry.as_str()?.split_once('='));
+    let process = crate::container::runtime::first_process(&dir).ok()?;
+    let pairs = process
+        .env()
+        .as_ref()?
+        .iter()
+        .filter_map(|entry| entry.split_once('='));
     Some(
         pairs
             .map(|(name, value)| (name.to_owned(), value.to_owned()))

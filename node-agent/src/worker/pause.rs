@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Shared;
 use crate::container::sandbox::{Sandbox, pin};
 use crate::supervisor::record::{process_start_ticks, read_json, write_json};
+use crate::traits::SetupError;
 
 #[derive(Serialize, Deserialize)]
 struct PauseRecord {
@@ -30,13 +31,17 @@ fn living(shared: &Shared) -> Option<i32> {
 }
 
 /// Makes sure that the process lives and its namespace is pinned.
-pub(super) async fn ensure(shared: &Shared, sandbox: &Sandbox, cgroup: &str) -> Result<(), String> {
+pub(super) async fn ensure(
+    shared: &Shared,
+    sandbox: &Sandbox,
+    cgroup: &str,
+) -> Result<(), SetupError> {
     if living(shared).is_some() {
         return Ok(());
     }
     let program = sandbox
         .pin_program(&shared.context.binary)
-        .map_err(|error| format!("pinning the pause program: {error}"))?;
+        .map_err(SetupError::host("pinning the pause program"))?;
     let output = tokio::process::Command::new(program)
         .arg("pause")
         .arg(&sandbox.run)
@@ -44,13 +49,18 @@ pub(super) async fn ensure(shared: &Shared, sandbox: &Sandbox, cgroup: &str) -> 
         .stdin(Stdio::null())
         .output()
         .await
-        .map_err(|error| format!("starting the pause process: {error}"))?;
+        .map_err(SetupError::host("starting the pause process"))?;
     let pid: i32 = String::from_utf8_lossy(&output.stdout)
         .trim()
         .parse()
-        .map_err(|_| format!("pause: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
+        .map_err(|_| {
+            std::io::Error::other(format!(
+                "pause: {}",
+                String::from_utf8_lossy(&output.stderr).trim()
+            ))
+        })?;
     pin(&format!("/proc/{pid}/ns/pid"), &sandbox.pid_pin())
-        .map_err(|error| format!("pinning the process namespace: {error}"))?;
+        .map_err(SetupError::host("pinning the process namespace"))?;
     let group = format!("{cgroup}/pause");
     let number = u32::try_from(pid).unwrap_or(0);
     shared
@@ -58,12 +68,12 @@ pub(super) async fn ensure(shared: &Shared, sandbox: &Sandbox, cgroup: &str) -> 
         .cgroups
         .create(&group)
         .and_then(|()| shared.context.cgroups.enter(&group, number))
-        .map_err(|error| format!("moving the pause process: {error}"))?;
+        .map_err(SetupError::host("moving the pause process"))?;
     let record = PauseRecord {
         pid,
         start_ticks: process_start_ticks(pid).unwrap_or(0),
     };
-    write_json(&record_path(shared), &record).map_err(|error| error.to_string())
+    write_json(&record_path(shared), &record).map_err(SetupError::from)
 }
 
 /// Kills the process, and with it everything in its PID namespace.

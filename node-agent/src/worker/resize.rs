@@ -18,6 +18,7 @@ use crate::pod::Event;
 use crate::pod::machine::Resized;
 use crate::pod::resize::{ContainerResize, present};
 use crate::supervisor::record::{read_json, write_json};
+use crate::traits::SetupError;
 
 /// Attempts and pause for a cgroup write. On v1 a removed cgroup briefly still counts, and conflicting limits are
 /// rejected.
@@ -52,7 +53,10 @@ pub(super) async fn resize(
     let used = |path: &str| cgroups.stats(path).memory_usage_bytes;
     let mut error = too_small(&whole, &containers, used);
     if error.is_none() {
-        error = take_steps(cgroups, &steps(&whole, &containers)).await.err();
+        error = take_steps(cgroups, &steps(&whole, &containers))
+            .await
+            .err()
+            .map(|error| error.to_string());
     }
     if let Some(error) = &error {
         tracing::warn!(pod = %shared.pod_ref, error, "the pod is not resized yet");
@@ -71,13 +75,16 @@ pub(super) async fn resize(
     }))
 }
 
-async fn take_steps(cgroups: &Cgroups, steps: &[Step]) -> Result<(), String> {
+async fn take_steps(cgroups: &Cgroups, steps: &[Step]) -> Result<(), SetupError> {
     for step in steps {
         let mut tries = 0;
         while let Err(cause) = cgroups.limit(&step.path, &step.limits) {
             let lingers = cause.raw_os_error() == Some(Errno::EINVAL as i32);
             if !lingers || tries >= TRIES {
-                return Err(format!("limits of {} could not be set: {cause}", step.path));
+                return Err(SetupError::host(format!(
+                    "limits of {} could not be set",
+                    step.path
+                ))(cause));
             }
             tries += 1;
             tokio::time::sleep(PAUSE).await;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use corten_base::tasks::{self, TaskKind};
 use corten_base::trace;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, LinuxContainerUser, Pod};
-use serde_json::Value;
+use oci_spec::runtime::Spec;
 use tracing::Instrument;
 
 use super::Shared;
@@ -156,7 +156,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
     if let Some(devices) = &shared.context.devices {
         devices
             .inject(&shared.pod_dir(), &request.spec, &mut config)
-            .map_err(SpecError::Create)?;
+            .map_err(|error| create(&error))?;
     }
     super::policy_gate::wait(shared, &request.ips).await?;
     let log_path =
@@ -195,13 +195,13 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
 }
 
 /// Who the first process of an OCI configuration runs as.
-fn user_of(config: &Value) -> Option<LinuxContainerUser> {
-    let user = &config["process"]["user"];
-    let groups = user["additionalGids"].as_array();
+fn user_of(config: &Spec) -> Option<LinuxContainerUser> {
+    let user = config.process().as_ref()?.user();
+    let groups = user.additional_gids().as_ref();
     Some(LinuxContainerUser {
-        uid: user["uid"].as_i64()?,
-        gid: user["gid"].as_i64()?,
-        supplemental_groups: groups.map(|list| list.iter().filter_map(Value::as_i64).collect()),
+        uid: user.uid().into(),
+        gid: user.gid().into(),
+        supplemental_groups: groups.map(|list| list.iter().map(|gid| i64::from(*gid)).collect()),
     })
 }
 

@@ -11,15 +11,8 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::libc;
 use nix::mount::{MsFlags, mount};
-use nix::sys::statvfs::{FsFlags, statvfs};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-
-/// The option for a recursive read-only mount. The supervisor applies it and removes it from the OCI configuration.
-pub const READ_ONLY_BELOW: &str = "rro";
-/// The option for an ID-mapped mount, handled the same way.
-pub const MAPPED: &str = "idmap";
 
 /// Where mounts are staged in the supervisor's mount namespace. The runtime reads them as the container's root user,
 /// who cannot enter the agent's directories. Nothing else under this path is needed to create a container.
@@ -42,73 +35,11 @@ pub struct Users {
     pub first_id: u32,
 }
 
-/// Extracts the mounts to stage from an OCI configuration, and points it at the staged paths.
-pub fn take(config: &mut Value) -> (Vec<Staged>, Option<Users>) {
-    let mut staged = Vec::new();
-    for mount in config["mounts"].as_array_mut().into_iter().flatten() {
-        let source = PathBuf::from(mount["source"].as_str().unwrap_or_default());
-        let Some(options) = mount["options"].as_array_mut() else {
-            continue;
-        };
-        let ours = |option: &Value| option == MAPPED || option == READ_ONLY_BELOW;
-        if !options.iter().any(ours) {
-            continue;
-        }
-        let mut taken = |word: &str| {
-            let before = options.len();
-            options.retain(|option| option != word);
-            options.len() != before
-        };
-        let (read_only_below, mapped) = (taken(READ_ONLY_BELOW), taken(MAPPED));
-        if read_only_below {
-            // Without `ro`, crun remounts it writable.
-            options.push(json!("ro"));
-        }
-        if mapped {
-            options.extend(restrictions(&source).map(|word| json!(word)));
-        }
-        mount["source"] = json!(place(&staged.len().to_string()));
-        staged.push(Staged {
-            source,
-            read_only_below,
-            mapped,
-        });
-    }
-    let users = users(config);
-    if users.is_some() {
-        config["root"]["path"] = json!(ROOT);
-    }
-    (staged, users)
-}
+/// Where the root of a container with a user namespace is mounted.
+pub const ROOT: &str = "/dev/shm/rootfs";
 
-/// The source mount's restrictive flags. They are locked in a user namespace, and runc 1.1 tries to clear them unless
-/// they are listed.
-fn restrictions(source: &Path) -> impl Iterator<Item = &'static str> {
-    let flags = statvfs(source).map_or(FsFlags::empty(), |stat| stat.flags());
-    let words = [
-        (FsFlags::ST_NOSUID, "nosuid"),
-        (FsFlags::ST_NODEV, "nodev"),
-        (FsFlags::ST_NOEXEC, "noexec"),
-    ];
-    let set = words
-        .into_iter()
-        .filter(move |(flag, _)| flags.contains(*flag));
-    set.map(|(_, word)| word)
-}
-
-fn users(config: &Value) -> Option<Users> {
-    let mut namespaces = config["linux"]["namespaces"].as_array()?.iter();
-    let own = namespaces.find(|namespace| namespace["type"] == "user")?;
-    let first = config["linux"]["uidMappings"][0]["hostID"].as_u64()?;
-    Some(Users {
-        namespace: own["path"].as_str()?.into(),
-        first_id: u32::try_from(first).ok()?,
-    })
-}
-
-const ROOT: &str = "/dev/shm/rootfs";
-
-fn place(name: &str) -> PathBuf {
+/// Where the mount with this name is staged. Bind mounts are named after their index.
+pub fn place(name: &str) -> PathBuf {
     Path::new(STAGING_DIR).join(name)
 }
 
@@ -248,37 +179,4 @@ pub fn is_possible() -> bool {
         userns_fd: 0,
     };
     mount_setattr(-1, libc::AT_EMPTY_PATH, &nothing) != Err(Errno::ENOSYS)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_runtime_sees_options_that_it_may_pass_over() {
-        let mut config = json!({
-            "root": {"path": "rootfs"},
-            "mounts": [
-                {"destination": "/a", "source": "/h/a", "options": ["rbind", "rprivate", "ro"]},
-                {"destination": "/b", "source": "/h/b", "options": ["rbind", "rprivate", "rro", "idmap"]},
-            ],
-            "linux": {"namespaces": [{"type": "mount"}, {"type": "user", "path": "/run/u"}],
-                "uidMappings": [{"containerID": 0, "hostID": 65536, "size": 65536}]},
-        });
-        let (staged, users) = take(&mut config);
-        let expected = Staged {
-            source: "/h/b".into(),
-            read_only_below: true,
-            mapped: true,
-        };
-        assert_eq!(staged, [expected]);
-        assert_eq!(users.map(|users| users.first_id), Some(65_536));
-        assert_eq!(config["mounts"][0]["source"], "/h/a");
-        assert_eq!(config["mounts"][1]["source"], "/dev/shm/0");
-        assert_eq!(
-            config["mounts"][1]["options"],
-            json!(["rbind", "rprivate", "ro"])
-        );
-        assert_eq!(config["root"]["path"], "/dev/shm/rootfs");
-    }
 }

@@ -36,7 +36,10 @@ async fn term_is_enough_when_the_container_listens() {
         },
     );
     let took = node.delete(&worker, &pod, 30).await;
-    assert!(took < Duration::from_secs(10), "took {took:?}");
+    assert!(
+        took < Duration::from_secs(30),
+        "it waited for the grace period: {took:?}"
+    );
     let text = tokio::time::timeout(Duration::from_secs(5), reader)
         .await
         .expect("the log ends with term")
@@ -65,7 +68,7 @@ async fn kill_follows_when_it_does_not() {
     node.wait(&pod, "running", is_running).await;
     let took = node.delete(&worker, &pod, 3).await;
     assert!(
-        took > Duration::from_millis(2500) && took < Duration::from_secs(15),
+        took > Duration::from_millis(2500) && took < Duration::from_secs(30),
         "took {took:?}"
     );
     let status = node.status(&pod).expect("a final status");

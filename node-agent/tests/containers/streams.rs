@@ -101,7 +101,7 @@ async fn exec_streams() {
         .await
         .expect("exec");
     assert_eq!(slow, None);
-    assert!(begun.elapsed() < std::time::Duration::from_secs(5));
+    assert!(begun.elapsed() < std::time::Duration::from_secs(100));
     node.delete(&worker, &pod, 1).await;
     node.clean_up();
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use corten_base::tasks::{self, TaskKind};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, oneshot};
@@ -52,19 +51,14 @@ fn prepare(
         .dir
         .spec()
         .map_err(RuntimeError::io("reading the container directory"))?;
-    let config = std::fs::read(container.dir.oci_config())
+    let mut process = super::first_process(&container.dir)
         .map_err(RuntimeError::io("reading the container configuration"))?;
-    let config: Value =
-        serde_json::from_slice(&config).map_err(|error| RuntimeError::Failed(error.to_string()))?;
-    let mut process = config["process"].clone();
-    process["args"] = json!(command);
-    process["terminal"] = json!(tty);
-    let names_terminal = |e: &Value| e.as_str().is_some_and(|e| e.starts_with("TERM="));
-    if tty
-        && let Some(env) = process["env"].as_array_mut()
-        && !env.iter().any(names_terminal)
-    {
-        env.push(json!("TERM=xterm"));
+    process
+        .set_args(Some(command.to_vec()))
+        .set_terminal(Some(tty));
+    let env = process.env_mut().get_or_insert_default();
+    if tty && !env.iter().any(|variable| variable.starts_with("TERM=")) {
+        env.push("TERM=xterm".to_owned());
     }
     let stem = format!("exec-{}", uuid::Uuid::new_v4().simple());
     let files = ExecFiles {

@@ -1,6 +1,7 @@
 //! Linux capabilities of a container. Pure; the result never exceeds what this process may hand out.
 
 use k8s_openapi::api::core::v1::SecurityContext;
+use oci_spec::runtime::{Capabilities, LinuxCapabilities};
 
 use crate::host::capabilities::{ALL, CapabilityMask};
 
@@ -22,17 +23,20 @@ const DEFAULT: [&str; 14] = [
     "AUDIT_WRITE",
 ];
 
-/// The mask of a list of `CAP_` names.
-pub fn mask_of(names: &[String]) -> CapabilityMask {
-    let bits = names.iter().filter_map(|name| {
-        let short = name.trim_start_matches("CAP_");
-        ALL.iter().position(|known| *known == short)
-    });
-    CapabilityMask(bits.fold(0, |mask, bit| mask | 1 << bit))
+/// The capability sets of a process that is granted `mask`. Nothing is inheritable or ambient: a non-root process must not
+/// get capabilities through file bits.
+pub fn sets(mask: CapabilityMask) -> LinuxCapabilities {
+    let names = ALL.iter().filter(|name| mask.has(name));
+    let granted: Capabilities = names.filter_map(|name| name.parse().ok()).collect();
+    let mut sets: LinuxCapabilities = super::blank();
+    sets.set_bounding(Some(granted.clone()))
+        .set_effective(Some(granted.clone()))
+        .set_permitted(Some(granted));
+    sets
 }
 
-/// The capabilities of a container with their `CAP_` prefix, clamped to `bounding`.
-pub fn of(context: Option<&SecurityContext>, bounding: CapabilityMask) -> Vec<String> {
+/// The capabilities of a container, clamped to `bounding`.
+pub fn of(context: Option<&SecurityContext>, bounding: CapabilityMask) -> CapabilityMask {
     let privileged = context.and_then(|c| c.privileged) == Some(true);
     let changes = context
         .and_then(|c| c.capabilities.clone())
@@ -42,21 +46,19 @@ pub fn of(context: Option<&SecurityContext>, bounding: CapabilityMask) -> Vec<St
     let drop: Vec<String> = changes.drop.iter().flatten().map(normal).collect();
     let all_added = privileged || add.iter().any(|name| name == "ALL");
     let all_dropped = !privileged && drop.iter().any(|name| name == "ALL");
-    ALL.iter()
-        .filter(|name| {
-            let added = add.iter().any(|other| other == *name);
-            let dropped = !privileged && drop.iter().any(|other| other == *name);
-            let granted = if all_added {
-                !dropped
-            } else if all_dropped {
-                added
-            } else {
-                DEFAULT.contains(name) && !dropped || added
-            };
-            granted && bounding.has(name)
-        })
-        .map(|name| format!("CAP_{name}"))
-        .collect()
+    let granted = ALL.iter().enumerate().filter(|(_, name)| {
+        let added = add.iter().any(|other| other == *name);
+        let dropped = !privileged && drop.iter().any(|other| other == *name);
+        let granted = if all_added {
+            !dropped
+        } else if all_dropped {
+            added
+        } else {
+            DEFAULT.contains(name) && !dropped || added
+        };
+        granted && bounding.has(name)
+    });
+    CapabilityMask(granted.fold(0, |mask, (bit, _)| mask | 1 << bit))
 }
 
 #[cfg(test)]
@@ -67,7 +69,8 @@ mod tests {
 
     fn count(context: serde_json::Value, bounding: u64) -> Vec<String> {
         let context: SecurityContext = serde_json::from_value(context).expect("a context");
-        of(Some(&context), CapabilityMask(bounding))
+        let sets = json!(sets(of(Some(&context), CapabilityMask(bounding))));
+        serde_json::from_value(sets["bounding"].clone()).expect("names")
     }
 
     #[test]

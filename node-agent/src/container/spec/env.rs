@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Service};
 
 use super::SpecError;
@@ -60,7 +61,7 @@ pub fn references(container: &Container) -> (Vec<String>, Vec<String>) {
 
 /// The variables that a pod gets for `default/kubernetes` and, unless it declines, for the Services of its namespace.
 pub fn service_links(pod: &Pod, services: &[Arc<Service>]) -> BTreeMap<String, String> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
+    let namespace = pod.metadata.namespace();
     let links = pod
         .spec
         .as_ref()
@@ -68,7 +69,7 @@ pub fn service_links(pod: &Pod, services: &[Arc<Service>]) -> BTreeMap<String, S
         .unwrap_or(true);
     let mut variables = BTreeMap::new();
     for service in services {
-        let place = service.metadata.namespace.as_deref().unwrap_or("");
+        let place = service.metadata.namespace();
         let master = place == "default" && service.metadata.name.as_deref() == Some("kubernetes");
         if master || links && place == namespace {
             service_variables(service, &mut variables);
@@ -186,7 +187,7 @@ fn from_source(
     sources: &EnvSources,
     facts: &PodFacts,
 ) -> Result<Option<String>, SpecError> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
+    let namespace = pod.metadata.namespace();
     if let Some(reference) = &source.config_map_key_ref {
         let map = sources.config_maps.get(&reference.name);
         let value = map

@@ -3,13 +3,17 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, Pod, SeccompProfile};
-use serde_json::{Value, json};
+use oci_spec::runtime::{
+    Linux, LinuxCpu, LinuxHugepageLimit, LinuxIdMappingBuilder, LinuxMemory, LinuxNamespace,
+    LinuxNamespaceType, LinuxResources, LinuxSeccomp, PosixRlimitBuilder, PosixRlimitType, Process,
+    Root, Spec,
+};
 
 use super::apparmor::{self, Profile};
 use super::expand::expand;
 use super::mounts::{self, BindMount, MountOptions, PodFiles, Propagation};
 use super::user::ResolvedUser;
-use super::{SpecError, capabilities, resources, seccomp};
+use super::{SpecError, blank, capabilities, devices, resources, seccomp};
 use crate::container::sandbox::users::IDS_PER_POD;
 use crate::host::{Device, HostFacts};
 use crate::traits::ImageConfig;
@@ -52,7 +56,7 @@ pub struct ContainerInputs<'a> {
     pub host: &'a HostFacts,
     pub devices: &'a [Device],
     /// Content of a Localhost seccomp profile, read by the shell.
-    pub localhost_seccomp: Option<Value>,
+    pub localhost_seccomp: Option<LinuxSeccomp>,
 }
 
 /// Where the container's termination message is read from by default.
@@ -60,8 +64,32 @@ pub const TERMINATION_PATH: &str = "/dev/termination-log";
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The configuration as JSON.
-pub fn oci_config(inputs: &ContainerInputs<'_>) -> Result<Value, SpecError> {
+/// What an unprivileged container cannot see of the kernel, unless its `procMount` is `Unmasked`.
+const MASKED_PATHS: [&str; 12] = [
+    "/proc/asound",
+    "/proc/acpi",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/timer_list",
+    "/proc/timer_stats",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/sys/firmware",
+    "/sys/devices/virtual/powercap",
+    "/proc/interrupts",
+];
+/// What it can only read.
+const READONLY_PATHS: [&str; 5] = [
+    "/proc/bus",
+    "/proc/fs",
+    "/proc/irq",
+    "/proc/sys",
+    "/proc/sysrq-trigger",
+];
+
+/// The configuration of a container.
+pub fn oci_config(inputs: &ContainerInputs<'_>) -> Result<Spec, SpecError> {
     let context = inputs
         .container
         .security_context
@@ -77,7 +105,6 @@ pub fn oci_config(inputs: &ContainerInputs<'_>) -> Result<Value, SpecError> {
     let mount_options = MountOptions {
         privileged,
         read_only_root,
-        cgroup_v2: inputs.host.cgroup_v2,
         mapped: inputs.first_id.is_some(),
     };
     let mounts = mounts::list(
@@ -86,17 +113,20 @@ pub fn oci_config(inputs: &ContainerInputs<'_>) -> Result<Value, SpecError> {
         inputs.volumes,
         mount_options,
     );
-    Ok(json!({
-        "ociVersion": "1.0.2",
-        "process": process(inputs)?,
-        "root": {"path": "rootfs", "readonly": read_only_root},
-        "mounts": mounts,
-        "linux": linux(inputs, privileged),
-    }))
+    let mut root = Root::default();
+    root.set_path("rootfs".into())
+        .set_readonly(Some(read_only_root));
+    let mut spec: Spec = blank();
+    spec.set_version("1.0.2".to_owned())
+        .set_process(Some(process(inputs)?))
+        .set_root(Some(root))
+        .set_mounts(Some(mounts))
+        .set_linux(Some(linux(inputs, privileged)));
+    Ok(spec)
 }
 
 /// Command line, environment, identity and limits of the first process.
-fn process(inputs: &ContainerInputs<'_>) -> Result<Value, SpecError> {
+fn process(inputs: &ContainerInputs<'_>) -> Result<Process, SpecError> {
     let container = inputs.container;
     let context = container.security_context.clone().unwrap_or_default();
     let privileged = context.privileged == Some(true);
@@ -119,25 +149,30 @@ fn process(inputs: &ContainerInputs<'_>) -> Result<Value, SpecError> {
         inputs.host.oom_score_adj_floor,
     );
     let nofile = inputs.host.nofile_hard.min(1 << 20);
-    let mut process = json!({
-        "terminal": tty,
-        "user": {
-            "uid": inputs.user.uid,
-            "gid": inputs.user.gid,
-            "additionalGids": inputs.user.additional_gids,
-        },
-        "args": args,
-        "env": env,
-        "cwd": cwd,
-        // Nothing inheritable: a non-root process must not get capabilities through file bits.
-        "capabilities": {"bounding": granted, "effective": granted, "permitted": granted},
-        "rlimits": [{"type": "RLIMIT_NOFILE", "soft": nofile, "hard": nofile}],
-        "noNewPrivileges": context.allow_privilege_escalation == Some(false) && !privileged,
-        "oomScoreAdj": oom_score_adj,
-    });
+    let files = PosixRlimitBuilder::default()
+        .typ(PosixRlimitType::RlimitNofile)
+        .soft(nofile)
+        .hard(nofile)
+        .build()
+        .expect("no field is required");
+    let no_new_privileges = context.allow_privilege_escalation == Some(false) && !privileged;
+    let mut process: Process = blank();
+    process
+        .set_terminal(Some(tty))
+        .set_args(Some(args))
+        .set_env(Some(env))
+        .set_cwd(cwd.into())
+        .set_capabilities(Some(capabilities::sets(granted)))
+        .set_rlimits(Some(vec![files]))
+        .set_no_new_privileges(Some(no_new_privileges))
+        .set_oom_score_adj(Some(oom_score_adj))
+        .user_mut()
+        .set_uid(inputs.user.uid)
+        .set_gid(inputs.user.gid)
+        .set_additional_gids(Some(inputs.user.additional_gids.clone()));
     if let Some(Profile::Localhost(name)) = apparmor::profile(inputs.pod, container) {
         // The runtime fails when the host has not loaded it.
-        process["apparmorProfile"] = json!(name);
+        process.set_apparmor_profile(Some(name));
     }
     Ok(process)
 }
@@ -206,13 +241,14 @@ fn command_line(inputs: &ContainerInputs<'_>) -> Result<Vec<String>, SpecError> 
     Ok(line)
 }
 
-fn linux(inputs: &ContainerInputs<'_>, privileged: bool) -> Value {
-    let mut linux = json!({
-        "cgroupsPath": inputs.cgroup_path,
-        "namespaces": namespaces(inputs),
-        "resources": limits(inputs, privileged),
-        "rootfsPropagation": root_propagation(inputs.volumes),
-    });
+fn linux(inputs: &ContainerInputs<'_>, privileged: bool) -> Linux {
+    let mut linux: Linux = blank();
+    linux
+        .set_cgroups_path(Some(inputs.cgroup_path.into()))
+        .set_namespaces(Some(namespaces(inputs)))
+        .set_resources(Some(limits(inputs, privileged)))
+        .set_rootfs_propagation(Some(root_propagation(inputs.volumes).to_owned()))
+        .set_seccomp(seccomp_profile(inputs, privileged));
     let unmasked = inputs
         .container
         .security_context
@@ -220,45 +256,23 @@ fn linux(inputs: &ContainerInputs<'_>, privileged: bool) -> Value {
         .and_then(|c| c.proc_mount.as_deref())
         == Some("Unmasked");
     if !privileged && !unmasked {
-        linux["maskedPaths"] = json!([
-            "/proc/asound",
-            "/proc/acpi",
-            "/proc/kcore",
-            "/proc/keys",
-            "/proc/latency_stats",
-            "/proc/timer_list",
-            "/proc/timer_stats",
-            "/proc/sched_debug",
-            "/proc/scsi",
-            "/sys/firmware",
-            "/sys/devices/virtual/powercap",
-            "/proc/interrupts",
-        ]);
-        linux["readonlyPaths"] = json!([
-            "/proc/bus",
-            "/proc/fs",
-            "/proc/irq",
-            "/proc/sys",
-            "/proc/sysrq-trigger"
-        ]);
-    }
-    if let Some(profile) = seccomp_profile(inputs, privileged) {
-        linux["seccomp"] = profile;
+        linux
+            .set_masked_paths(Some(MASKED_PATHS.map(str::to_owned).into()))
+            .set_readonly_paths(Some(READONLY_PATHS.map(str::to_owned).into()));
     }
     if let Some(first) = inputs.first_id {
-        let mapping = json!([{"containerID": 0, "hostID": first, "size": IDS_PER_POD}]);
-        linux["uidMappings"] = mapping.clone();
-        linux["gidMappings"] = mapping;
+        let mapping = LinuxIdMappingBuilder::default()
+            .container_id(0_u32)
+            .host_id(first)
+            .size(IDS_PER_POD)
+            .build()
+            .expect("no field is required");
+        linux
+            .set_uid_mappings(Some(vec![mapping]))
+            .set_gid_mappings(Some(vec![mapping]));
     }
     if !inputs.devices.is_empty() {
-        linux["devices"] = inputs
-            .devices
-            .iter()
-            .map(|d| {
-                json!({"path": d.path, "type": d.kind.to_string(), "major": d.major, "minor": d.minor,
-                    "fileMode": d.mode, "uid": 0, "gid": 0})
-            })
-            .collect();
+        linux.set_devices(Some(inputs.devices.iter().map(devices::node).collect()));
     }
     linux
 }
@@ -273,69 +287,61 @@ fn root_propagation(volumes: &[BindMount]) -> &'static str {
     }
 }
 
-fn namespaces(inputs: &ContainerInputs<'_>) -> Value {
-    let mut list = vec![json!({"type": "mount"})];
+fn namespaces(inputs: &ContainerInputs<'_>) -> Vec<LinuxNamespace> {
+    // One without a path is created for the container.
+    let namespace = |kind, path: Option<&PathBuf>| {
+        let mut namespace = LinuxNamespace::default();
+        namespace.set_typ(kind).set_path(path.cloned());
+        namespace
+    };
+    let mut list = vec![namespace(LinuxNamespaceType::Mount, None)];
     for (kind, path) in [
-        ("network", &inputs.namespaces.network),
-        ("ipc", &inputs.namespaces.ipc),
-        ("uts", &inputs.namespaces.uts),
-        ("user", &inputs.namespaces.user),
+        (LinuxNamespaceType::Network, &inputs.namespaces.network),
+        (LinuxNamespaceType::Ipc, &inputs.namespaces.ipc),
+        (LinuxNamespaceType::Uts, &inputs.namespaces.uts),
+        (LinuxNamespaceType::User, &inputs.namespaces.user),
     ] {
-        if let Some(path) = path {
-            list.push(json!({"type": kind, "path": path}));
-        }
+        list.extend(path.as_ref().map(|path| namespace(kind, Some(path))));
     }
     match &inputs.pid_namespace {
-        PidNamespace::Own => list.push(json!({"type": "pid"})),
-        PidNamespace::Path(path) => list.push(json!({"type": "pid", "path": path})),
+        PidNamespace::Own => list.push(namespace(LinuxNamespaceType::Pid, None)),
+        PidNamespace::Path(path) => list.push(namespace(LinuxNamespaceType::Pid, Some(path))),
         PidNamespace::Host => {}
     }
     if inputs.host.cgroup_v2 {
-        list.push(json!({"type": "cgroup"}));
+        list.push(namespace(LinuxNamespaceType::Cgroup, None));
     }
-    Value::Array(list)
+    list
 }
 
-fn limits(inputs: &ContainerInputs<'_>, privileged: bool) -> Value {
+fn limits(inputs: &ContainerInputs<'_>, privileged: bool) -> LinuxResources {
     let numbers = resources::of_container(inputs.container);
-    let mut cpu = json!({"shares": numbers.cpu_shares, "period": resources::CPU_PERIOD_US});
-    if let Some(quota) = numbers.cpu_quota_us {
-        cpu["quota"] = json!(quota);
-    }
-    let mut all = json!({"cpu": cpu});
+    let mut cpu = LinuxCpu::default();
+    cpu.set_shares(Some(numbers.cpu_shares))
+        .set_period(Some(resources::CPU_PERIOD_US))
+        .set_quota(numbers.cpu_quota_us);
+    let mut all = LinuxResources::default();
+    all.set_cpu(Some(cpu))
+        .set_devices(Some(devices::rules(inputs.devices, privileged)));
     if let Some(bytes) = numbers.memory_limit_bytes {
-        all["memory"] = json!({"limit": bytes});
+        let mut memory = LinuxMemory::default();
+        memory.set_limit(Some(bytes));
+        all.set_memory(Some(memory));
         if inputs.host.cgroup_v2 {
             // An OOM kill takes down the whole container, as with the kubelet.
-            all["unified"] = json!({"memory.oom.group": "1"});
+            all.set_unified(Some(
+                [("memory.oom.group".to_owned(), "1".to_owned())].into(),
+            ));
         }
     }
     let huge = resources::huge_page_limits(inputs.container);
     if !huge.is_empty() && inputs.host.huge_pages {
-        let limit = |(size, bytes): &(String, i64)| json!({"pageSize": size, "limit": bytes});
-        all["hugepageLimits"] = huge.iter().map(limit).collect();
-    }
-    all["devices"] = if privileged {
-        json!([{"allow": true, "access": "rwm"}])
-    } else {
-        json!([
-            {"allow": false, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 1, "minor": 3, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 1, "minor": 5, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 1, "minor": 7, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 1, "minor": 8, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 1, "minor": 9, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 5, "minor": 0, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 5, "minor": 1, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 5, "minor": 2, "access": "rwm"},
-            {"allow": true, "type": "c", "major": 136, "access": "rwm"},
-        ])
-    };
-    if !privileged && let Some(rules) = all["devices"].as_array_mut() {
-        rules.extend(inputs.devices.iter().map(|it| {
-            let access = if it.mode & 0o222 == 0 { "rm" } else { "rwm" };
-            json!({"allow": true, "type": it.kind, "major": it.major, "minor": it.minor, "access": access})
-        }));
+        let limit = |(size, bytes)| {
+            let mut limit = LinuxHugepageLimit::default();
+            limit.set_page_size(size).set_limit(bytes);
+            limit
+        };
+        all.set_hugepage_limits(Some(huge.into_iter().map(limit).collect()));
     }
     all
 }
@@ -356,16 +362,15 @@ pub fn effective_seccomp(pod: &Pod, container: &Container) -> Option<SeccompProf
     })
 }
 
-fn seccomp_profile(inputs: &ContainerInputs<'_>, privileged: bool) -> Option<Value> {
+fn seccomp_profile(inputs: &ContainerInputs<'_>, privileged: bool) -> Option<LinuxSeccomp> {
     if privileged {
         return None;
     }
     let granted = || {
-        let names = capabilities::of(
+        capabilities::of(
             inputs.container.security_context.as_ref(),
             inputs.host.bounding,
-        );
-        capabilities::mask_of(&names)
+        )
     };
     match effective_seccomp(inputs.pod, inputs.container)
         .map(|profile| profile.type_)

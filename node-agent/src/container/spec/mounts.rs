@@ -3,12 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
-
-use crate::supervisor::staged::{MAPPED, READ_ONLY_BELOW};
+use oci_spec::runtime::Mount;
 
 /// The mount option for bidirectional propagation.
 pub const SHARED: &str = "rshared";
+/// The option for a recursive read-only mount. The supervisor applies it, so the OCI runtime never sees it.
+pub const READ_ONLY_BELOW: &str = "rro";
+/// The option for an ID-mapped mount, which is handled in the same way.
+pub const MAPPED: &str = "idmap";
 
 /// One volume mount, ready for the runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +65,6 @@ pub struct PodFiles {
 pub struct MountOptions {
     pub privileged: bool,
     pub read_only_root: bool,
-    pub cgroup_v2: bool,
     /// The container has a user namespace, so host files need ID-mapped mounts.
     pub mapped: bool,
 }
@@ -74,7 +75,7 @@ pub fn list(
     termination: Option<(&Path, &str)>,
     volumes: &[BindMount],
     options: MountOptions,
-) -> Vec<Value> {
+) -> Vec<Mount> {
     let mut mounts = standard(options);
     let taken = |path: &str| {
         volumes
@@ -86,7 +87,7 @@ pub fn list(
         let mut words = vec!["rbind", words[0], words[1]];
         // Anybody may write to the shared memory, whoever its owner is; and old kernels cannot map a tmpfs.
         words.extend((options.mapped && source != files.shm).then_some(MAPPED));
-        json!({"destination": destination, "type": "bind", "source": source, "options": words})
+        mount("bind", source, destination, &words)
     };
     for (path, source, access) in [
         ("/dev/shm", &files.shm, "rw"),
@@ -124,28 +125,46 @@ fn clean(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-fn standard(options: MountOptions) -> Vec<Value> {
+/// A mount of a file system of the type `kind`.
+pub fn mount(kind: &str, source: &Path, destination: &str, options: &[&str]) -> Mount {
+    let mut mount = Mount::default();
+    mount
+        .set_typ(Some(kind.to_owned()))
+        .set_source(Some(source.to_owned()))
+        .set_destination(destination.into())
+        .set_options(Some(options.iter().map(|&word| word.to_owned()).collect()));
+    mount
+}
+
+fn standard(options: MountOptions) -> Vec<Mount> {
     let access = if options.privileged { "rw" } else { "ro" };
-    let cgroup = if options.cgroup_v2 || options.privileged {
-        json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
-            "options": ["nosuid", "noexec", "nodev", "relatime", access]})
-    } else {
-        // v1 trees cannot be narrowed to the container without a cgroup namespace: read-only.
-        json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
-            "options": ["nosuid", "noexec", "nodev", "relatime", "ro"]})
-    };
-    vec![
-        json!({"destination": "/proc", "type": "proc", "source": "proc", "options": ["nosuid", "noexec", "nodev"]}),
-        json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs",
-            "options": ["nosuid", "strictatime", "mode=755", "size=65536k"]}),
-        json!({"destination": "/dev/pts", "type": "devpts", "source": "devpts",
-            "options": ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]}),
-        json!({"destination": "/dev/mqueue", "type": "mqueue", "source": "mqueue",
-            "options": ["nosuid", "noexec", "nodev"]}),
-        json!({"destination": "/sys", "type": "sysfs", "source": "sysfs",
-            "options": ["nosuid", "noexec", "nodev", access]}),
-        cgroup,
-    ]
+    let pts = [
+        "nosuid",
+        "noexec",
+        "newinstance",
+        "ptmxmode=0666",
+        "mode=0620",
+        "gid=5",
+    ];
+    let mounts: [(_, _, &[&str]); 6] = [
+        ("proc", "/proc", &["nosuid", "noexec", "nodev"]),
+        (
+            "tmpfs",
+            "/dev",
+            &["nosuid", "strictatime", "mode=755", "size=65536k"],
+        ),
+        ("devpts", "/dev/pts", &pts),
+        ("mqueue", "/dev/mqueue", &["nosuid", "noexec", "nodev"]),
+        ("sysfs", "/sys", &["nosuid", "noexec", "nodev", access]),
+        (
+            "cgroup",
+            "/sys/fs/cgroup",
+            &["nosuid", "noexec", "nodev", "relatime", access],
+        ),
+    ];
+    mounts
+        .map(|(kind, path, words)| mount(kind, kind.as_ref(), path, words))
+        .into()
 }
 
 #[cfg(test)]
@@ -164,7 +183,6 @@ mod tests {
         let options = MountOptions {
             privileged: false,
             read_only_root: false,
-            cgroup_v2: false,
             mapped: false,
         };
         let volumes = [mount("/a/b/c"), mount("/etc/hosts/"), mount("/a")];
@@ -177,7 +195,7 @@ mod tests {
         let paths: Vec<&str> = mounts
             .iter()
             .skip(6)
-            .filter_map(|m| m["destination"].as_str())
+            .filter_map(|m| m.destination().to_str())
             .collect();
         assert_eq!(
             paths,

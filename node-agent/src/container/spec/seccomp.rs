@@ -1,7 +1,10 @@
 //! System call filters: our own RuntimeDefault list, in the OCI form that the runtime compiles. Pure. A call that is not
 //! listed fails with EPERM; `clone3` fails with ENOSYS so that libc falls back to `clone`, whose flags can be checked.
 
-use serde_json::{Value, json};
+use oci_spec::runtime::LinuxSeccompAction::{ScmpActAllow, ScmpActErrno};
+use oci_spec::runtime::LinuxSeccompOperator::{self, ScmpCmpEq, ScmpCmpMaskedEq, ScmpCmpNe};
+use oci_spec::runtime::{Arch, LinuxSeccomp, LinuxSeccompArgBuilder, LinuxSyscall};
+use serde_json::Value;
 
 use crate::host::capabilities::CapabilityMask;
 
@@ -77,36 +80,98 @@ const BY_CAPABILITY: [(&str, &str); 11] = [
     ("SYSLOG", "syslog"),
 ];
 
+/// Reads a Localhost profile. As in containerd, unknown keys are ignored, and an argument's `index` and `value` default to 0.
+pub fn parse(text: &[u8]) -> serde_json::Result<LinuxSeccomp> {
+    fn items<'a>(
+        object: &'a mut Value,
+        key: &str,
+    ) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+        object
+            .get_mut(key)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+    }
+    let mut profile = serde_json::from_slice(text)?;
+    let arguments = items(&mut profile, "syscalls").flat_map(|rule| items(rule, "args"));
+    for argument in arguments.filter_map(Value::as_object_mut) {
+        for key in ["index", "value"] {
+            argument.entry(key).or_insert(0.into());
+        }
+    }
+    serde_json::from_value(profile)
+}
+
 /// The RuntimeDefault profile for a container with these capabilities.
-pub fn runtime_default(capabilities: CapabilityMask) -> Value {
-    let mut rules = vec![
-        json!({"names": ALLOWED.split_whitespace().collect::<Vec<_>>(), "action": "SCMP_ACT_ALLOW"}),
-        json!({"names": ["socket"], "action": "SCMP_ACT_ALLOW",
-            "args": [{"index": 0, "value": AF_VSOCK, "op": "SCMP_CMP_NE"}]}),
-    ];
+pub fn runtime_default(capabilities: CapabilityMask) -> LinuxSeccomp {
+    let mut rules = vec![allow(ALLOWED), allow_if("socket", ScmpCmpNe, AF_VSOCK)];
     // personality: the plain ones, with and without disabled address randomisation.
-    for value in [0_u64, 0x0008, 0x2_0000, 0x2_0008, 0xffff_ffff] {
-        rules.push(json!({"names": ["personality"], "action": "SCMP_ACT_ALLOW",
-            "args": [{"index": 0, "value": value, "op": "SCMP_CMP_EQ"}]}));
+    for value in [0, 0x0008, 0x2_0000, 0x2_0008, 0xffff_ffff] {
+        rules.push(allow_if("personality", ScmpCmpEq, value));
     }
     for (capability, names) in BY_CAPABILITY {
         if capabilities.has(capability) {
-            let names: Vec<_> = names.split_whitespace().collect();
-            rules.push(json!({"names": names, "action": "SCMP_ACT_ALLOW"}));
+            rules.push(allow(names));
         }
     }
     if !capabilities.has("SYS_ADMIN") {
-        rules.push(json!({"names": ["clone"], "action": "SCMP_ACT_ALLOW",
-            "args": [{"index": 0, "value": NAMESPACE_FLAGS, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ"}]}));
-        rules.push(json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS}));
+        let mut clone3 = allow("clone3");
+        clone3.set_action(ScmpActErrno).set_errno_ret(Some(ENOSYS));
+        rules.extend([allow_if("clone", ScmpCmpMaskedEq, NAMESPACE_FLAGS), clone3]);
     }
-    json!({"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": EPERM, "architectures": architectures(), "syscalls": rules})
+    let mut profile = LinuxSeccomp::default();
+    profile
+        .set_default_action(ScmpActErrno)
+        .set_default_errno_ret(Some(EPERM))
+        .set_architectures(Some(architectures()))
+        .set_syscalls(Some(rules));
+    profile
 }
 
-fn architectures() -> Vec<&'static str> {
+/// Allows the calls whose names are separated by white space.
+fn allow(names: &str) -> LinuxSyscall {
+    let mut rule = LinuxSyscall::default();
+    rule.set_names(names.split_whitespace().map(str::to_owned).collect())
+        .set_action(ScmpActAllow);
+    rule
+}
+
+/// Allows a call by its first argument. For a masked comparison, `value` has the bits that must be clear.
+fn allow_if(name: &str, operator: LinuxSeccompOperator, value: u64) -> LinuxSyscall {
+    let mut argument = LinuxSeccompArgBuilder::default()
+        .index(0_usize)
+        .op(operator)
+        .value(value);
+    if operator == ScmpCmpMaskedEq {
+        argument = argument.value_two(0_u64);
+    }
+    let argument = argument.build().expect("no field is required");
+    let mut rule = allow(name);
+    rule.set_args(Some(vec![argument]));
+    rule
+}
+
+fn architectures() -> Vec<Arch> {
     match std::env::consts::ARCH {
-        "x86_64" => vec!["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"],
-        "aarch64" => vec!["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"],
+        "x86_64" => vec![Arch::ScmpArchX86_64, Arch::ScmpArchX86, Arch::ScmpArchX32],
+        "aarch64" => vec![Arch::ScmpArchAarch64, Arch::ScmpArchArm],
         _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn a_localhost_profile_may_leave_out_what_is_zero() {
+        let rule =
+            |argument| json!([{"names": ["socket"], "action": "SCMP_ACT_LOG", "args": [argument]}]);
+        let text = json!({"defaultAction": "SCMP_ACT_ALLOW", "comment": "", "syscalls": rule(json!({"op": "SCMP_CMP_EQ"}))});
+        let profile = super::parse(text.to_string().as_bytes()).expect("a profile");
+        assert_eq!(
+            json!(profile)["syscalls"],
+            rule(json!({"index": 0, "value": 0, "op": "SCMP_CMP_EQ"}))
+        );
     }
 }

@@ -21,8 +21,8 @@ use serde_json::json;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use super::{failed, text};
 use crate::plugins::{Handler, Plugin};
+use crate::traits::SetupError;
 
 /// The annotation of a Node with its ID for each driver, as a JSON object.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
@@ -74,7 +74,7 @@ impl Drivers {
         }
     }
 
-    pub(super) fn get(&self, name: &str) -> Result<Driver, String> {
+    pub(super) fn get(&self, name: &str) -> Result<Driver, SetupError> {
         let found = self
             .state
             .borrow()
@@ -83,7 +83,9 @@ impl Drivers {
             .rfind(|it| it.plugin.name == name)
             .cloned();
         found.ok_or_else(|| {
-            format!("driver name {name} not found in the list of registered CSI drivers")
+            SetupError::Pending(format!(
+                "driver name {name} not found in the list of registered CSI drivers"
+            ))
         })
     }
 
@@ -109,7 +111,7 @@ impl Drivers {
                 Err(error) => {
                     // The first attempts race with the registration of the Node.
                     if retry == RETRY_MAX {
-                        tracing::warn!(error, "the CSINode was not written");
+                        tracing::warn!(%error, "the CSINode was not written");
                     }
                     retry = (retry * 2).min(RETRY_MAX);
                     retry
@@ -119,17 +121,13 @@ impl Drivers {
         }
     }
 
-    async fn publish(&self, state: State) -> Result<(), String> {
+    async fn publish(&self, state: State) -> Result<(), SetupError> {
         let drivers: BTreeMap<_, _> = state
             .drivers
             .into_iter()
             .map(|it| (it.plugin.name.clone(), it))
             .collect();
-        let node = self
-            .client
-            .get::<Node>("", &self.node)
-            .await
-            .map_err(text)?;
+        let node = self.client.get::<Node>("", &self.node).await?;
         let ids: BTreeMap<_, _> = drivers
             .iter()
             .map(|(name, it)| (name, &it.entry.node_id))
@@ -144,16 +142,9 @@ impl Drivers {
             let patch = Patch::Merge(
                 json!({"metadata": {"labels": labels, "annotations": {NODE_IDS: ids}}}),
             );
-            self.client
-                .patch::<Node>("", &self.node, &patch)
-                .await
-                .map_err(text)?;
+            self.client.patch::<Node>("", &self.node, &patch).await?;
         }
-        let shown = self
-            .client
-            .get_opt::<CSINode>("", &self.node)
-            .await
-            .map_err(text)?;
+        let shown = self.client.get_opt::<CSINode>("", &self.node).await?;
         let mut wanted = shown.clone().unwrap_or_default();
         let owner = OwnerReference {
             controller: None,
@@ -175,17 +166,19 @@ impl Drivers {
             .collect();
         match shown {
             Some(shown) if shown == wanted => {}
-            Some(_) => drop(self.client.update(&wanted).await.map_err(text)?),
-            None => drop(self.client.create(&wanted).await.map_err(text)?),
+            Some(_) => drop(self.client.update(&wanted).await?),
+            None => drop(self.client.create(&wanted).await?),
         }
         if wanted.spec.drivers.len() < drivers.len() {
-            return Err("a driver's entry is being replaced".to_owned());
+            return Err(SetupError::Pending(
+                "a driver's entry is being replaced".to_owned(),
+            ));
         }
         Ok(())
     }
 
     /// Volumes would be placed by the Node's value of a label, and made for the driver's.
-    async fn check_topology(&self, topology: &LabelMap) -> Result<(), String> {
+    async fn check_topology(&self, topology: &LabelMap) -> Result<(), SetupError> {
         if topology.is_empty() {
             return Ok(());
         }
@@ -196,9 +189,9 @@ impl Drivers {
             .unwrap_or_default();
         let mut labels = node.metadata.labels.iter().flatten();
         match labels.find(|(key, value)| topology.get(*key).is_some_and(|it| it != *value)) {
-            Some((key, value)) => Err(format!(
+            Some((key, value)) => Err(SetupError::Invalid(format!(
                 "the driver's topology contradicts the node's label {key}={value}"
-            )),
+            ))),
             None => Ok(()),
         }
     }
@@ -210,33 +203,35 @@ impl Handler for Drivers {
         "CSIPlugin"
     }
 
-    async fn register(&self, plugin: &Plugin) -> Result<(), String> {
+    async fn register(&self, plugin: &Plugin) -> Result<(), SetupError> {
         if !plugin
             .versions
             .iter()
             .any(|it| it.trim_start_matches('v').starts_with("1."))
         {
-            return Err(format!(
+            return Err(SetupError::Invalid(format!(
                 "CSI 1.x is required, but the driver has {:?}",
                 plugin.versions
-            ));
+            )));
         }
         let mut client = NodeClient::new(plugin.channel.clone());
         let info = client
             .node_get_info(NodeGetInfoRequest {})
             .await
-            .map_err(failed("NodeGetInfo"))?
+            .map_err(SetupError::plugin("NodeGetInfo"))?
             .into_inner();
         let listed = client
             .node_get_capabilities(NodeGetCapabilitiesRequest {})
             .await
-            .map_err(failed("NodeGetCapabilities"))?
+            .map_err(SetupError::plugin("NodeGetCapabilities"))?
             .into_inner();
         // One invalid entry would keep the whole CSINode from being written.
         if info.node_id.is_empty()
             || !corten_api::names::dns1123_subdomain(&plugin.name.to_lowercase()).is_empty()
         {
-            return Err("the driver needs a DNS name and a node ID".to_owned());
+            return Err(SetupError::Invalid(
+                "the driver needs a DNS name and a node ID".to_owned(),
+            ));
         }
         let topology: LabelMap = info
             .accessible_topology

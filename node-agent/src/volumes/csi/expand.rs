@@ -9,9 +9,9 @@ use corten_proto::plugins::csi::{CapacityRange, NodeExpandVolumeRequest};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use serde_json::json;
 
+use super::Storage;
 use super::mount::Mount;
-use super::{Storage, failed, text};
-use crate::traits::PodApi;
+use crate::traits::{PodApi, SetupError};
 
 const PENDING: &str = "FileSystemResizePending";
 const CONDITIONS: [&str; 4] = [
@@ -64,9 +64,11 @@ impl Storage {
         &self,
         mount: &Mount<'_>,
         claim: &PersistentVolumeClaim,
-    ) -> Result<(), String> {
+    ) -> Result<(), SetupError> {
         if !mount.driver.supports(Capability::ExpandVolume) {
-            return Err("the driver cannot expand volumes on a node".to_owned());
+            return Err(SetupError::Invalid(
+                "the driver cannot expand volumes on a node".to_owned(),
+            ));
         }
         let call = NodeExpandVolumeRequest {
             volume_id: mount.record.volume_handle.clone(),
@@ -86,7 +88,7 @@ impl Storage {
             .node()
             .node_expand_volume(call)
             .await
-            .map_err(failed("NodeExpandVolume"))?;
+            .map_err(SetupError::plugin("NodeExpandVolume"))?;
         let others: Vec<_> = conditions(claim)
             .filter(|it| !CONDITIONS.contains(&it.type_.as_str()))
             .collect();
@@ -99,6 +101,6 @@ impl Storage {
             .patch_status::<PersistentVolumeClaim>(&name.namespace, &name.name, &patch)
             .await
             .map(drop)
-            .map_err(text)
+            .map_err(SetupError::from)
     }
 }

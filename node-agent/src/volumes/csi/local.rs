@@ -25,9 +25,10 @@ use serde_json::json;
 pub use driver::Driver;
 pub use loop_device::detach_below;
 
-use super::{Storage, blocking, text};
+use super::{Storage, blocking};
 use crate::config::Config;
 use crate::plugins::{self, Handler, Plugin};
+use crate::traits::SetupError;
 
 /// The key of the volume context with the size in bytes.
 pub(super) const SIZE: &str = "local.corten.dev/size";
@@ -69,7 +70,7 @@ pub(super) fn start(config: &Config, storage: &Arc<Storage>, stop: &Shutdown) ->
     spawn_until("local-volumes", stop, async move {
         match storage.drivers.register(&plugin).await {
             Ok(()) => follow(&storage, &driver, &volumes).await,
-            Err(error) => tracing::error!(error, "the driver for local volumes does not answer"),
+            Err(error) => tracing::error!(%error, "the driver for local volumes does not answer"),
         }
     });
     Ok(())
@@ -84,7 +85,7 @@ async fn follow(storage: &Storage, driver: &Driver, volumes: &Cache<PersistentVo
             if let Err(error) = reclaim(storage, driver, volume).await {
                 tracing::warn!(
                     volume = volume::name(volume),
-                    error,
+                    %error,
                     "the volume is not deleted yet"
                 );
             }
@@ -98,7 +99,7 @@ async fn follow(storage: &Storage, driver: &Driver, volumes: &Cache<PersistentVo
             let handles = reserved.filter_map(|it| Some(volume::csi(it)?.volume_handle.as_str()));
             Ok((pool.id()?, pool.size(handles)?))
         });
-        let measured = measured.await;
+        let measured = measured.await.map_err(|error| error.to_string());
         let changed = match (&published, &measured) {
             // Logs and images change the free space all the time.
             (Ok(old), Ok(new)) => old.0 != new.0 || (old.1 - new.1).abs() > old.1 / 200,
@@ -128,7 +129,7 @@ async fn reclaim(
     storage: &Storage,
     driver: &Driver,
     volume: &PersistentVolume,
-) -> Result<(), String> {
+) -> Result<(), SetupError> {
     let meta = &volume.metadata;
     let waits = meta.deletion_timestamp.is_some()
         && meta.finalizers.iter().flatten().any(|it| it == FINALIZER);
@@ -138,7 +139,7 @@ async fn reclaim(
     driver
         .on_volume(&source.volume_handle, |it| it.delete())
         .await
-        .map_err(crate::volumes::csi::failed("DeleteVolume"))?;
+        .map_err(SetupError::plugin("DeleteVolume"))?;
     let patch =
         Patch::Strategic(json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}}));
     storage
@@ -146,7 +147,7 @@ async fn reclaim(
         .patch::<PersistentVolume>("", volume::name(volume), &patch)
         .await
         .map(drop)
-        .map_err(text)
+        .map_err(SetupError::from)
 }
 
 #[cfg(test)]

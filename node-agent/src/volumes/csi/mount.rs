@@ -15,8 +15,8 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use super::drivers::Driver;
 use super::records::{Record, VolumeDir};
 use super::request::{Source, service_account};
-use super::{Storage, blocking, failed, ownership, text};
-use crate::traits::{ObjectSource, PreparedVolume, VolumeRequest};
+use super::{Storage, blocking, ownership};
+use crate::traits::{ObjectSource, PreparedVolume, SetupError, VolumeRequest};
 use crate::volumes::fs_group;
 
 /// Pauses while the attacher works. After them the pod gets an event, and its worker tries again.
@@ -42,7 +42,7 @@ impl Storage {
         &self,
         request: &VolumeRequest,
         source: Source,
-    ) -> Result<PreparedVolume, String> {
+    ) -> Result<PreparedVolume, SetupError> {
         let mount = Box::new(self.resolve(request, source).await?);
         self.attachment(&mount).await?;
         let staging = VolumeDir::of_node(self.layout.staging(&mount.record));
@@ -56,20 +56,20 @@ impl Storage {
                 .as_deref()
                 .is_some_and(claim::is_single_pod)
         {
-            return Err(
+            return Err(SetupError::Pending(
                 "volume uses the ReadWriteOncePod access mode and is already in use by another pod"
                     .to_owned(),
-            );
+            ));
         }
         if mount
             .dir
             .record()
             .is_some_and(|it| self.layout.staging(&it) != staging.path)
         {
-            return Err(
+            return Err(SetupError::Invalid(
                 "an inline volume of the pod has the name of one of its PersistentVolumes"
                     .to_owned(),
-            );
+            ));
         }
         let (dir, record) = (mount.dir.clone(), mount.record.clone());
         blocking(move || {
@@ -115,7 +115,7 @@ impl Storage {
         &self,
         request: &VolumeRequest,
         source: Source,
-    ) -> Result<(), String> {
+    ) -> Result<(), SetupError> {
         let mount = self.resolve(request, source).await?;
         self.expand(&mount).await;
         if mount.record.republish {
@@ -132,7 +132,10 @@ impl Storage {
         VolumeDir::of_node(self.layout.staging(record)).target()
     }
 
-    pub(super) async fn secrets(&self, reference: Option<&SecretReference>) -> Result<Map, String> {
+    pub(super) async fn secrets(
+        &self,
+        reference: Option<&SecretReference>,
+    ) -> Result<Map, SetupError> {
         let Some(SecretReference {
             name: Some(name),
             namespace: Some(namespace),
@@ -140,7 +143,7 @@ impl Storage {
         else {
             return Ok(Map::new());
         };
-        let secret = self.api.secret(namespace, name).await.map_err(text)?;
+        let secret = self.api.secret(namespace, name).await?;
         let entries = secret.data.iter().flatten();
         Ok(entries
             .map(|(key, value)| (key.clone(), String::from_utf8_lossy(&value.0).into_owned()))
@@ -151,14 +154,10 @@ impl Storage {
         &self,
         request: &'a VolumeRequest,
         source: Source,
-    ) -> Result<Mount<'a>, String> {
+    ) -> Result<Mount<'a>, SetupError> {
         let name = &source.csi.driver;
         let driver = self.drivers.get(name)?;
-        let object = self
-            .client
-            .get_opt::<CSIDriver>("", name)
-            .await
-            .map_err(text)?;
+        let object = self.client.get_opt::<CSIDriver>("", name).await?;
         let attached = source.claim.is_some() && needs_attachment(name, object.as_ref());
         let settings = object.unwrap_or_default().spec;
         source.check_lifecycle(&settings)?;
@@ -191,7 +190,7 @@ impl Storage {
     }
 
     /// Waits briefly until the volume is attached, and returns the publish context.
-    async fn attachment(&self, mount: &Mount<'_>) -> Result<Map, String> {
+    async fn attachment(&self, mount: &Mount<'_>) -> Result<Map, SetupError> {
         if !mount.record.attached {
             return Ok(Map::new());
         }
@@ -218,12 +217,12 @@ impl Storage {
             };
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
-        Err(format!(
+        Err(SetupError::Pending(format!(
             "the volume is not attached to this node yet: {cause}"
-        ))
+        )))
     }
 
-    async fn stage(&self, mount: &Mount<'_>, publish_context: &Map) -> Result<(), String> {
+    async fn stage(&self, mount: &Mount<'_>, publish_context: &Map) -> Result<(), SetupError> {
         let staging_target_path = self.staging_target(&mount.driver, &mount.record);
         if staging_target_path.is_empty() {
             return Ok(());
@@ -244,10 +243,10 @@ impl Storage {
             .node_stage_volume(call)
             .await
             .map(drop)
-            .map_err(failed("NodeStageVolume"))
+            .map_err(SetupError::plugin("NodeStageVolume"))
     }
 
-    async fn publish(&self, mount: &Mount<'_>, publish_context: Map) -> Result<(), String> {
+    async fn publish(&self, mount: &Mount<'_>, publish_context: Map) -> Result<(), SetupError> {
         let mut call = NodePublishVolumeRequest {
             volume_id: mount.record.volume_handle.clone(),
             publish_context,
@@ -278,7 +277,7 @@ impl Storage {
                 &audiences,
                 seconds,
             );
-            tokens.insert(&asked.audience, minted.await.map_err(text)?.status);
+            tokens.insert(&asked.audience, minted.await?.status);
         }
         if !tokens.is_empty() {
             let in_secrets = mount.settings.service_account_token_in_secrets == Some(true);
@@ -287,10 +286,7 @@ impl Storage {
             } else {
                 &mut call.volume_context
             };
-            field.insert(
-                TOKENS.to_owned(),
-                serde_json::to_string(&tokens).map_err(text)?,
-            );
+            field.insert(TOKENS.to_owned(), serde_json::json!(tokens).to_string());
         }
         mount
             .driver
@@ -298,6 +294,6 @@ impl Storage {
             .node_publish_volume(call)
             .await
             .map(drop)
-            .map_err(failed("NodePublishVolume"))
+            .map_err(SetupError::plugin("NodePublishVolume"))
     }
 }

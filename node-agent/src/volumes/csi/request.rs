@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use sha2::{Digest, Sha256};
 
-use crate::traits::VolumeRequest;
+use crate::traits::{SetupError, VolumeRequest};
 
 /// A persistent or inline CSI volume, as one pod uses it.
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl Source {
     }
 
     /// Whoever may create a pod chooses the attributes of an inline volume, so a driver must opt in to them.
-    pub(super) fn check_lifecycle(&self, driver: &CSIDriverSpec) -> Result<(), String> {
+    pub(super) fn check_lifecycle(&self, driver: &CSIDriverSpec) -> Result<(), SetupError> {
         let mode = if self.claim.is_some() {
             "Persistent"
         } else {
@@ -98,10 +98,10 @@ impl Source {
             .as_ref()
             .map_or(self.claim.is_some(), |it| it.iter().any(|it| it == mode));
         supported.then_some(()).ok_or_else(|| {
-            format!(
+            SetupError::Invalid(format!(
                 "volume mode {mode:?} not supported by driver {}",
                 self.csi.driver
-            )
+            ))
         })
     }
 
@@ -210,7 +210,7 @@ pub(super) fn is_read_only(wanted: &Volume) -> bool {
 }
 
 /// Checks that containers mount file systems and map block devices. The error is upstream's text.
-pub(super) fn check_mode(pod: &Pod, name: &str, block: bool) -> Result<(), String> {
+pub(super) fn check_mode(pod: &Pod, name: &str, block: bool) -> Result<(), SetupError> {
     for (_, container) in crate::container::spec::containers(pod) {
         if block
             && container
@@ -219,9 +219,9 @@ pub(super) fn check_mode(pod: &Pod, name: &str, block: bool) -> Result<(), Strin
                 .flatten()
                 .any(|it| it.name == name)
         {
-            return Err(format!(
+            return Err(SetupError::Invalid(format!(
                 "volume {name} has volumeMode Block, but is specified in volumeMounts"
-            ));
+            )));
         }
         if !block
             && container
@@ -230,9 +230,9 @@ pub(super) fn check_mode(pod: &Pod, name: &str, block: bool) -> Result<(), Strin
                 .flatten()
                 .any(|it| it.name == name)
         {
-            return Err(format!(
+            return Err(SetupError::Invalid(format!(
                 "volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
-            ));
+            )));
         }
     }
     Ok(())

@@ -12,14 +12,15 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
 use super::records::{Record, VolumeDir};
-use super::{Storage, blocking, failed, text};
+use super::{Storage, blocking};
+use crate::traits::SetupError;
 
 /// How often volumes without a pod are looked for.
 const CLEANUP: Duration = Duration::from_secs(30);
 
 impl Storage {
     /// Unmounts all CSI volumes of a pod. One that fails does not hold up the others.
-    pub(crate) async fn teardown(&self, uid: &str) -> Result<(), String> {
+    pub(crate) async fn teardown(&self, uid: &str) -> Result<(), SetupError> {
         let mut result = Ok(());
         for dir in self.layout.of_pod(uid) {
             result = result.and(Box::pin(self.unpublish(dir)).await);
@@ -47,12 +48,12 @@ impl Storage {
             }
             result = result.and(self.unstage_unused().await);
             if let Err(error) = result.and(self.report_in_use().await) {
-                tracing::warn!(error, "unused volumes are not cleaned up yet");
+                tracing::warn!(%error, "unused volumes are not cleaned up yet");
             }
         }
     }
 
-    pub(super) async fn report_in_use(&self) -> Result<(), String> {
+    pub(super) async fn report_in_use(&self) -> Result<(), SetupError> {
         let _reporting = self.reporting.lock().await;
         let records = self
             .layout
@@ -64,19 +65,18 @@ impl Storage {
             .map(|it| unique_name(&it.driver_name, &it.volume_handle))
             .collect();
         // A restore or a new registration changes the list behind this agent, so it is read each time.
-        let node: Node = self.client.get("", &self.node).await.map_err(text)?;
+        let node: Node = self.client.get("", &self.node).await?;
         let shown = node.status.and_then(|status| status.volumes_in_use);
         if BTreeSet::from_iter(shown.unwrap_or_default()) != names {
             let patch = Patch::Merge(json!({"status": {"volumesInUse": names}}));
             self.client
                 .patch_status::<Node>("", &self.node, &patch)
-                .await
-                .map_err(text)?;
+                .await?;
         }
         Ok(())
     }
 
-    async fn unpublish(&self, dir: VolumeDir) -> Result<(), String> {
+    async fn unpublish(&self, dir: VolumeDir) -> Result<(), SetupError> {
         let Some(record) = dir.record() else {
             tracing::warn!(dir = %dir.path.display(), "a volume's record is lost; unmounting it without its driver");
             self.stats.forget(&dir);
@@ -96,7 +96,7 @@ impl Storage {
             .node()
             .node_unpublish_volume(call)
             .await;
-        done_or_gone(answer).map_err(failed("NodeUnpublishVolume"))?;
+        done_or_gone(answer).map_err(SetupError::plugin("NodeUnpublishVolume"))?;
         let mut others = self.layout.uses();
         others.retain(|(other, _)| *other != dir);
         if !may_be_used(&staging, &others) {
@@ -105,7 +105,7 @@ impl Storage {
         blocking(move || dir.remove()).await
     }
 
-    async fn unstage_unused(&self) -> Result<(), String> {
+    async fn unstage_unused(&self) -> Result<(), SetupError> {
         let (mut result, uses) = (Ok(()), self.layout.uses());
         let mut unused = self.layout.staged();
         unused.retain(|staging| !may_be_used(staging, &uses));
@@ -119,7 +119,7 @@ impl Storage {
         result
     }
 
-    async fn unstage(&self, staging: VolumeDir, record: Option<Record>) -> Result<(), String> {
+    async fn unstage(&self, staging: VolumeDir, record: Option<Record>) -> Result<(), SetupError> {
         if let Some(record) = &record {
             let driver = self.drivers.get(&record.driver_name)?;
             let call = NodeUnstageVolumeRequest {
@@ -128,7 +128,7 @@ impl Storage {
             };
             if !call.staging_target_path.is_empty() {
                 done_or_gone(driver.node().node_unstage_volume(call).await)
-                    .map_err(failed("NodeUnstageVolume"))?;
+                    .map_err(SetupError::plugin("NodeUnstageVolume"))?;
             }
         }
         blocking(move || staging.remove()).await?;

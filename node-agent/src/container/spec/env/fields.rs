@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{Container, ObjectFieldSelector, Pod, ResourceFieldSelector};
 
@@ -25,9 +26,9 @@ pub fn field_value(
     };
     let first = |ips: &[IpAddr]| ips.first().map(IpAddr::to_string).unwrap_or_default();
     let text = match field.field_path.as_str() {
-        "metadata.name" => meta.name.clone().unwrap_or_default(),
-        "metadata.namespace" => meta.namespace.clone().unwrap_or_default(),
-        "metadata.uid" => meta.uid.clone().unwrap_or_default(),
+        "metadata.name" => meta.name().to_owned(),
+        "metadata.namespace" => meta.namespace().to_owned(),
+        "metadata.uid" => meta.uid().to_owned(),
         "spec.nodeName" => facts.node_name.clone(),
         "spec.serviceAccountName" => spec
             .and_then(|s| s.service_account_name.clone())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules::MetaExt;
 use k8s_openapi::api::core::v1::Service;
 
 /// `{NAME}_SERVICE_HOST` and its relatives.
@@ -18,7 +19,7 @@ pub(super) fn service_variables(service: &Service, out: &mut BTreeMap<String, St
         return;
     };
     let shout = |text: &str| text.to_uppercase().replace('-', "_");
-    let prefix = shout(service.metadata.name.as_deref().unwrap_or(""));
+    let prefix = shout(service.metadata.name());
     let host = if ip.contains(':') {
         format!("[{ip}]")
     } else {

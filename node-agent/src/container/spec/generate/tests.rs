@@ -52,6 +52,7 @@ fn check(pod_spec: Value, container: Value, image: &ImageConfig) -> Result<Value
         devices: &[],
         localhost_seccomp: None,
     })
+    .map(|config| json!(config))
 }
 
 fn image() -> ImageConfig {
@@ -149,6 +150,53 @@ fn security_context() {
             .expect("a list")
             .len(),
         41
+    );
+}
+
+// The library's defaults would add a host name, mounts, and inheritable and ambient capabilities.
+#[test]
+fn nothing_is_set_that_the_pod_does_not_call_for() {
+    let context = json!({"seccompProfile": {"type": "RuntimeDefault"}});
+    let config = check(
+        json!({}),
+        json!({"name": "c", "securityContext": context}),
+        &image(),
+    )
+    .expect("a configuration");
+    let keys = |value: &Value| {
+        let mut keys: Vec<&str> = value
+            .as_object()
+            .expect("an object")
+            .keys()
+            .map(String::as_str)
+            .collect();
+        keys.sort_unstable();
+        keys.join(" ")
+    };
+    assert_eq!(keys(&config), "linux mounts ociVersion process root");
+    assert_eq!(
+        keys(&config["process"]["capabilities"]),
+        "bounding effective permitted"
+    );
+    assert_eq!(
+        keys(&config["linux"]),
+        "cgroupsPath maskedPaths namespaces readonlyPaths resources rootfsPropagation seccomp"
+    );
+    assert_eq!(
+        config["linux"]["resources"]["devices"][0],
+        json!({"allow": false, "access": "rwm"})
+    );
+    let rules = config["linux"]["seccomp"]["syscalls"]
+        .as_array()
+        .expect("a list");
+    let flags =
+        json!({"index": 0, "value": 0x7E02_0000, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ"});
+    assert_eq!(
+        rules[rules.len() - 2..],
+        [
+            json!({"names": ["clone"], "action": "SCMP_ACT_ALLOW", "args": [flags]}),
+            json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": 38}),
+        ]
     );
 }
 

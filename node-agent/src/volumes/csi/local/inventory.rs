@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::CHECK;
 use super::loop_device::LoopDevice;
 use super::pool::{Pool, Volume};
+use crate::traits::SetupError;
 use crate::volumes::csi::{Storage, blocking};
 
 /// Events expire after an hour.
@@ -28,7 +29,7 @@ pub(super) async fn keep(storage: Arc<Storage>, pool: Pool, volumes: Cache<Persi
         let unknown = match unknown_files(pool.clone(), volumes.list()).await {
             Ok(unknown) => unknown,
             Err(error) => {
-                tracing::debug!(error, "cannot compare the pool with its volumes");
+                tracing::debug!(%error, "cannot compare the pool with its volumes");
                 continue;
             }
         };
@@ -62,7 +63,7 @@ pub(super) async fn keep(storage: Arc<Storage>, pool: Pool, volumes: Cache<Persi
 async fn unknown_files(
     pool: Pool,
     volumes: Vec<Arc<PersistentVolume>>,
-) -> Result<BTreeSet<String>, String> {
+) -> Result<BTreeSet<String>, SetupError> {
     blocking(move || {
         let mut files = pool.names()?;
         for source in volumes.iter().filter_map(|it| volume::csi(it)) {
