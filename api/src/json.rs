@@ -1,7 +1,8 @@
 //! Reading and filling in `serde_json::Value` objects without ceremony.
 //!
 //! Absent, null and wrongly typed all read as empty: the structural decoder has rejected wrong types before, and
-//! code here must not panic on what slips through.
+//! code here must not panic on what slips through. A misspelt key reads as empty too, so `xtask tidy` checks literal keys against the
+//! schema.
 
 use serde_json::{Map, Value};
 
@@ -9,7 +10,7 @@ use serde_json::{Map, Value};
 pub(crate) static NULL: Value = Value::Null;
 
 /// Field access by key.
-pub(crate) trait Get {
+pub trait Get {
     /// The field, or null.
     fn at(&self, key: &str) -> &Value;
 
@@ -49,6 +50,12 @@ pub(crate) trait Get {
     /// A list field; empty when absent.
     fn list(&self, key: &str) -> &[Value] {
         self.at(key).as_array().map_or(&[], Vec::as_slice)
+    }
+
+    /// The strings of a list field, as owned values.
+    fn strings(&self, key: &str) -> Vec<String> {
+        let texts = self.list(key).iter().filter_map(Value::as_str);
+        texts.map(str::to_owned).collect()
     }
 
     /// The entries of a map field.

@@ -21,7 +21,8 @@
 //! status                errors as the API reports them
 //! account_token, cron   claims of service account tokens; schedules
 //! references            which objects a pod names
-//! field, json, meta     field paths and errors; reading JSON; metadata
+//! field, meta           field paths and errors; metadata
+//! json                  reading JSON
 //! ```
 #![warn(missing_docs)]
 
@@ -33,7 +34,7 @@ pub mod field;
 #[cfg(test)]
 mod fuzz;
 pub mod handle;
-mod json;
+pub mod json;
 pub mod kinds;
 pub mod managed;
 pub mod meta;

@@ -7,6 +7,8 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
+use crate::json::Get;
+
 mod gvk;
 mod ids;
 #[cfg(test)]
@@ -266,7 +268,7 @@ pub fn drop_repeated_owners(object: &mut Value) -> Vec<String> {
     let (mut kept, mut repeated): (Vec<Value>, _) = (Vec::new(), Vec::new());
     for owner in owners.drain(..) {
         if kept.contains(&owner) {
-            repeated.push(owner["uid"].as_str().unwrap_or_default().to_owned());
+            repeated.push(owner.text("uid").to_owned());
         } else {
             kept.push(owner);
         }

@@ -5,6 +5,8 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
+use crate::json::Get;
+
 /// What a pod may refer to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Referent {
@@ -29,35 +31,35 @@ pub fn references_of<'a>(spec: &'a Value) -> HashSet<(Referent, &'a str)> {
         }
     };
     add(Referent::ServiceAccount, &spec["serviceAccountName"]);
-    for claim in items(&spec["resourceClaims"]) {
+    for claim in spec.list("resourceClaims") {
         add(Referent::ResourceClaim, &claim["resourceClaimName"]);
     }
-    for secret in items(&spec["imagePullSecrets"]) {
+    for secret in spec.list("imagePullSecrets") {
         add(Referent::Secret, &secret["name"]);
     }
     for list in ["containers", "initContainers", "ephemeralContainers"] {
-        for container in items(&spec[list]) {
-            for env in items(&container["env"]) {
+        for container in spec.list(list) {
+            for env in container.list("env") {
                 add(Referent::Secret, &env["valueFrom"]["secretKeyRef"]["name"]);
                 add(
                     Referent::ConfigMap,
                     &env["valueFrom"]["configMapKeyRef"]["name"],
                 );
             }
-            for source in items(&container["envFrom"]) {
+            for source in container.list("envFrom") {
                 add(Referent::Secret, &source["secretRef"]["name"]);
                 add(Referent::ConfigMap, &source["configMapRef"]["name"]);
             }
         }
     }
-    for volume in items(&spec["volumes"]) {
+    for volume in spec.list("volumes") {
         add(Referent::Secret, &volume["secret"]["secretName"]);
         add(Referent::ConfigMap, &volume["configMap"]["name"]);
         add(
             Referent::Claim,
             &volume["persistentVolumeClaim"]["claimName"],
         );
-        for source in items(&volume["projected"]["sources"]) {
+        for source in volume.at("projected").list("sources") {
             add(Referent::Secret, &source["secret"]["name"]);
             add(Referent::ConfigMap, &source["configMap"]["name"]);
         }
@@ -80,7 +82,3 @@ const VOLUME_SECRETS: [(&str, &str); 8] = [
     ("scaleIO", "secretRef"),
     ("storageos", "secretRef"),
 ];
-
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
-}

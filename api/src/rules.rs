@@ -14,8 +14,10 @@ pub mod ingress;
 pub mod int_or_percent;
 pub mod ip;
 pub mod json;
+pub mod keys;
 pub mod limit_range;
 pub mod load_balancer;
+mod metadata;
 pub mod network_policy;
 pub mod node;
 pub mod node_affinity;
@@ -27,6 +29,8 @@ pub mod resources;
 pub mod selector;
 pub mod storage;
 pub mod taint;
+
+pub use metadata::MetaExt;
 
 #[cfg(test)]
 fn typed<T: serde::de::DeserializeOwned>(value: &serde_json::Value) -> T {

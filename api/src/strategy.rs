@@ -25,7 +25,7 @@ pub use descriptor::{Column, ResourceDescriptor, Subresource};
 
 /// Static properties of a kind that the generic code needs.
 #[derive(Debug, Clone, Copy)]
-pub struct Rules {
+pub struct KindProperties {
     /// Whether objects live in a namespace.
     pub namespaced: bool,
     /// What names look like.
@@ -42,7 +42,7 @@ pub struct Rules {
     pub ttl_seconds: Option<i64>,
 }
 
-impl Rules {
+impl KindProperties {
     /// A namespaced kind with subdomain names, no status and no generation.
     pub const NAMESPACED: Self = Self {
         namespaced: true,
@@ -167,7 +167,7 @@ impl<'a> Fields<'a> {
 /// Behaviour of a kind. See the module's documentation for who calls what.
 pub trait Strategy: Send + Sync {
     /// The kind's static properties.
-    fn rules(&self) -> &Rules;
+    fn properties(&self) -> &KindProperties;
 
     /// Fills in the defaults of the API; run after every decode, on objects of clients and of the store alike.
     fn default(&self, _object: &mut Value) {}
@@ -280,7 +280,7 @@ pub trait Strategy: Send + Sync {
 
     /// Prepares a new object: no status from the client, generation 1, the kind's initial values.
     fn prepare_for_create(&self, object: &mut Value) {
-        let rules = self.rules();
+        let rules = self.properties();
         if rules.status {
             remove(object, "status");
         }
@@ -299,7 +299,7 @@ pub trait Strategy: Send + Sync {
 
     /// Prepares an update of the main resource: status and system metadata stay, generation grows.
     fn prepare_for_update(&self, new: &mut Value, old: &Value) {
-        let rules = self.rules();
+        let rules = self.properties();
         keep_system_metadata(new, old);
         self.keep_status(new, old);
         self.drop_disabled(new, old);
@@ -318,7 +318,7 @@ pub trait Strategy: Send + Sync {
 
     /// Leaves the status as it was where only its own subresource may change it.
     fn keep_status(&self, new: &mut Value, old: &Value) {
-        if self.rules().status {
+        if self.properties().status {
             keep(new, old, "status");
         }
     }
@@ -338,7 +338,7 @@ pub trait Strategy: Send + Sync {
         if !errors.is_empty() {
             return errors.finish();
         }
-        object_meta::validate(object, self.rules(), &mut errors);
+        object_meta::validate(object, self.properties(), &mut errors);
         self.validate(object, &mut errors);
         self.validate_new(object, &mut errors);
         errors.finish()
@@ -369,7 +369,7 @@ pub trait Strategy: Send + Sync {
 
     /// The fields that field selectors may name.
     fn selectable_fields<'a>(&self, object: &'a Value) -> Fields<'a> {
-        let mut fields = Fields::of_metadata(object, self.rules().namespaced);
+        let mut fields = Fields::of_metadata(object, self.properties().namespaced);
         self.add_fields(object, &mut fields);
         fields
     }

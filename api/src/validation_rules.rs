@@ -20,7 +20,7 @@ use crate::structural::VALIDATIONS;
 
 /// The compiled rules of one schema.
 #[derive(Debug)]
-pub struct Rules(Result<Node, FieldError>);
+pub struct CompiledRules(Result<Node, FieldError>);
 
 /// What the rules found in an object.
 #[derive(Debug, Default)]
@@ -58,22 +58,22 @@ pub fn check_schema(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     compiler.finish(path)
 }
 
-impl Rules {
+impl CompiledRules {
     /// `None` if the schema has no rules.
-    pub fn compile(schema: &Value) -> Option<Rules> {
+    pub fn compile(schema: &Value) -> Option<CompiledRules> {
         let mut compiler = Compiler::default();
         let root = compiler.root(schema, &Path::ROOT);
         match compiler.errors.finish().first() {
-            Some(error) => Some(Rules(Err(FieldError::invalid(
+            Some(error) => Some(CompiledRules(Err(FieldError::invalid(
                 &FieldPath::root(),
                 "object",
                 format!("rule compile error: {error}"),
             )))),
-            None => root.map(|root| Rules(Ok(root))),
+            None => root.map(|root| CompiledRules(Ok(root))),
         }
     }
 
-    /// Like [`Rules::validate`], unless `schema_errors` show that the object lacks the types, fields or bounds that the
+    /// Like [`CompiledRules::validate`], unless `schema_errors` show that the object lacks the types, fields or bounds that the
     /// rules and their estimated cost rely on.
     pub fn validate_after(
         &self,

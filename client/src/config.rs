@@ -29,23 +29,3 @@ pub struct ClientConfig {
     #[arg(long = "servers-file", id = "servers_file")]
     pub servers_file: Option<PathBuf>,
 }
-
-impl ClientConfig {
-    /// This configuration overridden by the values set in `flags`.
-    pub fn overridden_by(mut self, flags: &Self) -> Self {
-        if !flags.servers.is_empty() {
-            self.servers.clone_from(&flags.servers);
-        }
-        for (mine, theirs) in [
-            (&mut self.ca, &flags.ca),
-            (&mut self.cert, &flags.cert),
-            (&mut self.key, &flags.key),
-            (&mut self.servers_file, &flags.servers_file),
-        ] {
-            if theirs.is_some() {
-                mine.clone_from(theirs);
-            }
-        }
-        self
-    }
-}

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -256,8 +257,8 @@ impl Writer {
 /// Increments an Event's count, or recreates it if it has expired.
 async fn repeat(client: &Client, event: Event) -> Result<()> {
     let patch = json!({"count": event.count, "lastTimestamp": event.last_timestamp, "message": event.message});
-    let namespace = event.metadata.namespace.clone().unwrap_or_default();
-    let name = event.metadata.name.clone().unwrap_or_default();
+    let namespace = event.metadata.namespace().to_owned();
+    let name = event.metadata.name().to_owned();
     match client
         .patch::<Event>(&namespace, &name, &Patch::Merge(patch))
         .await

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use corten_api::codec::{Decode, Encode};
+use corten_api::rules::MetaExt;
 use corten_proto::corten::api::v1 as wire;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -212,8 +213,8 @@ impl ObjectName {
     /// The name that metadata carries.
     pub fn from_meta(meta: &ObjectMeta) -> Self {
         Self {
-            namespace: meta.namespace.clone().unwrap_or_default(),
-            name: meta.name.clone().unwrap_or_default(),
+            namespace: meta.namespace().to_owned(),
+            name: meta.name().to_owned(),
         }
     }
 }
@@ -272,8 +273,8 @@ pub fn controller_reference<K: Object>(owner: &K) -> OwnerReference {
     OwnerReference {
         api_version: K::API_VERSION.to_owned(),
         kind: K::KIND.to_owned(),
-        name: meta.name.clone().unwrap_or_default(),
-        uid: meta.uid.clone().unwrap_or_default(),
+        name: meta.name().to_owned(),
+        uid: meta.uid().to_owned(),
         controller: Some(true),
         block_owner_deletion: Some(true),
     }

@@ -2,6 +2,7 @@
 //! here: retries (the queue's job) and caching (`cache`).
 
 use bytes::Bytes;
+use corten_api::rules::MetaExt;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Binding;
 use serde::Serialize;
@@ -56,7 +57,7 @@ impl Client {
     /// Creates an object in its own namespace and returns it as stored.
     pub async fn create<K: Object>(&self, object: &K) -> Result<K> {
         let meta = object.metadata();
-        let target = Target::of::<K>().in_namespace(meta.namespace.as_deref().unwrap_or_default());
+        let target = Target::of::<K>().in_namespace(meta.namespace());
         decode_object(
             &self
                 .create_raw(&target, encode_value(&object.to_value()))
@@ -131,12 +132,9 @@ impl Client {
     pub fn bind<'a>(&'a self, binding: &'a Binding) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let meta = &binding.metadata;
-            let namespace = meta.namespace.as_deref().unwrap_or_default();
-            let target = one::<k8s_openapi::api::core::v1::Pod>(
-                namespace,
-                meta.name.as_deref().unwrap_or_default(),
-            )?
-            .sub("binding");
+            let namespace = meta.namespace();
+            let target =
+                one::<k8s_openapi::api::core::v1::Pod>(namespace, meta.name())?.sub("binding");
             self.create_raw(&target, encode(binding, &target)?)
                 .await
                 .map(drop)
@@ -158,10 +156,7 @@ fn one<K: Object>(namespace: &str, name: &str) -> Result<Target> {
 
 fn target_of<K: Object>(object: &K) -> Result<Target> {
     let meta = object.metadata();
-    one::<K>(
-        meta.namespace.as_deref().unwrap_or_default(),
-        meta.name.as_deref().unwrap_or_default(),
-    )
+    one::<K>(meta.namespace(), meta.name())
 }
 
 fn encode<T: Serialize>(object: &T, target: &Target) -> Result<Bytes> {

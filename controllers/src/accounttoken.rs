@@ -13,6 +13,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corten_api::account_token::{ACCOUNT_NAME, ACCOUNT_UID, Claims, SECRET_TYPE};
+use corten_api::rules::MetaExt;
 use corten_base::jwt::Keys;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -105,7 +106,7 @@ fn annotation<'a>(secret: &'a Secret, key: &str) -> &'a str {
 fn account_of(secret: &Secret) -> Option<ObjectName> {
     let name = annotation(secret, ACCOUNT_NAME);
     let ours = secret.type_.as_deref() == Some(SECRET_TYPE) && !name.is_empty();
-    let namespace = secret.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = secret.metadata.namespace();
     ours.then(|| ObjectName::new(namespace, name))
 }
 
@@ -126,7 +127,7 @@ impl AccountTokens {
             Key::Listed {
                 account,
                 uid: annotation(secret, ACCOUNT_UID).to_owned(),
-                secret: secret.metadata.name.clone().unwrap_or_default(),
+                secret: secret.metadata.name().to_owned(),
             }
         } else {
             Key::Secret(ObjectName::of(&**secret))
@@ -156,10 +157,10 @@ impl AccountTokens {
             missing.insert(key.to_owned(), BASE64.encode(value).into());
         };
         let claims = Claims {
-            namespace: secret.metadata.namespace.as_deref().unwrap_or_default(),
-            account: account.metadata.name.as_deref().unwrap_or_default(),
-            account_uid: account.metadata.uid.as_deref().unwrap_or_default(),
-            secret: secret.metadata.name.as_deref().unwrap_or_default(),
+            namespace: secret.metadata.namespace(),
+            account: account.metadata.name(),
+            account_uid: account.metadata.uid(),
+            secret: secret.metadata.name(),
         };
         if let Some(ca) = ca
             && data

@@ -1,5 +1,6 @@
 //! Which PersistentVolumeClaims a pod uses, for the controllers that bind, attach and protect them. Pure.
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::storage;
 use corten_client::ObjectName;
 use k8s_openapi::api::core::v1::Pod;
@@ -17,7 +18,7 @@ pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
         // An unscheduled pod mounts nothing, and the node agent rejects a terminating claim.
         return Vec::new();
     }
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = pod.metadata.namespace();
     // The node has confirmed the deletion. In the foreground, the pod then waits for the claims that it owns.
     let metadata = &pod.metadata;
     let over =
@@ -29,7 +30,7 @@ pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
 
 /// All claims that the pod names.
 pub(crate) fn claims_of_pod(pod: &Pod) -> Vec<ObjectName> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = pod.metadata.namespace();
     storage::pod_claims(pod)
         .map(|(_, name)| ObjectName::new(namespace, name))
         .collect()

@@ -82,32 +82,6 @@ pub struct ValidatedConfig {
 }
 
 impl Config {
-    /// This configuration overridden by the values set in `flags`.
-    #[must_use]
-    pub fn overridden_by(mut self, flags: &Self) -> Self {
-        self.client = self.client.overridden_by(&flags.client);
-        macro_rules! take {
-            ($($field:ident),*) => { $( if flags.$field.is_some() { self.$field.clone_from(&flags.$field); } )* };
-        }
-        take!(
-            cluster_cidr,
-            node_cidr_mask_size,
-            node_cidr_mask_size_ipv6,
-            root_ca_file,
-            cluster_signing_cert_file,
-            cluster_signing_key_file,
-            cluster_signing_kubelet_serving_cert_file,
-            cluster_signing_kubelet_serving_key_file,
-            cluster_signing_duration,
-            service_account_private_key_file,
-            node_monitor_grace_period,
-            leader_elect,
-            load_balancer_require_class,
-            bind_address
-        );
-        self
-    }
-
     fn pod_cidrs(&self, faults: &mut Vec<String>) -> Vec<(IpNet, u8)> {
         let default = PerFamily::single(IpNet::new_assert([10, 244, 0, 0].into(), 16));
         let with_prefix = |cidr: &IpNet| {
@@ -203,7 +177,10 @@ mod tests {
             leader_elect: Some(false),
             ..Config::default()
         };
-        let checked = file.overridden_by(&flags).check().expect("valid");
+        let checked = corten_base::config::with_flags(&file, &flags)
+            .unwrap()
+            .check()
+            .expect("valid");
         assert_eq!(
             (
                 checked.leader_elect,

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use corten_api::cron::{self, Schedule};
 use corten_api::quote::quote;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -74,7 +75,7 @@ impl CronJobs {
     /// Keys to enqueue for a changed CronJob.
     pub fn of_cron_job(&self, change: &Change<CronJob>) -> Vec<ObjectName> {
         let new = change.object();
-        let uid = || new.metadata.uid.clone().unwrap_or_default();
+        let uid = || new.metadata.uid().to_owned();
         let schedule = |cron_job: &CronJob| {
             let spec = cron_job.spec.as_ref();
             spec.map(|spec| (spec.schedule.clone(), spec.time_zone.clone()))
@@ -96,7 +97,7 @@ impl CronJobs {
             .chain(change.old())
             .filter_map(|job| {
                 let owner = controller_of(&job.metadata).filter(|owner| owner.kind == "CronJob")?;
-                let namespace = job.metadata.namespace.clone().unwrap_or_default();
+                let namespace = job.metadata.namespace().to_owned();
                 Some(ObjectName::new(namespace, owner.name.clone()))
             })
             .collect();
@@ -124,7 +125,7 @@ impl Controller for CronJobs {
         let Some(cron_job) = self.cron_jobs.get_named(key) else {
             return View::default();
         };
-        let uid = cron_job.metadata.uid.as_deref().unwrap_or_default();
+        let uid = cron_job.metadata.uid();
         let others = self.jobs.list_namespace(&key.namespace);
         let others = others.iter().filter(|job| {
             let owner = controller_of(&job.metadata);
@@ -160,7 +161,7 @@ impl Controller for CronJobs {
         run.write_status();
         run.flush_events();
         if let Some(job) = start {
-            let name = job.metadata.name.as_deref().unwrap_or_default();
+            let name = job.metadata.name();
             run.plan.push(Action::create(&job));
             run.record_event(
                 EventKind::Normal,
@@ -230,7 +231,7 @@ impl Run<'_> {
     }
 
     fn delete(&mut self, job: &Job) {
-        let name = job.metadata.name.as_deref().unwrap_or_default();
+        let name = job.metadata.name();
         let message = format!("Deleted job {name}");
         let options = DeleteOptions::default().propagation(Propagation::Background);
         self.plan.push(Action::delete_with(job, options));

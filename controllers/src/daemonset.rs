@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -160,7 +161,7 @@ impl DaemonSets {
     pub fn of_set(&self, change: &Change<DaemonSet>) -> Vec<ObjectName> {
         let set = change.object();
         if change.is_removed() {
-            let uid = set.metadata.uid.as_deref().unwrap_or_default();
+            let uid = set.metadata.uid();
             self.failures.forget(uid);
         }
         vec![ObjectName::of(&**set)]
@@ -209,7 +210,7 @@ impl Controller for DaemonSets {
         let Some(set) = self.sets.get_named(key) else {
             return View::default();
         };
-        let uid = set.metadata.uid.as_deref().unwrap_or_default();
+        let uid = set.metadata.uid();
         let owned = self.pods.by_index(BY_CONTROLLER, uid);
         let failed = owned.iter().filter(|pod| {
             rules::pod::phase(pod) == "Failed" && pod.metadata.deletion_timestamp.is_none()
@@ -217,7 +218,7 @@ impl Controller for DaemonSets {
         let waits = failed
             .map(|pod| {
                 let wait = self.failures.wait(uid, pod);
-                (pod.metadata.uid.clone().unwrap_or_default(), wait)
+                (pod.metadata.uid().to_owned(), wait)
             })
             .collect();
         View {

@@ -19,6 +19,7 @@ mod template;
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::{controller_of, controller_reference};
@@ -82,7 +83,7 @@ impl Deployments {
             .filter_map(|set| manager(set))
             .collect();
         if controller_of(&set.metadata).is_none() {
-            let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
+            let namespace = set.metadata.namespace();
             let deployments = self.deployments.list_namespace(namespace);
             keys.extend(
                 deployments
@@ -103,7 +104,7 @@ impl Deployments {
         {
             return Vec::new();
         }
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let namespace = pod.metadata.namespace();
         let owner = controller_of(&pod.metadata).filter(|owner| owner.kind == "ReplicaSet");
         let set = owner.and_then(|owner| self.replica_sets.get(namespace, &owner.name));
         set.and_then(|set| manager(&set)).into_iter().collect()
@@ -113,7 +114,7 @@ impl Deployments {
 fn manager(set: &ReplicaSet) -> Option<ObjectName> {
     let owner = controller_of(&set.metadata).filter(|owner| owner.kind == "Deployment")?;
     Some(ObjectName::new(
-        set.metadata.namespace.clone().unwrap_or_default(),
+        set.metadata.namespace().to_owned(),
         owner.name.clone(),
     ))
 }
@@ -137,7 +138,7 @@ impl Controller for Deployments {
         let Some(deployment) = self.deployments.get_named(key) else {
             return View::default();
         };
-        let uid = deployment.metadata.uid.as_deref().unwrap_or_default();
+        let uid = deployment.metadata.uid();
         let owned = self.replica_sets.by_index(BY_CONTROLLER, uid);
         let free = |set: &Arc<ReplicaSet>| {
             controller_of(&set.metadata).is_none()
@@ -220,7 +221,7 @@ impl Controller for Deployments {
             }
             _ => None,
         });
-        let namespace = deployment.metadata.namespace.as_deref().unwrap_or_default();
+        let namespace = deployment.metadata.namespace();
         let rival = taken.and_then(|name| self.replica_sets.get(namespace, name));
         // A ReplicaSet that is not cached yet may be our own. Only one that is known to differ is a hash collision.
         match rival.filter(|set| !Sets::is_for(deployment, set)) {
@@ -271,7 +272,7 @@ fn adopt(deployment: &Deployment, view: &View, plan: &mut Plan) {
             pods::adopt_patch(&set.metadata, &owner),
         ));
     }
-    let uid = deployment.metadata.uid.as_deref().unwrap_or_default();
+    let uid = deployment.metadata.uid();
     for set in view.owned.iter().filter(|set| !matches(deployment, set)) {
         plan.push(Action::merge(
             &**set,

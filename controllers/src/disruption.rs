@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Plan, Reconciler, Run, Step};
 use corten_client::{Object, ObjectName, Result};
@@ -93,9 +94,7 @@ impl Disruptions {
     /// Keys to enqueue for a changed pod: the budgets that cover it, before or after.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let pod = change.object();
-        let budgets = self
-            .budgets
-            .list_namespace(pod.metadata.namespace.as_deref().unwrap_or_default());
+        let budgets = self.budgets.list_namespace(pod.metadata.namespace());
         let concerned = budgets
             .iter()
             .filter(|b| covers(b, pod) || change.old().is_some_and(|old| covers(b, old)));
@@ -148,7 +147,7 @@ impl Budgets {
         {
             return Vec::new();
         }
-        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let namespace = meta.namespace();
         let budgets = self.caches.budgets.list_namespace(namespace);
         budgets.iter().map(|it| ObjectName::of(&**it)).collect()
     }

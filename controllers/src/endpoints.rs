@@ -5,6 +5,7 @@ mod subsets;
 
 use std::sync::Arc;
 
+use corten_api::rules::keys::{LABEL_ENDPOINTS_MANAGED_BY, LABEL_HEADLESS};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
@@ -12,11 +13,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::services::{self, HEADLESS_LABEL};
+use crate::services;
 use crate::starter::Starter;
 
-/// Marks what this controller made, and may remove with its Service.
-pub const MANAGED_BY_LABEL: &str = "endpoints.kubernetes.io/managed-by";
 /// This controller's label value, same as upstream.
 pub const MANAGED_BY: &str = "endpoint-controller";
 /// Annotation that marks a truncated address list.
@@ -144,7 +143,7 @@ impl Controller for EndpointsController {
 fn is_ours(endpoints: &Endpoints) -> bool {
     let labels = endpoints.metadata.labels.as_ref();
     labels
-        .and_then(|labels| labels.get(MANAGED_BY_LABEL))
+        .and_then(|labels| labels.get(LABEL_ENDPOINTS_MANAGED_BY))
         .is_some_and(|by| by == MANAGED_BY)
 }
 
@@ -152,11 +151,11 @@ fn set_metadata(service: &Service, meta: &mut ObjectMeta) {
     meta.name.clone_from(&service.metadata.name);
     meta.namespace.clone_from(&service.metadata.namespace);
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
-    labels.remove(HEADLESS_LABEL);
+    labels.remove(LABEL_HEADLESS);
     if services::is_headless(service) {
-        labels.insert(HEADLESS_LABEL.to_owned(), String::new());
+        labels.insert(LABEL_HEADLESS.to_owned(), String::new());
     }
-    labels.insert(MANAGED_BY_LABEL.to_owned(), MANAGED_BY.to_owned());
+    labels.insert(LABEL_ENDPOINTS_MANAGED_BY.to_owned(), MANAGED_BY.to_owned());
     meta.labels = Some(labels);
 }
 

@@ -13,6 +13,8 @@ mod topology;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::{LABEL_HEADLESS, LABEL_SERVICE_NAME, LABEL_SLICE_MANAGED_BY};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -25,13 +27,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::names::truncated;
 use crate::pods;
-use crate::services::{self, HEADLESS_LABEL};
+use crate::services;
 use crate::starter::Starter;
 
-/// Names the Service of a slice.
-pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-/// Label that names a slice's controller.
-pub const MANAGED_BY_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 /// This controller's label value; clients expect upstream's.
 pub const MANAGED_BY: &str = "endpointslice-controller.k8s.io";
 /// Index of slices by namespace and Service.
@@ -80,10 +78,12 @@ fn owner(slice: &EndpointSlice) -> Option<ObjectName> {
 /// Namespace and Service of a slice that this manager looks after.
 fn managed_by(slice: &EndpointSlice, manager: &str) -> Option<ObjectName> {
     let labels = slice.metadata.labels.as_ref()?;
-    let ours = labels.get(MANAGED_BY_LABEL).is_some_and(|by| by == manager);
-    let service = labels.get(SERVICE_LABEL).filter(|_| ours)?;
+    let ours = labels
+        .get(LABEL_SLICE_MANAGED_BY)
+        .is_some_and(|by| by == manager);
+    let service = labels.get(LABEL_SERVICE_NAME).filter(|_| ours)?;
     Some(ObjectName::new(
-        slice.metadata.namespace.clone().unwrap_or_default(),
+        slice.metadata.namespace().to_owned(),
         service.clone(),
     ))
 }
@@ -251,10 +251,7 @@ fn assign_zones(
 /// Gives a slice an unused name, derived from the owner's. It is deterministic, so a repeated create fails instead of
 /// adding a second slice.
 fn set_name(slice: &mut ObjectMeta, meta: &ObjectMeta, taken: &mut Vec<String>) {
-    let (base, uid) = (
-        meta.name.as_deref().unwrap_or_default(),
-        meta.uid.as_deref().unwrap_or_default(),
-    );
+    let (base, uid) = (meta.name(), meta.uid());
     let mut index = 0_u32;
     loop {
         let name = format!(
@@ -275,15 +272,15 @@ fn set_name(slice: &mut ObjectMeta, meta: &ObjectMeta, taken: &mut Vec<String>) 
 /// Labels and owner: the Service's own labels, and ours over them.
 fn set_metadata(service: &Service, meta: &mut ObjectMeta) {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
-    labels.remove(HEADLESS_LABEL);
+    labels.remove(LABEL_HEADLESS);
     if services::is_headless(service) {
-        labels.insert(HEADLESS_LABEL.to_owned(), String::new());
+        labels.insert(LABEL_HEADLESS.to_owned(), String::new());
     }
     labels.insert(
-        SERVICE_LABEL.to_owned(),
-        service.metadata.name.clone().unwrap_or_default(),
+        LABEL_SERVICE_NAME.to_owned(),
+        service.metadata.name().to_owned(),
     );
-    labels.insert(MANAGED_BY_LABEL.to_owned(), MANAGED_BY.to_owned());
+    labels.insert(LABEL_SLICE_MANAGED_BY.to_owned(), MANAGED_BY.to_owned());
     meta.labels = Some(labels);
     meta.namespace.clone_from(&service.metadata.namespace);
     let owner = controller_reference(service);

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use corten_api::rules::gateway::objects::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
 use corten_api::rules::gateway::{self, Fault, GROUP, Resolved, ResolvedListener, fault};
-use corten_api::rules::ingress::{CLASS, CONTROLLER, SECRET_TYPE, key_pair, service_port};
+use corten_api::rules::ingress::{CLASS, CONTROLLER, key_pair, service_port};
+use corten_api::rules::keys::SECRET_TYPE_TLS;
 use corten_base::tls::check_pair;
 use corten_client::cache::{Cache, Caches, MetaCache};
 use corten_client::options::ListOptions;
@@ -66,7 +67,8 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         "v1",
         "customresourcedefinitions",
     ));
-    let secrets = caches.selected(ListOptions::default().fields(&format!("type={SECRET_TYPE}")));
+    let secrets =
+        caches.selected(ListOptions::default().fields(&format!("type={SECRET_TYPE_TLS}")));
     let controller = GatewayStatus {
         definitions: definitions.clone(),
         classes: caches.of(),
@@ -319,7 +321,7 @@ impl View {
             .map(key_pair)
         {
             Some([chain, key]) => check_pair(chain, key),
-            None => Err(format!("not found, or not of type {SECRET_TYPE}")),
+            None => Err(format!("not found, or not of type {SECRET_TYPE_TLS}")),
         };
         checked.or_else(|why| {
             fault(

@@ -13,6 +13,7 @@ pub(crate) mod data;
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::object::{Object, controller_of, controller_reference};
@@ -69,9 +70,9 @@ impl Revisions {
     /// Reads the cache.
     pub(crate) fn of<K: Versioned>(owner: &K, cache: &Cache<ControllerRevision>) -> Self {
         let meta = owner.metadata();
-        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let namespace = meta.namespace();
         Self {
-            owned: cache.by_index(BY_CONTROLLER, meta.uid.as_deref().unwrap_or_default()),
+            owned: cache.by_index(BY_CONTROLLER, meta.uid()),
             orphans: ownership::free(cache, namespace, |revision| fits(owner, revision)),
         }
     }
@@ -149,7 +150,7 @@ impl History {
         let meta = owner.metadata();
         let data = data::of(template);
         let hash = hash::<K>(&data, owner.collisions());
-        let base = meta.name.as_deref().unwrap_or_default();
+        let base = meta.name();
         let mut labels = template
             .metadata
             .as_ref()
@@ -191,7 +192,7 @@ impl History {
 
 /// The name of a revision.
 pub(crate) fn name_of(revision: &ControllerRevision) -> &str {
-    revision.metadata.name.as_deref().unwrap_or_default()
+    revision.metadata.name()
 }
 
 /// A short hash of what is recorded. The kind is part of it: two owners of one name may record the same template.
@@ -214,7 +215,7 @@ pub(crate) fn collision<K: Versioned>(
         }
         _ => None,
     })?;
-    let namespace = owner.metadata().namespace.as_deref().unwrap_or_default();
+    let namespace = owner.metadata().namespace();
     // A revision that is not cached yet may be our own. Only one that is known to differ is a collision.
     let rival = cache.get(namespace, name)?;
     let wanted = data::of(owner.template()?);

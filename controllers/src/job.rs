@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -106,7 +107,7 @@ impl Jobs {
         let job = change.object();
         let mut keys = vec![Key::Job(ObjectName::of(&**job))];
         if change.is_removed() || finished(job).is_some() {
-            let uid = job.metadata.uid.as_deref().unwrap_or_default();
+            let uid = job.metadata.uid();
             self.failures.forget(uid);
             let left = self.pods.by_index(BY_CONTROLLER, uid);
             keys.extend(
@@ -143,7 +144,7 @@ impl Jobs {
 
     /// The Jobs that would adopt this orphan.
     fn adopters(&self, pod: &Pod) -> impl Iterator<Item = Arc<Job>> {
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let namespace = pod.metadata.namespace();
         let jobs = match pod.metadata.deletion_timestamp {
             None => self.jobs.list_namespace(namespace),
             Some(_) => Vec::new(),
@@ -156,7 +157,7 @@ impl Jobs {
 
 fn manager(pod: &Pod) -> Option<Key> {
     let owner = controller_of(&pod.metadata).filter(|owner| owner.kind == "Job")?;
-    let namespace = pod.metadata.namespace.clone().unwrap_or_default();
+    let namespace = pod.metadata.namespace().to_owned();
     Some(Key::Job(ObjectName::new(namespace, owner.name.clone())))
 }
 

@@ -14,7 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::host_port;
+use corten_api::rules::keys::LABEL_SERVICE_NAME;
 use corten_api::rules::load_balancer::{ADDRESS, LEASE_LABEL, LEASE_NAMESPACE};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -27,7 +29,6 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::endpointslice::SERVICE_LABEL;
 use crate::starter::Starter;
 use assign::NodeInfo;
 use recent::Recent;
@@ -101,7 +102,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 impl LoadBalancers {
     fn of_slice(&self, change: &Change<EndpointSlice>) -> Vec<()> {
         let slice = change.object();
-        let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+        let namespace = slice.metadata.namespace();
         let service = service_name(slice).and_then(|name| self.services.get(namespace, name));
         key_if(service.is_some_and(|service| request::is_local(&service)))
     }
@@ -206,7 +207,7 @@ fn address(lease: &Lease) -> Option<IpAddr> {
 }
 
 fn service_name(slice: &EndpointSlice) -> Option<&String> {
-    slice.metadata.labels.as_ref()?.get(SERVICE_LABEL)
+    slice.metadata.labels.as_ref()?.get(LABEL_SERVICE_NAME)
 }
 
 fn service_keys(service: &Service) -> Vec<String> {

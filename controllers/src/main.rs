@@ -19,10 +19,13 @@ struct Args {
 #[tokio::main]
 async fn main() -> ExitCode {
     let Args { common, flags } = Args::parse();
-    let role = common.run("corten-controllers", async |shutdown| {
-        let config = common.load::<Config>()?.overridden_by(&flags);
-        Controllers::build(config, None)?.run(shutdown).await?;
-        Ok(())
-    });
+    let role = common.run(
+        "corten-controllers",
+        &flags,
+        async |config: Config, shutdown| {
+            Controllers::build(config, None)?.run(shutdown).await?;
+            Ok(())
+        },
+    );
     role.await
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_api::kinds;
+use corten_api::rules::MetaExt;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use corten_client::queue::RetryPolicy;
@@ -93,7 +94,7 @@ impl Content {
 }
 
 fn name_of(namespace: &Namespace) -> &str {
-    namespace.metadata.name.as_deref().unwrap_or_default()
+    namespace.metadata.name()
 }
 
 /// Enqueues a terminating namespace.

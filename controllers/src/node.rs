@@ -19,10 +19,6 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint};
 /// Index of pods by the node that they are bound to.
 pub const BY_NODE: &str = "node";
 
-/// The taints for a Ready condition that is False, and for one that is Unknown.
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-
 /// The keys of [`BY_NODE`].
 pub fn node_of(pod: &Pod) -> Vec<String> {
     let name = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::object::{Object, controller_of, controller_reference};
@@ -33,7 +34,7 @@ pub(crate) fn keep<K: Object, T: Object>(
     plan: &mut Plan,
 ) -> Vec<Arc<T>> {
     let deleting = owner.metadata().deletion_timestamp.is_some();
-    let uid = owner.metadata().uid.as_deref().unwrap_or_default();
+    let uid = owner.metadata().uid();
     let mut kept = Vec::with_capacity(owned.len());
     for object in owned {
         if fits(object) {
@@ -64,7 +65,7 @@ pub(crate) fn affected_keys<K: Object, T: Object>(
     fits: impl Fn(&K, &T) -> bool,
 ) -> Vec<ObjectName> {
     let object = change.object();
-    let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
+    let namespace = object.metadata().namespace();
     let manager = |object: &Arc<T>| {
         let owner = controller_of(object.metadata()).filter(|owner| owner.kind == K::KIND)?;
         Some(ObjectName::new(namespace, owner.name.clone()))

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::keys::{FINALIZER_ATTRIBUTES_CLASS, FINALIZER_CLAIM, FINALIZER_VOLUME};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Object;
@@ -16,10 +17,6 @@ use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use crate::claims::{BY_CLAIM, claims_of};
 use crate::finalizer;
 use crate::starter::Starter;
-
-const CLAIM: &str = "kubernetes.io/pvc-protection";
-const VOLUME: &str = "kubernetes.io/pv-protection";
-const CLASS: &str = "kubernetes.io/vac-protection";
 
 /// The inputs of one plan: the object, and whether somebody uses it.
 pub struct View<K> {
@@ -120,7 +117,7 @@ impl Controller for Claims {
     }
 
     fn plan(&self, view: &Self::View, _now: Timestamp) -> Plan {
-        plan(view.as_ref(), CLAIM)
+        plan(view.as_ref(), FINALIZER_CLAIM)
     }
 }
 
@@ -153,7 +150,7 @@ impl Controller for Volumes {
     }
 
     fn plan(&self, view: &Self::View, _now: Timestamp) -> Plan {
-        plan(view.as_ref(), VOLUME)
+        plan(view.as_ref(), FINALIZER_VOLUME)
     }
 }
 
@@ -227,7 +224,7 @@ impl Controller for Classes {
     }
 
     fn plan(&self, view: &Self::View, _now: Timestamp) -> Plan {
-        plan(view.as_ref(), CLASS)
+        plan(view.as_ref(), FINALIZER_ATTRIBUTES_CLASS)
     }
 }
 
@@ -240,7 +237,7 @@ mod tests {
 
     fn claim(going: bool, held: bool) -> PersistentVolumeClaim {
         let going = going.then_some("2026-01-01T00:00:00Z");
-        let finalizers: &[&str] = if held { &[CLAIM] } else { &[] };
+        let finalizers: &[&str] = if held { &[FINALIZER_CLAIM] } else { &[] };
         let meta = json!({"name": "c", "namespace": "n", "uid": "u", "deletionTimestamp": going, "finalizers": finalizers});
         serde_json::from_value(json!({"metadata": meta})).expect("claim")
     }
@@ -318,7 +315,7 @@ mod tests {
     #[test]
     fn a_class_is_protected_while_it_is_referenced() {
         let class: VolumeAttributesClass = serde_json::from_value(json!({
-            "metadata": {"name": "gold", "uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [CLASS]},
+            "metadata": {"name": "gold", "uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [FINALIZER_ATTRIBUTES_CLASS]},
             "driverName": "d",
         }))
         .expect("class");

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_api::rules::quota::{self, Quantities};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
@@ -207,7 +208,7 @@ impl Quotas {
     }
 
     fn in_namespace_of<T: Cached>(&self, object: &T) -> Vec<ObjectName> {
-        let namespace = object.meta().namespace.as_deref().unwrap_or_default();
+        let namespace = object.meta().namespace();
         let quotas = self.quotas.list_namespace(namespace);
         quotas
             .iter()

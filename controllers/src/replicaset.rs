@@ -8,6 +8,7 @@ mod status;
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -75,7 +76,7 @@ impl<K: Replicated> ReplicaSets<K> {
             .collect();
         let pod = change.object();
         if controller_of(&pod.metadata).is_none() && pod.metadata.deletion_timestamp.is_none() {
-            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            let namespace = pod.metadata.namespace();
             let sets = self.sets.list_namespace(namespace);
             keys.extend(
                 sets.iter()
@@ -92,9 +93,7 @@ impl<K: Replicated> ReplicaSets<K> {
         let Some(owner) = controller_of(meta) else {
             return Vec::new();
         };
-        let all = self
-            .sets
-            .list_namespace(meta.namespace.as_deref().unwrap_or_default());
+        let all = self.sets.list_namespace(meta.namespace());
         all.iter()
             .map(|other| other.metadata())
             .filter(|other| {
@@ -111,7 +110,7 @@ impl<K: Replicated> ReplicaSets<K> {
 fn manager<K: Replicated>(pod: &Pod) -> Option<ObjectName> {
     let owner = controller_of(&pod.metadata).filter(|owner| owner.kind == K::KIND)?;
     Some(ObjectName::new(
-        pod.metadata.namespace.clone().unwrap_or_default(),
+        pod.metadata.namespace().to_owned(),
         owner.name.clone(),
     ))
 }
@@ -137,10 +136,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
                 related: Vec::new(),
             };
         };
-        let owned = self.pods.by_index(
-            BY_CONTROLLER,
-            set.metadata().uid.as_deref().unwrap_or_default(),
-        );
+        let owned = self.pods.by_index(BY_CONTROLLER, set.metadata().uid());
         let free = |pod: &Arc<Pod>| {
             controller_of(&pod.metadata).is_none()
                 && rules::pod::is_active(pod)
@@ -171,7 +167,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
         };
         let mut plan = Plan::nothing();
         let mut mine: Vec<&Arc<Pod>> = Vec::new();
-        let uid = set.metadata().uid.as_deref().unwrap_or_default();
+        let uid = set.metadata().uid();
         let deleting = set.metadata().deletion_timestamp.is_some();
         for pod in &view.owned {
             if matches(&**set, pod) {
@@ -261,10 +257,7 @@ fn scale<K: Replicated>(
         plan.actions
             .extend(victims.iter().map(|pod| Action::delete(&***pod)));
         for pod in victims {
-            let message = format!(
-                "Deleted pod: {}",
-                pod.metadata.name.as_deref().unwrap_or_default()
-            );
+            let message = format!("Deleted pod: {}", pod.metadata.name());
             plan.push(Action::event(
                 set,
                 EventKind::Normal,
@@ -279,7 +272,7 @@ fn create<K: Replicated>(set: &K, count: usize, plan: &mut Plan) {
     let Some(template) = set.template() else {
         return;
     };
-    let namespace = set.metadata().namespace.as_deref().unwrap_or_default();
+    let namespace = set.metadata().namespace();
     let pod = pods::from_template(template, namespace, controller_reference(set));
     plan.actions
         .extend(std::iter::repeat_n(Action::create(&pod), count));

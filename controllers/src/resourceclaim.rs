@@ -6,6 +6,7 @@ mod release;
 #[cfg(test)]
 mod tests;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::devices::{PodClaim, consumers, owning_pod};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches};
@@ -75,7 +76,7 @@ impl Objects {
         templates: Cache<ResourceClaimTemplate>,
     ) -> Self {
         let pods = pods.with_index(BY_SOURCE, |pod| {
-            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            let namespace = pod.metadata.namespace();
             let names = PodClaim::all_of(pod)
                 .into_iter()
                 .filter_map(|entry| entry.claim.or(entry.template));
@@ -106,7 +107,7 @@ impl Objects {
 }
 
 fn uid(pod: &Pod) -> &str {
-    pod.metadata.uid.as_deref().unwrap_or_default()
+    pod.metadata.uid()
 }
 
 fn is_bound(pod: &Pod) -> bool {

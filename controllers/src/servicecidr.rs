@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::LABEL_IP_MANAGED_BY;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
@@ -21,7 +23,7 @@ const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// Time for all API servers to see that a range is terminating; until then they may still allocate from it.
 const GRACE: SignedDuration = SignedDuration::from_secs(10);
 /// The label of IPAddresses that were allocated for Services.
-const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
+const MANAGED_BY: (&str, &str) = (LABEL_IP_MANAGED_BY, "ipallocator.k8s.io");
 
 /// The controller and the caches that it reads.
 pub struct ServiceCidrs {
@@ -95,7 +97,7 @@ impl ServiceCidrs {
         self.addresses.for_each(|address| {
             let labels = address.metadata.labels.as_ref();
             let service = labels.and_then(|labels| labels.get(MANAGED_BY.0));
-            let name = address.metadata.name.as_deref().unwrap_or_default();
+            let name = address.metadata.name();
             needed |= service.is_some_and(|by| by == MANAGED_BY.1)
                 && name
                     .parse()

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-
-/// Label on the Endpoints and slices of a headless Service.
-pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// Whether this is a Service whose endpoints are found by its selector.
 pub(crate) fn selects_pods(service: &Service) -> bool {
@@ -59,7 +57,7 @@ pub(crate) fn pods_of(service: &Service, pods: &Cache<Pod>) -> Vec<Arc<Pod>> {
     else {
         return Vec::new();
     };
-    let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = service.metadata.namespace();
     let mut found = pods.list_namespace(namespace);
     found.retain(|pod| rules::selector::selects_map(selector, pod.metadata.labels.as_ref()));
     found
@@ -71,7 +69,7 @@ pub(crate) fn of_pod(services: &Cache<Service>, change: &Change<Pod>) -> Vec<Obj
     if change.old().is_some_and(|old| same_endpoint(old, pod)) {
         return Vec::new();
     }
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = pod.metadata.namespace();
     let mut keys = Vec::new();
     for service in services.list_namespace(namespace) {
         let Some(selector) = service

@@ -10,6 +10,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corten_api::kinds::certificates::certificate_signing_request::request_der;
+use corten_api::rules::keys::{
+    SIGNER_CLIENT, SIGNER_KUBELET_CLIENT, SIGNER_KUBELET_SERVING, SIGNER_LEGACY,
+};
 use corten_base::pki::{Authority, PkiError, SigningRequest, Subject};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -175,10 +178,10 @@ enum Signer {
 impl Signer {
     fn of(name: &str) -> Option<Self> {
         Some(match name {
-            "kubernetes.io/kube-apiserver-client" => Self::ApiserverClient,
-            "kubernetes.io/kube-apiserver-client-kubelet" => Self::ApiserverClientKubelet,
-            "kubernetes.io/kubelet-serving" => Self::KubeletServing,
-            "kubernetes.io/legacy-unknown" => Self::LegacyUnknown,
+            SIGNER_CLIENT => Self::ApiserverClient,
+            SIGNER_KUBELET_CLIENT => Self::ApiserverClientKubelet,
+            SIGNER_KUBELET_SERVING => Self::KubeletServing,
+            SIGNER_LEGACY => Self::LegacyUnknown,
             _ => return None,
         })
     }

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -126,7 +127,7 @@ fn is_rolling(set: &StatefulSet) -> bool {
 }
 
 fn name_of(set: &StatefulSet) -> &str {
-    set.metadata.name.as_deref().unwrap_or_default()
+    set.metadata.name()
 }
 
 /// Whether a pod is the set's by its labels and its name.
@@ -156,10 +157,8 @@ impl StatefulSets {
     /// Keys to enqueue for a changed claim: the sets whose pods use it, by its name.
     pub fn of_claim(&self, change: &Change<PersistentVolumeClaim>) -> Vec<ObjectName> {
         let meta = &change.object().metadata;
-        let name = meta.name.as_deref().unwrap_or_default();
-        let sets = self
-            .sets
-            .list_namespace(meta.namespace.as_deref().unwrap_or_default());
+        let name = meta.name();
+        let sets = self.sets.list_namespace(meta.namespace());
         let using = sets.iter().filter(|set| storage::uses(set, name));
         using.map(|set| ObjectName::of(&**set)).collect()
     }
@@ -170,7 +169,7 @@ impl StatefulSets {
         let present = pods.iter().flat_map(|pods| pods.iter());
         let present = present.filter_map(|pod| identity::ordinal(pod));
         let ordinals: BTreeSet<i32> = wanted.chain(present).collect();
-        let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
+        let namespace = set.metadata.namespace();
         ordinals
             .into_iter()
             .flat_map(|ordinal| storage::names(set, ordinal))
@@ -191,7 +190,7 @@ impl Controller for StatefulSets {
         let Some(set) = self.sets.get_named(key) else {
             return View::default();
         };
-        let uid = set.metadata.uid.as_deref().unwrap_or_default();
+        let uid = set.metadata.uid();
         let owned = self.pods.by_index(BY_CONTROLLER, uid);
         let orphans = ownership::free(&self.pods, &key.namespace, |pod| matches(&set, pod));
         View {

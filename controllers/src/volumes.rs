@@ -15,6 +15,7 @@ mod ephemeral;
 mod local;
 mod reclaim;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::storage::{self, claim, volume};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -124,7 +125,7 @@ fn node_of(pod: &Pod) -> Option<&str> {
 }
 
 fn name_of<K: Object>(change: &Change<K>) -> String {
-    change.object().metadata().name.clone().unwrap_or_default()
+    change.object().metadata().name().to_owned()
 }
 
 /// Makes a merge patch fail unless the object is still as it was read.

@@ -47,7 +47,7 @@ const UPSTREAM_FLAGS: [&str; 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs upstream's kube-controller-manager: make e2e-controllers"]
+#[ignore = "needs upstream's kube-controller-manager: make e2e SUITE=controllers"]
 async fn controllers_match_kube_controller_manager() -> Result<()> {
     with_servers("upstream-logs/controllers", async |ours, theirs| {
         Box::pin(compare(ours, theirs)).await
@@ -126,7 +126,7 @@ async fn check(runner: &Runner) -> Result<()> {
         } = shrink::shrink(runner, confirmed).await?;
         eprintln!("\n{history}{}", difference.text);
         eprintln!(
-            "replay: make e2e-controllers SEED={} COUNT=1\n",
+            "replay: make e2e SUITE=controllers SEED={} COUNT=1\n",
             history.seed
         );
         Ok(true)

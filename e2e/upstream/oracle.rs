@@ -1,6 +1,6 @@
 //! Compares `corten-api` with upstream's Go packages (`e2e/tools/oracle`) on random input.
 //!
-//! All input derives from the seed, so a difference can be reproduced: `make e2e-upstream SEED=2 COUNT=100000`.
+//! All input derives from the seed, so a difference can be reproduced: `make e2e SUITE=upstream SEED=2 COUNT=100000`.
 //! Set `CORTEN_ORACLE_MESSAGES` to also list the cases that both reject with different messages.
 
 mod cel;
@@ -20,7 +20,7 @@ use self::process::Upstream;
 use self::report::{Report, Verdict};
 
 #[test]
-#[ignore = "needs upstream's Go packages: make e2e-upstream"]
+#[ignore = "needs upstream's Go packages: make e2e SUITE=upstream"]
 fn pod_validation_matches_upstream() {
     check(
         "pods",
@@ -31,7 +31,7 @@ fn pod_validation_matches_upstream() {
 }
 
 #[test]
-#[ignore = "needs upstream's Go packages: make e2e-upstream"]
+#[ignore = "needs upstream's Go packages: make e2e SUITE=upstream"]
 fn field_management_matches_upstream() {
     check(
         "writes",
@@ -42,7 +42,7 @@ fn field_management_matches_upstream() {
 }
 
 #[test]
-#[ignore = "needs upstream's Go packages: make e2e-upstream"]
+#[ignore = "needs upstream's Go packages: make e2e SUITE=upstream"]
 fn validation_rules_match_upstream() {
     check("validation rules", "cel-oracle", rules::compare, "");
 }

@@ -22,13 +22,13 @@ use corten_bench::harness::pki::Pki;
 use corten_bench::harness::{Binaries, Side};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs upstream's kube-apiserver: make e2e-upstream"]
+#[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
 async fn responses_match_kube_apiserver() -> Result<()> {
     with_servers("upstream-logs", compare).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs upstream's kube-apiserver: make e2e-upstream"]
+#[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
 async fn custom_resources_match_kube_apiserver() -> Result<()> {
     with_servers("upstream-logs/custom", async |ours, theirs| {
         custom::compare([

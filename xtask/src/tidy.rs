@@ -1,6 +1,7 @@
 //! Checks that clippy and rustfmt do not make: file sizes, headers, layers, crate edges, shared versions, links in docs.
 //! Runs as `cargo run -p xtask -- tidy` and as an ordinary test. It reads the tree, and writes nothing.
 
+mod keys;
 mod layers;
 mod words;
 
@@ -35,6 +36,8 @@ pub(crate) fn run(_args: &Args) -> Result<()> {
 
 fn check(root: &Path) -> Result<Vec<String>> {
     let mut faults = Vec::new();
+    let schema = fs::read_to_string(root.join(keys::SCHEMA)).context(keys::SCHEMA)?;
+    let known_keys = keys::known(&schema);
     for file in tracked(root)? {
         let path = root.join(&file);
         let Ok(text) = fs::read_to_string(&path) else {
@@ -43,6 +46,7 @@ fn check(root: &Path) -> Result<Vec<String>> {
         words::check(&file, &text, &mut faults);
         if file.ends_with(".rs") && !file.contains("/generated/") {
             rust_file(&file, &text, &mut faults);
+            keys::check(&file, &text, &known_keys, &mut faults);
         }
         if file.ends_with("Cargo.toml") && file != "Cargo.toml" {
             manifest(&file, &text, &mut faults)?;

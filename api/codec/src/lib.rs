@@ -70,6 +70,7 @@ compile_here![
     apps::v1::Deployment,
     apps::v1::ReplicaSet,
     apps::v1::StatefulSet,
+    authentication::v1::TokenRequest,
     authorization::v1::SubjectAccessReview,
     autoscaling::v2::HorizontalPodAutoscaler,
     batch::v1::CronJob,

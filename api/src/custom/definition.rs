@@ -17,7 +17,7 @@ use crate::json::Get;
 use crate::kinds::apiextensions::custom_resource_definition::Names;
 use crate::kinds::apiextensions::custom_resource_definition::status::is_true;
 use crate::structural::Schema;
-use crate::validation_rules::Rules;
+use crate::validation_rules::CompiledRules;
 
 /// A CustomResourceDefinition.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ pub struct Version {
     #[serde(skip)]
     compiled: OnceLock<Schema>,
     #[serde(skip)]
-    rules: OnceLock<Option<Rules>>,
+    rules: OnceLock<Option<CompiledRules>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -217,9 +217,9 @@ impl Version {
     }
 
     /// The validation rules, compiled at the first write.
-    pub(super) fn rules(&self) -> Option<&Rules> {
+    pub(super) fn rules(&self) -> Option<&CompiledRules> {
         self.rules
-            .get_or_init(|| Rules::compile(&self.open_api_schema()))
+            .get_or_init(|| CompiledRules::compile(&self.open_api_schema()))
             .as_ref()
     }
 

@@ -9,7 +9,7 @@ use super::{CustomKind, field_at};
 use crate::field::{Errors, FieldError, Path};
 use crate::json::{Get, keep};
 use crate::meta;
-use crate::strategy::{Generation, Rules, Strategy, object_meta};
+use crate::strategy::{Generation, KindProperties, Strategy, object_meta};
 use crate::structural::validate::validate;
 
 /// The result of validating an object.
@@ -24,7 +24,7 @@ pub struct Findings {
 impl CustomKind {
     /// Validates metadata, schema, scale paths and validation rules. `old` is `None` for a create.
     pub fn findings(&self, new: &Value, old: Option<&Value>) -> Findings {
-        let mut errors = object_meta::validate_extension(new, old, self.rules());
+        let mut errors = object_meta::validate_extension(new, old, self.properties());
         validate(self.schema(), new, old, &Path::ROOT, &mut errors);
         self.with_scale_and_rules(errors, new, old)
     }
@@ -32,7 +32,7 @@ impl CustomKind {
     /// As [`Self::findings`], for a write to `/status`. The schema outside `status` does not apply, so that a controller
     /// can report on an object that an upgraded definition has made invalid.
     pub fn findings_of_status(&self, new: &Value, old: &Value) -> Findings {
-        let mut errors = object_meta::validate_extension(new, Some(old), self.rules());
+        let mut errors = object_meta::validate_extension(new, Some(old), self.properties());
         if let (Some(schema), Some(status)) = (self.schema().property("status"), new.get("status"))
         {
             validate(
@@ -94,24 +94,24 @@ pub fn same_content(a: &Value, b: &Value) -> bool {
     names.all(|name| name == "metadata" || a.get(name) == b.get(name))
 }
 
-const fn rules(namespaced: bool, status: bool) -> Rules {
+const fn properties(namespaced: bool, status: bool) -> KindProperties {
     // `carry_over` increments the generation.
-    Rules {
+    KindProperties {
         namespaced,
         status,
         generation: Generation::First,
         unconditional_update: false,
-        ..Rules::NAMESPACED
+        ..KindProperties::NAMESPACED
     }
 }
 
 impl Strategy for CustomKind {
-    fn rules(&self) -> &Rules {
+    fn properties(&self) -> &KindProperties {
         match (self.definition().namespaced, self.has_status()) {
-            (true, true) => &const { rules(true, true) },
-            (true, false) => &const { rules(true, false) },
-            (false, true) => &const { rules(false, true) },
-            (false, false) => &const { rules(false, false) },
+            (true, true) => &const { properties(true, true) },
+            (true, false) => &const { properties(true, false) },
+            (false, true) => &const { properties(false, true) },
+            (false, false) => &const { properties(false, false) },
         }
     }
 

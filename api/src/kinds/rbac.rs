@@ -11,18 +11,18 @@ use serde_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, same};
 use crate::kinds::selectors::validate_label_selector;
-use crate::strategy::{Column, NameRule, Rules, duration};
+use crate::strategy::{Column, KindProperties, NameRule, duration};
 use crate::validation::names;
 
 /// Group of all four kinds.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 
-static NAMESPACED: Rules = Rules {
+static NAMESPACED: KindProperties = KindProperties {
     name: NameRule::PathSegment,
     create_on_update: true,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
-static CLUSTER: Rules = Rules {
+static CLUSTER: KindProperties = KindProperties {
     namespaced: false,
     ..NAMESPACED
 };

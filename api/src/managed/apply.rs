@@ -10,6 +10,7 @@ use super::set::Set;
 use super::versions::{VersionedChanges, owned_of};
 use super::walk::{View, fields_of, with_parents, without};
 use super::{ObjectType, merge, without_untracked};
+use crate::rules::keys::LAST_APPLIED;
 
 use crate::status::{Cause, Status};
 
@@ -17,7 +18,6 @@ use crate::status::{Cause, Status};
 const BEFORE: &str = "before-first-apply";
 /// The manager name of client-side `kubectl apply`, and its last-applied annotation.
 const CLIENT_SIDE: &str = "kubectl-client-side-apply";
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// The result of an apply.
 #[derive(Debug, Clone, PartialEq)]

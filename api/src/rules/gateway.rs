@@ -14,6 +14,7 @@ use self::objects::{Gateway, GatewayClass, HttpRoute, Listener, Reference, Refer
 use super::ingress::{CONTROLLER, HTTP_PORT, HTTPS_PORT, precedence};
 use super::node::is_reserved_port;
 use super::selector::{LabelMap, selects};
+use crate::rules::MetaExt;
 
 /// The API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
@@ -389,7 +390,7 @@ fn check_rule(rule: &Rule) -> Result<(), Fault> {
 }
 
 fn namespace(meta: &ObjectMeta) -> &str {
-    meta.namespace.as_deref().unwrap_or_default()
+    meta.namespace()
 }
 
 #[cfg(test)]

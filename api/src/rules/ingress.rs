@@ -18,8 +18,6 @@ pub const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-clas
 pub const NODE_LABEL: &str = "corten.dev/ingress";
 /// The Node annotation in which the proxy reports the TCP ports of the ingress, as in `80,443`.
 pub const PORTS_ANNOTATION: &str = "corten.dev/ingress-ports";
-/// The only type of Secret that the ingress may read.
-pub const SECRET_TYPE: &str = "kubernetes.io/tls";
 /// The port of Ingresses without TLS.
 pub const HTTP_PORT: u16 = 80;
 /// The port of Ingresses with TLS.

@@ -5,6 +5,7 @@
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
 
 use super::selector::requiring;
+use crate::rules::MetaExt;
 use crate::selector::{LabelSelector, Labels, Operator, Requirement};
 
 /// The only key that `matchFields` supports.
@@ -58,7 +59,7 @@ impl RequiredNodeAffinity {
 
     /// Whether this node is selected.
     pub fn matches_node(&self, node: &Node) -> bool {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let name = node.metadata.name();
         self.matches(name, &node.metadata.labels)
     }
 }

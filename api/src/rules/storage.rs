@@ -15,6 +15,8 @@ use sha2::{Digest, Sha256};
 use super::selector::LabelMap;
 use crate::json::Get;
 use crate::quantity::{Format, Quantity};
+use crate::rules::MetaExt;
+use crate::rules::keys::{DEFAULT_STORAGE_CLASS, DEFAULT_STORAGE_CLASS_BETA, STORAGE_CLASS_BETA};
 
 /// On a claim: both sides of the binding are written.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
@@ -25,16 +27,13 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// On a claim: the node to provision for. A provisioner removes it to ask for another node.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Either of these, set to `true`, marks a default StorageClass.
-pub const DEFAULT_CLASS: [&str; 2] = [
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-];
+pub const DEFAULT_CLASS: [&str; 2] = [DEFAULT_STORAGE_CLASS, DEFAULT_STORAGE_CLASS_BETA];
 /// The provisioner of classes whose volumes are created by hand.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// The value of an annotation.
 pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
-    meta.annotations.as_ref()?.get(key).map(String::as_str)
+    meta.annotation(key)
 }
 
 /// Bytes as a quantity, such as `10Gi`.
@@ -100,12 +99,9 @@ pub fn unique_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")
 }
 
-/// Names the class of volumes and claims that were made before there was a field for it.
-pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-
 /// The class of a volume or a claim.
 pub(crate) fn class(object: &Value) -> &str {
     let annotation = object.at("metadata").at("annotations");
-    let annotation = annotation.opt_text(CLASS_ANNOTATION);
+    let annotation = annotation.opt_text(STORAGE_CLASS_BETA);
     annotation.unwrap_or_else(|| object.at("spec").text("storageClassName"))
 }

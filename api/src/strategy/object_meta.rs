@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{NameRule, Rules, immutable};
+use super::{KindProperties, NameRule, immutable};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::validation::names::{label_value, qualified_name};
@@ -17,7 +17,7 @@ const UNQUALIFIED_FINALIZER: &str =
     "name is neither a standard finalizer name nor is it fully qualified";
 
 /// Checks the metadata of a definition or custom object, whose finalizers need no slash. `old` is `None` for a create.
-pub fn validate_extension(new: &Value, old: Option<&Value>, rules: &Rules) -> Errors {
+pub fn validate_extension(new: &Value, old: Option<&Value>, rules: &KindProperties) -> Errors {
     let (mut all, mut errors) = (Errors::new(), Errors::new());
     match old {
         Some(old) => validate_update(new, old, &mut all),
@@ -32,7 +32,7 @@ pub fn validate_extension(new: &Value, old: Option<&Value>, rules: &Rules) -> Er
 }
 
 /// Checks the metadata of a new object.
-pub fn validate(object: &Value, rules: &Rules, errors: &mut Errors) {
+pub fn validate(object: &Value, rules: &KindProperties, errors: &mut Errors) {
     let path = Path::new("metadata");
     let meta = object.at("metadata");
     let prefix = meta.text("generateName");
@@ -238,7 +238,7 @@ mod tests {
 
     use super::*;
 
-    fn check(meta: Value, rules: &Rules) -> Vec<String> {
+    fn check(meta: Value, rules: &KindProperties) -> Vec<String> {
         let mut errors = Errors::new();
         validate(&json!({"metadata": meta}), rules, &mut errors);
         errors.finish().iter().map(ToString::to_string).collect()
@@ -248,21 +248,30 @@ mod tests {
     fn names_and_namespaces() {
         let ok: Vec<String> = vec![];
         assert_eq!(
-            check(json!({"name": "a", "namespace": "b"}), &Rules::NAMESPACED),
+            check(
+                json!({"name": "a", "namespace": "b"}),
+                &KindProperties::NAMESPACED
+            ),
             ok
         );
         assert_eq!(
-            check(json!({}), &Rules::NAMESPACED),
+            check(json!({}), &KindProperties::NAMESPACED),
             [
                 "metadata.name: Required value: name or generateName is required",
                 "metadata.namespace: Required value",
             ]
         );
         assert_eq!(
-            check(json!({"name": "a", "namespace": "b"}), &Rules::CLUSTER),
+            check(
+                json!({"name": "a", "namespace": "b"}),
+                &KindProperties::CLUSTER
+            ),
             ["metadata.namespace: Forbidden: not allowed on this type"]
         );
-        let errors = check(json!({"name": "A", "namespace": "b"}), &Rules::NAMESPACED);
+        let errors = check(
+            json!({"name": "A", "namespace": "b"}),
+            &KindProperties::NAMESPACED,
+        );
         assert!(
             errors[0]
                 .starts_with("metadata.name: Invalid value: \"A\": a lowercase RFC 1123 subdomain")
@@ -275,14 +284,14 @@ mod tests {
         assert_eq!(
             check(
                 json!({"name": "a", "annotations": {"k": large}}),
-                &Rules::CLUSTER
+                &KindProperties::CLUSTER
             ),
             ["metadata.annotations: Too long: may not be more than 262144 bytes"]
         );
         let owner = |name: &str| json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": "u", "controller": true});
         let errors = check(
             json!({"name": "a", "ownerReferences": [owner("x"), owner("y")]}),
-            &Rules::CLUSTER,
+            &KindProperties::CLUSTER,
         );
         assert!(
             errors[0].ends_with("Found \"true\" in references for x and y"),
@@ -290,7 +299,7 @@ mod tests {
         );
         let errors = check(
             json!({"name": "a", "finalizers": ["mine"]}),
-            &Rules::CLUSTER,
+            &KindProperties::CLUSTER,
         );
         assert_eq!(
             errors,

@@ -14,7 +14,7 @@ use crate::field::{Errors, FieldError, FieldPath, Path};
 use crate::json::Get;
 use crate::meta::GroupVersion;
 use crate::quote::quote;
-use crate::strategy::{NameRule, Rules, object_meta};
+use crate::strategy::{KindProperties, NameRule, object_meta};
 use crate::validation::names;
 
 /// Validation stops after this many errors, which bounds the response.
@@ -328,10 +328,10 @@ fn embedded_resource(object: &Value, path: &Path<'_>, errors: &mut Errors) {
         }
     }
     let metadata = object.at("metadata");
-    let rules = Rules {
+    let rules = KindProperties {
         namespaced: !metadata.is_empty_at("namespace"),
         name: NameRule::PathSegment,
-        ..Rules::CLUSTER
+        ..KindProperties::CLUSTER
     };
     let name = FieldPath::new("metadata.name");
     for mut error in object_meta::validate_extension(object, None, &rules).finish() {

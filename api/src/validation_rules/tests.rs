@@ -20,7 +20,7 @@ fn check(schema: &Value) -> String {
 /// Errors, then warnings. A null `old` is a create.
 fn write(schema: &Value, old: Value, new: Value) -> Vec<String> {
     let old = (!old.is_null()).then(|| json!({"f": old}));
-    let outcome = Rules::compile(schema)
+    let outcome = CompiledRules::compile(schema)
         .unwrap()
         .validate(&json!({"f": new}), old.as_ref());
     let warnings = outcome

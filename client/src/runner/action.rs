@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde::Serialize;
 use serde_json::Value;
@@ -142,7 +143,7 @@ pub enum Action {
 impl Action {
     /// Creates a typed object in its namespace.
     pub fn create<K: Object>(object: &K) -> Self {
-        let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
+        let namespace = object.metadata().namespace();
         Self::Create {
             target: Target::of::<K>().in_namespace(namespace),
             object: object.to_value(),
@@ -220,7 +221,7 @@ impl Action {
         Self::Expect {
             target: target_of(object),
             state: Expected::Alive {
-                uid: object.metadata().uid.clone().unwrap_or_default(),
+                uid: object.metadata().uid().to_owned(),
             },
         }
     }
@@ -305,8 +306,8 @@ impl fmt::Display for Action {
 fn target_of<K: Object>(object: &K) -> Target {
     let meta = object.metadata();
     Target::of::<K>()
-        .in_namespace(meta.namespace.as_deref().unwrap_or_default())
-        .named(meta.name.as_deref().unwrap_or_default())
+        .in_namespace(meta.namespace())
+        .named(meta.name())
 }
 
 fn value(object: &impl Serialize) -> Value {

@@ -13,6 +13,7 @@ use corten_api::account_token::{
     self, ACCOUNT_UID, INVALID_SINCE, LAST_USED, SECRET_TYPE, TRACKED_SINCE,
 };
 use corten_api::references::{Referent, references_of};
+use corten_api::rules::MetaExt;
 use corten_client::cache::{Cache, Caches};
 use corten_client::options::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
@@ -116,11 +117,11 @@ impl Controller for Cleaner {
         secrets.retain(|it| it.type_.as_deref() == Some(SECRET_TYPE) && self.is_listed(it));
         let mut used = HashMap::new();
         secrets.retain(|it| {
-            let namespace = it.metadata.namespace.clone().unwrap_or_default();
+            let namespace = it.metadata.namespace().to_owned();
             let used = used
                 .entry(namespace)
                 .or_insert_with_key(|namespace| self.used(namespace));
-            !used.contains(it.metadata.name.as_deref().unwrap_or_default())
+            !used.contains(it.metadata.name())
         });
         View {
             tracked_since: since

@@ -5,7 +5,7 @@
 //! readings ─▶ metric, replicas: one proposal each ─▶ decision: the largest ─▶ behavior: windows, rates, bounds
 //! ```
 //!
-//! Those four modules are pure, and `make e2e-upstream` compares them with upstream's controller.
+//! Those four modules are pure, and `make e2e SUITE=upstream` compares them with upstream's controller.
 
 mod behavior;
 mod decision;

@@ -8,6 +8,8 @@ pub(crate) mod serving;
 
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::SIGNER_KUBELET_CLIENT;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::queue::RetryPolicy;
 use corten_client::runner::{Reconciler, Run, Step};
@@ -33,8 +35,6 @@ pub const RETRY: RetryPolicy = RetryPolicy {
     min: Duration::from_millis(200),
     max: Duration::from_secs(1000),
 };
-
-const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 
 /// The controller.
 pub struct Approver {
@@ -75,7 +75,7 @@ fn is_open(request: &CertificateSigningRequest) -> bool {
     let decided = conditions(request)
         .iter()
         .any(|condition| matches!(condition.type_.as_str(), "Approved" | "Denied"));
-    request.spec.signer_name == SIGNER && !decided && certificate(request).is_none()
+    request.spec.signer_name == SIGNER_KUBELET_CLIENT && !decided && certificate(request).is_none()
 }
 
 /// The permissions that each suffice for approval, with their messages. Empty unless it is a kubelet's request.
@@ -198,7 +198,7 @@ impl Approver {
         };
         let status = decided.status.get_or_insert_default();
         status.conditions.get_or_insert_default().push(condition);
-        let name = request.metadata.name.as_deref().unwrap_or_default();
+        let name = request.metadata.name();
         let target = Target::of::<CertificateSigningRequest>()
             .named(name)
             .sub("approval");
@@ -237,7 +237,7 @@ mod tests {
         let pem = request.pem().expect("pem");
         CertificateSigningRequestSpec {
             request: ByteString(pem.into_bytes()),
-            signer_name: SIGNER.to_owned(),
+            signer_name: SIGNER_KUBELET_CLIENT.to_owned(),
             usages: Some(usages.iter().map(|&usage| usage.to_owned()).collect()),
             username: Some("system:node:n1".to_owned()),
             ..CertificateSigningRequestSpec::default()
@@ -302,10 +302,10 @@ mod tests {
             }
         };
         let cases = [
-            (request(SIGNER, None), 1),
-            (request(SIGNER, Some("Failed")), 1),
-            (request(SIGNER, Some("Approved")), 0),
-            (request(SIGNER, Some("Denied")), 0),
+            (request(SIGNER_KUBELET_CLIENT, None), 1),
+            (request(SIGNER_KUBELET_CLIENT, Some("Failed")), 1),
+            (request(SIGNER_KUBELET_CLIENT, Some("Approved")), 0),
+            (request(SIGNER_KUBELET_CLIENT, Some("Denied")), 0),
             (request("kubernetes.io/kubelet-serving", None), 0),
         ];
         for (request, expected) in cases {

@@ -1,5 +1,6 @@
 //! Derives a CronJob's `active`, `lastScheduleTime` and `lastSuccessfulTime` from its Jobs.
 
+use corten_api::rules::MetaExt;
 use corten_client::events::EventKind;
 use corten_client::object::reference;
 use k8s_openapi::api::batch::v1::Job;
@@ -15,7 +16,7 @@ impl Run<'_> {
             match finished(job) {
                 Some(condition) => {
                     if known {
-                        let name = job.metadata.name.as_deref().unwrap_or_default();
+                        let name = job.metadata.name();
                         let how = &condition.type_;
                         let message = format!("Saw completed job: {name}, condition: {how}");
                         self.forget(job);
@@ -55,7 +56,7 @@ impl Run<'_> {
             active.push(reference(job));
             return;
         }
-        let name = job.metadata.name.as_deref().unwrap_or_default();
+        let name = job.metadata.name();
         let message = format!("Saw a job that the controller did not create or forgot: {name}");
         self.warn("UnexpectedJob", message);
     }

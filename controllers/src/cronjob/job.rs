@@ -1,5 +1,6 @@
 //! Builds and names the Jobs of a CronJob, and recovers their scheduled time.
 
+use corten_api::rules::MetaExt;
 use corten_client::object::controller_reference;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -11,7 +12,7 @@ const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// The name of the Job for a time.
 pub(super) fn name(cron_job: &CronJob, time: Timestamp) -> String {
-    let name = cron_job.metadata.name.as_deref().unwrap_or_default();
+    let name = cron_job.metadata.name();
     format!("{name}-{}", time.as_second().div_euclid(60))
 }
 

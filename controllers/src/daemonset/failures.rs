@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -48,7 +49,7 @@ impl FailedPods {
     /// The remaining delay before a failed pod may be replaced. The first call for a pod records its failure.
     pub(super) fn wait(&self, owner: &str, pod: &Pod) -> Duration {
         let now = Instant::now();
-        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let uid = pod.metadata.uid();
         let mut known = self.0.lock();
         if let Some(due) = known.pods.get(uid) {
             return due.saturating_duration_since(now);

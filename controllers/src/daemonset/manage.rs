@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use k8s_openapi::api::core::v1::Pod;
@@ -108,7 +109,7 @@ fn plan_node<'a>(
 }
 
 fn wait_for(snapshot: &Snapshot<'_>, pod: &Pod) -> Duration {
-    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let uid = pod.metadata.uid();
     snapshot.waits.get(uid).copied().unwrap_or_default()
 }
 
@@ -131,8 +132,8 @@ fn is_kept(snapshot: &Snapshot<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> b
     }
     let message = format!(
         "Found {word} daemon pod {}/{} on node {node}, will try to {end} it",
-        pod.metadata.namespace.as_deref().unwrap_or_default(),
-        pod.metadata.name.as_deref().unwrap_or_default(),
+        pod.metadata.namespace(),
+        pod.metadata.name(),
     );
     plan.push(Action::event(snapshot.set, kind, reason, message));
     false
@@ -173,7 +174,7 @@ pub(super) fn push_actions(snapshot: &Snapshot<'_>, work: &PodChanges<'_>, plan:
     plan.actions
         .extend(doomed().map(|pod| Action::delete(&***pod)));
     for pod in doomed() {
-        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        let name = pod.metadata.name();
         let message = format!("Deleted pod: {name}");
         plan.push(Action::event(
             set,

@@ -1,5 +1,6 @@
 //! Which nodes a DaemonSet's pods belong on: node name, node selector, required node affinity, taints. Pure.
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::node_affinity::RequiredNodeAffinity;
 use corten_api::rules::taint::is_tolerated;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -28,7 +29,7 @@ pub(super) struct Placement<'a> {
 
 /// The name of a node.
 pub(super) fn name(node: &Node) -> &str {
-    node.metadata.name.as_deref().unwrap_or_default()
+    node.metadata.name()
 }
 
 impl<'a> Placement<'a> {

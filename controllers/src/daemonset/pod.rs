@@ -1,5 +1,10 @@
 //! Builds DaemonSet pods, and reads their target node and template revision. Pure.
 
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::{
+    TAINT_DISK_PRESSURE, TAINT_MEMORY_PRESSURE, TAINT_NETWORK_UNAVAILABLE, TAINT_NOT_READY,
+    TAINT_PID_PRESSURE, TAINT_UNREACHABLE, TAINT_UNSCHEDULABLE,
+};
 use corten_api::rules::node_affinity;
 use corten_client::object::controller_reference;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -18,15 +23,15 @@ const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 
 /// Taints that every DaemonSet pod tolerates, because a node may need its daemons to recover.
 const TOLERATED: [(&str, &str); 6] = [
-    ("node.kubernetes.io/not-ready", "NoExecute"),
-    ("node.kubernetes.io/unreachable", "NoExecute"),
-    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
-    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
-    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
-    ("node.kubernetes.io/unschedulable", "NoSchedule"),
+    (TAINT_NOT_READY, "NoExecute"),
+    (TAINT_UNREACHABLE, "NoExecute"),
+    (TAINT_DISK_PRESSURE, "NoSchedule"),
+    (TAINT_MEMORY_PRESSURE, "NoSchedule"),
+    (TAINT_PID_PRESSURE, "NoSchedule"),
+    (TAINT_UNSCHEDULABLE, "NoSchedule"),
 ];
 /// Tolerated by `hostNetwork` pods, which do not need the pod network.
-const TOLERATED_ON_HOST: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+const TOLERATED_ON_HOST: (&str, &str) = (TAINT_NETWORK_UNAVAILABLE, "NoSchedule");
 
 /// The template's tolerations and those of every daemon.
 pub(super) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
@@ -65,7 +70,7 @@ fn generation(set: &DaemonSet) -> Option<i64> {
 /// The pod for a node.
 pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
     let template = set.spec.as_ref().map(|spec| spec.template.clone());
-    let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = set.metadata.namespace();
     let owner = controller_reference(set);
     let template = template.unwrap_or_default();
     let mut pod = pods::from_template(&template, namespace, owner);

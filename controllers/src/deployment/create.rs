@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::LAST_APPLIED;
 use corten_client::events::EventKind;
 use corten_client::object::controller_reference;
 use corten_client::runner::{Action, Plan};
@@ -16,12 +18,7 @@ use super::template::{HASH_LABEL, hash};
 pub(super) fn is_copied(key: &str) -> bool {
     !matches!(
         key,
-        "kubectl.kubernetes.io/last-applied-configuration"
-            | REVISION
-            | HISTORY
-            | DESIRED
-            | MAX
-            | "deprecated.deployment.rollback.to"
+        LAST_APPLIED | REVISION | HISTORY | DESIRED | MAX | "deprecated.deployment.rollback.to"
     )
 }
 
@@ -47,7 +44,7 @@ pub(super) fn create(deployment: &Deployment, sets: &mut Sets, size: i32, plan: 
         .and_then(|status| status.collision_count)
         .unwrap_or(0);
     let hash = hash(&spec.template, collisions);
-    let base = deployment.metadata.name.as_deref().unwrap_or_default();
+    let base = deployment.metadata.name();
     let name = format!("{}-{hash}", crate::names::truncated(base, 242));
     if sets.old.iter().any(|set| set.name() == name) {
         // The name is taken by another template: count the collision, the next run has another hash.

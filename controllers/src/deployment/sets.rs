@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::int_or_percent::scaled;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
@@ -83,16 +84,12 @@ impl Set {
     }
 
     pub(super) fn name(&self) -> &str {
-        self.object.metadata.name.as_deref().unwrap_or_default()
+        self.object.metadata.name()
     }
 }
 
 pub(super) fn annotation<'a>(set: &'a ReplicaSet, name: &str) -> Option<&'a str> {
-    set.metadata
-        .annotations
-        .as_ref()?
-        .get(name)
-        .map(String::as_str)
+    set.metadata.annotation(name)
 }
 
 /// The sets of a Deployment, sorted by age.

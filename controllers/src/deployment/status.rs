@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -304,7 +305,7 @@ fn subject(deployment: &Deployment, sets: &Sets) -> String {
     match &sets.new {
         Some(set) => format!("ReplicaSet {:?}", set.name()),
         None => {
-            let name = deployment.metadata.name.as_deref().unwrap_or_default();
+            let name = deployment.metadata.name();
             format!("Deployment {name:?}")
         }
     }

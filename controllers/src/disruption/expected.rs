@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::int_or_percent::scaled;
 use corten_client::cache::Cache;
 use corten_client::object::{Object, controller_of};
@@ -38,7 +39,7 @@ pub(super) fn cached_scale(pod: &Pod, caches: &Disruptions) -> Scale {
     let Some(owner) = controller_of(&pod.metadata) else {
         return Scale::Unmanaged;
     };
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = pod.metadata.namespace();
     let of = |owner: &OwnerReference, replicas: Option<i32>| Scale::Of {
         uid: owner.uid.clone(),
         replicas: replicas.unwrap_or(1),
@@ -78,7 +79,7 @@ pub(super) async fn read_scales(reader: &Reader, pods: &mut [(Arc<Pod>, Scale)])
             continue;
         };
         if !read.contains_key(&owner.uid) {
-            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            let namespace = pod.metadata.namespace();
             let found = read_scale(reader, namespace, owner).await;
             read.insert(owner.uid.clone(), found);
         }

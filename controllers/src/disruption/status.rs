@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -56,7 +57,7 @@ pub(super) fn of(
     }
     let disrupted = disrupted(budget, &old, covered, now, plan);
     let healthy = covered.iter().filter(|(pod, _)| {
-        let leaving = disrupted.contains_key(pod.metadata.name.as_deref().unwrap_or_default());
+        let leaving = disrupted.contains_key(pod.metadata.name());
         pod.metadata.deletion_timestamp.is_none() && !leaving && rules::pod::is_ready(pod)
     });
     let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
@@ -112,7 +113,7 @@ fn disrupted(
         };
         let left = since.0.as_second() + DISRUPTED_SECONDS - now.as_second();
         if left <= 0 {
-            let budget = budget.metadata.name.as_deref().unwrap_or_default();
+            let budget = budget.metadata.name();
             let message = format!("Pod was expected by PDB {budget} to be deleted but it wasn't");
             plan.push(Action::event(
                 &**pod,

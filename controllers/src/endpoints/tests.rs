@@ -1,5 +1,6 @@
 //! Plans of Endpoints.
 
+use corten_api::rules::keys::LABEL_ENDPOINTS_MANAGED_BY;
 use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
 
@@ -72,7 +73,10 @@ fn ready_and_unready_addresses_share_a_subset() {
         vec![],
     ));
     assert_eq!(subsets(&object), ["10.0.0.1 | 10.0.0.2 | 80,8443"]);
-    assert_eq!(object["metadata"]["labels"][MANAGED_BY_LABEL], MANAGED_BY);
+    assert_eq!(
+        object["metadata"]["labels"][LABEL_ENDPOINTS_MANAGED_BY],
+        MANAGED_BY
+    );
 }
 
 #[test]

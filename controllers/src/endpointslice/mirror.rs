@@ -5,6 +5,9 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::keys::{
+    LABEL_SERVICE_NAME, LABEL_SKIP_MIRROR, LABEL_SLICE_MANAGED_BY, LAST_APPLIED,
+};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::controller_reference;
@@ -15,21 +18,19 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::endpoint::{Group, family_of};
-use super::{MANAGED_BY_LABEL, SERVICE_LABEL, managed_by, place, set_name};
+use super::{managed_by, place, set_name};
 use crate::starter::Starter;
 
 /// This controller's label value, same as upstream.
 pub const MANAGED_BY: &str = "endpointslicemirroring-controller.k8s.io";
 /// Index of mirrored slices by namespace and Service.
 pub const BY_MIRRORED: &str = "mirrored";
-/// Endpoints with this label have slices from elsewhere.
-const SKIP_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Endpoints with this annotation are leader election locks.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not copied to slices.
 const OWN: &[&str] = &[
     "endpoints.kubernetes.io/last-change-trigger-time",
-    "kubectl.kubernetes.io/last-applied-configuration",
+    LAST_APPLIED,
 ];
 /// Maximum addresses mirrored per subset.
 const MAX_ADDRESSES: usize = 1000;
@@ -98,7 +99,7 @@ fn is_mirrored(service: &Service, endpoints: &Endpoints) -> bool {
     let skipped = meta
         .labels
         .as_ref()
-        .and_then(|labels| labels.get(SKIP_LABEL));
+        .and_then(|labels| labels.get(LABEL_SKIP_MIRROR));
     let lock = meta
         .annotations
         .as_ref()
@@ -214,10 +215,10 @@ fn set_metadata(endpoints: &Endpoints, meta: &mut ObjectMeta) {
     let from = &endpoints.metadata;
     let mut labels = from.labels.clone().unwrap_or_default();
     labels.insert(
-        SERVICE_LABEL.to_owned(),
+        LABEL_SERVICE_NAME.to_owned(),
         from.name.clone().unwrap_or_default(),
     );
-    labels.insert(MANAGED_BY_LABEL.to_owned(), MANAGED_BY.to_owned());
+    labels.insert(LABEL_SLICE_MANAGED_BY.to_owned(), MANAGED_BY.to_owned());
     let mut annotations = from.annotations.clone().unwrap_or_default();
     annotations.retain(|key, _| !OWN.contains(&key.as_str()));
     meta.labels = Some(labels);
@@ -228,6 +229,7 @@ fn set_metadata(endpoints: &Endpoints, meta: &mut ObjectMeta) {
 
 #[cfg(test)]
 mod tests {
+    use corten_api::rules::keys::LABEL_HEADLESS;
     use corten_client::cache::CacheOptions;
     use serde_json::{Value, json};
 
@@ -272,8 +274,11 @@ mod tests {
     fn endpoints_without_a_selector_are_mirrored() {
         let first = plan(service(json!({})), Some(endpoints(&["10.9.0.1"])), vec![]);
         let mut slice = written(&first).remove(0);
-        assert_eq!(slice["metadata"]["labels"][SERVICE_LABEL], "db");
-        assert_eq!(slice["metadata"]["labels"][MANAGED_BY_LABEL], MANAGED_BY);
+        assert_eq!(slice["metadata"]["labels"][LABEL_SERVICE_NAME], "db");
+        assert_eq!(
+            slice["metadata"]["labels"][LABEL_SLICE_MANAGED_BY],
+            MANAGED_BY
+        );
         assert_eq!(slice["metadata"]["labels"]["team"], "a");
         assert_eq!(slice["metadata"]["annotations"], json!({"note": "x"}));
         assert_eq!(slice["metadata"]["ownerReferences"][0]["uid"], "e1");
@@ -320,18 +325,15 @@ mod tests {
     #[test]
     fn the_headless_label_is_mirrored_like_any_other() {
         let mut endpoints = endpoints(&["10.9.0.1"]);
-        endpoints["metadata"]["labels"][crate::services::HEADLESS_LABEL] = json!("");
+        endpoints["metadata"]["labels"][LABEL_HEADLESS] = json!("");
         let slices = written(&plan(service(json!({})), Some(endpoints), vec![]));
-        assert_eq!(
-            slices[0]["metadata"]["labels"][crate::services::HEADLESS_LABEL],
-            ""
-        );
+        assert_eq!(slices[0]["metadata"]["labels"][LABEL_HEADLESS], "");
     }
 
     #[test]
     fn election_locks_and_skip_mirror_endpoints_are_ignored() {
         for (pointer, key, value) in [
-            ("labels", SKIP_LABEL, "true"),
+            ("labels", LABEL_SKIP_MIRROR, "true"),
             ("annotations", LEADER, "{}"),
         ] {
             let mut endpoints = endpoints(&["10.9.0.1"]);

@@ -1,5 +1,6 @@
 //! Plans of EndpointSlices: what an endpoint says, how many slices, and that nothing is written without need.
 
+use corten_api::rules::keys::{LABEL_SERVICE_NAME, LABEL_SLICE_MANAGED_BY};
 use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
 
@@ -79,8 +80,8 @@ fn an_endpoint_describes_its_pod() {
     let labels = slice.metadata.labels.clone().unwrap_or_default();
     assert_eq!(
         (
-            labels[SERVICE_LABEL].as_str(),
-            labels[MANAGED_BY_LABEL].as_str(),
+            labels[LABEL_SERVICE_NAME].as_str(),
+            labels[LABEL_SLICE_MANAGED_BY].as_str(),
             labels["team"].as_str()
         ),
         ("web", MANAGED_BY, "a")
@@ -174,7 +175,7 @@ fn no_pods_make_one_empty_slice_and_a_headless_service_needs_no_ports() {
             .metadata
             .labels
             .expect("labels")
-            .contains_key(HEADLESS_LABEL)
+            .contains_key(LABEL_HEADLESS)
     );
 }
 

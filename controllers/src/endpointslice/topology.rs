@@ -7,14 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::keys::{LABEL_ZONE, TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForZone};
 
 /// The deprecated annotation comes first, because upstream lets it win.
-const ANNOTATIONS: [&str; 2] = [
-    "service.kubernetes.io/topology-aware-hints",
-    "service.kubernetes.io/topology-mode",
-];
+const ANNOTATIONS: [&str; 2] = [TOPOLOGY_HINTS, TOPOLOGY_MODE];
 /// The most traffic that an endpoint may get, in percent of an even share.
 const LOAD_PERCENT_MAX: u128 = 120;
 
@@ -30,10 +28,7 @@ pub(super) fn is_auto(service: &Service) -> bool {
 }
 
 pub(super) fn zone(node: &Node) -> Option<&String> {
-    node.metadata
-        .labels
-        .as_ref()?
-        .get("topology.kubernetes.io/zone")
+    node.metadata.labels.as_ref()?.get(LABEL_ZONE)
 }
 
 /// A node's allocatable millicores; `None` if it runs no clients. Upstream skips every node labelled as control plane; here

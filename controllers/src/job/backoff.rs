@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ impl Record {
         succeeded: impl Iterator<Item = &'a Pod>,
     ) {
         for pod in failed {
-            let uid = pod.metadata.uid.clone().unwrap_or_default();
+            let uid = pod.metadata.uid().to_owned();
             // A later pod status may have a more exact finish time.
             self.failed.retain(|(_, known)| *known != uid);
             self.failed.insert((ended(pod), uid));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_client::object::controller_reference;
 use corten_client::options::Patch;
 use corten_client::runner::{Action, Plan};
@@ -31,7 +32,7 @@ impl OwnedPod {
     }
 
     pub(super) fn uid(&self) -> &str {
-        self.pod.metadata.uid.as_deref().unwrap_or_default()
+        self.pod.metadata.uid()
     }
 }
 

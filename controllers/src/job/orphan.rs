@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_client::object::controller_of;
 use corten_client::options::Patch;
 use corten_client::runner::{Action, Plan};
@@ -38,7 +39,7 @@ pub(super) fn seen(controller: &Jobs, pod: &Arc<Pod>) -> Option<Inputs> {
             .is_none()
             .then_some(OrphanReason::Unmanaged)?,
         Some(owner) if owner.kind == "Job" && owner.api_version == "batch/v1" => {
-            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            let namespace = pod.metadata.namespace();
             match controller.jobs.get(namespace, &owner.name) {
                 None => OrphanReason::Gone(owner.name.clone()),
                 Some(job) if job.metadata.uid.as_deref() != Some(owner.uid.as_str()) => {
@@ -72,7 +73,7 @@ pub(super) fn plan(seen: &Inputs) -> Plan {
         }
         OrphanReason::Finished => {}
         OrphanReason::Gone(name) => {
-            let namespace = meta.namespace.as_deref().unwrap_or_default();
+            let namespace = meta.namespace();
             plan.push(Action::expect_gone::<Job>(namespace, name));
         }
         OrphanReason::Replaced(job) => plan.push(Action::expect_alive(&**job)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules::MetaExt;
 use corten_client::object::controller_reference;
 use corten_client::options::Patch;
 use corten_client::runner::Action;
@@ -72,7 +73,7 @@ pub(super) struct NewPod<'a> {
 
 impl NewPod<'_> {
     pub(super) fn pod(&self) -> Pod {
-        let namespace = self.job.metadata.namespace.as_deref().unwrap_or_default();
+        let namespace = self.job.metadata.namespace();
         let owner = controller_reference(self.job);
         let mut pod = pods::from_template(&self.spec.template, namespace, owner);
         let finalizers = pod.metadata.finalizers.get_or_insert_default();
@@ -98,7 +99,7 @@ impl NewPod<'_> {
         if self.spec.backoff_limit_per_index.is_some() {
             self.carry_failures(annotations);
         }
-        let name = self.job.metadata.name.as_deref().unwrap_or_default();
+        let name = self.job.metadata.name();
         pod.spec.get_or_insert_default().hostname = Some(format!("{name}-{index}"));
         let suffix = format!("-{index}-");
         let base = crate::names::truncated(name, PREFIX_MAX - suffix.len());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::events::EventKind;
 use corten_client::object::controller_of;
 use corten_client::runner::{Action, Plan};
@@ -32,14 +33,14 @@ pub(super) struct Inputs {
 impl Inputs {
     pub(super) fn of(controller: &Jobs, job: Arc<Job>) -> Self {
         let meta = &job.metadata;
-        let uid = meta.uid.as_deref().unwrap_or_default();
+        let uid = meta.uid();
         let owned = controller.pods.by_index(BY_CONTROLLER, uid);
         let free = |pod: &Arc<Pod>| {
             controller_of(&pod.metadata).is_none()
                 && pod.metadata.deletion_timestamp.is_none()
                 && matches(&job, pod)
         };
-        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let namespace = meta.namespace();
         let mut orphans = controller.pods.list_namespace(namespace);
         orphans.retain(free);
         // A pod that the controller deleted lost its finalizer first, and does not count as failed.
@@ -280,7 +281,7 @@ fn wake_at_deadline(run: &Run<'_>, plan: &mut Plan) {
 }
 
 pub(super) fn delete(job: &Job, pod: &Pod, plan: &mut Plan) {
-    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    let name = pod.metadata.name();
     let message = format!("Deleted pod: {name}");
     plan.push(Action::delete(pod));
     plan.push(Action::event(

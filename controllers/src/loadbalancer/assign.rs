@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::ip::Family;
 use corten_api::rules::load_balancer::EXCLUDED_NODE;
 use corten_api::rules::{ingress, node};
@@ -63,7 +64,7 @@ impl NodeInfo {
             .iter()
             .flat_map(|status| status.addresses.iter().flatten());
         Self {
-            name: object.metadata.name.clone().unwrap_or_default(),
+            name: object.metadata.name().to_owned(),
             eligible: node::is_ready(object) && !excluded,
             published: node::external_addresses(object),
             all: all

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, cluster_ips};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
@@ -54,12 +55,7 @@ impl Request {
     }
 
     pub(super) fn annotation(&self, key: &str) -> Option<&str> {
-        self.service
-            .metadata
-            .annotations
-            .as_ref()?
-            .get(key)
-            .map(String::as_str)
+        self.service.metadata.annotation(key)
     }
 
     /// `spec.loadBalancerIP`, which the API does not validate.

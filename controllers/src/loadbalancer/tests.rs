@@ -248,7 +248,7 @@ fn with_the_local_policy_only_nodes_with_endpoints_attract_traffic() {
     let mut cluster = Cluster::default();
     cluster.add(80)["spec"]["externalTrafficPolicy"] = json!("Local");
     cluster.slices.push(json!({
-        "metadata": {"namespace": "a", "name": "x", "labels": {SERVICE_LABEL: "s9"}},
+        "metadata": {"namespace": "a", "name": "x", "labels": {LABEL_SERVICE_NAME: "s9"}},
         "endpoints": [{"nodeName": "n1", "conditions": {"ready": false, "serving": true}}, {"nodeName": "n2"}],
     }));
     cluster.expect(&["192.0.2.2"]);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -65,7 +66,7 @@ impl TaintEviction {
     /// Keys to enqueue for a changed node.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let node = change.object();
-        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let name = node.metadata.name();
         if matches!(change, Change::Deleted(_)) {
             self.seen.node(name, std::iter::empty());
             return Vec::new();
@@ -84,7 +85,7 @@ impl TaintEviction {
     /// Enqueues a changed pod's node, if it has a `NoExecute` taint.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
         let pod = change.object();
-        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let uid = pod.metadata.uid();
         if matches!(change, Change::Deleted(_)) {
             self.seen.forget_pod(uid);
             return Vec::new();
@@ -128,9 +129,7 @@ impl Controller for TaintEviction {
         }
         let pods = self.pods.by_index(BY_NODE, &key.name).into_iter();
         let aged = pods.map(|pod| {
-            let age = self
-                .seen
-                .pod_age(pod.metadata.uid.as_deref().unwrap_or_default());
+            let age = self.seen.pod_age(pod.metadata.uid());
             (pod, age)
         });
         View {

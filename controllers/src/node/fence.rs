@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::fence::{FenceState, TAINT, TAKEOVER};
 use corten_api::rules::node_affinity::NodeTerm;
 use corten_api::rules::pod::is_terminal;
@@ -161,7 +162,7 @@ impl Fencing {
         let mut state = FenceState::of(&lease);
         let mut events = Vec::new();
         for pod in self.pods.by_index(BY_NODE, name) {
-            let uid = pod.metadata.uid.clone().unwrap_or_default();
+            let uid = pod.metadata.uid().to_owned();
             if !state.guarded.contains(&uid) || is_terminal(&pod) {
                 continue;
             }
@@ -206,7 +207,7 @@ impl Fencing {
                 .as_ref()?;
             let terms = Vec::from_iter(required.node_selector_terms.iter().map(NodeTerm::compile));
             let reaches = |other: &Arc<Node>| {
-                let name = other.metadata.name.as_deref().unwrap_or_default();
+                let name = other.metadata.name();
                 name != node
                     && terms
                         .iter()

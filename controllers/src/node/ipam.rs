@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, pod_cidrs};
 use corten_api::rules::pod::is_terminal;
 use corten_client::cache::{Cache, Caches, Change};
@@ -167,7 +168,7 @@ impl Controller for NodeIpam {
                     Action::merge(&**node, json!({"metadata": metadata, "spec": spec}))
                 }
                 Err(full) => {
-                    let name = node.metadata.name.as_deref().unwrap_or_default();
+                    let name = node.metadata.name();
                     let message = format!("Node {name} has no range left of {full}");
                     Action::event(&**node, EventKind::Warning, "CIDRNotAvailable", message)
                 }

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -96,7 +97,7 @@ impl NodeEvent {
         let (node, reason, what) = match self {
             Self::Registered => {
                 let node = node?.clone();
-                let name = node.metadata.name.as_deref().unwrap_or_default();
+                let name = node.metadata.name();
                 let what = format!("Registered Node {name} in Controller");
                 (node, "RegisteredNode", what)
             }
@@ -108,7 +109,7 @@ impl NodeEvent {
                 (gone, "RemovingNode", what)
             }
         };
-        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let name = node.metadata.name();
         let message = format!("Node {name} event: {what}");
         Some(Action::event(&node, EventKind::Normal, reason, message))
     }
@@ -137,7 +138,7 @@ impl NodeLifecycle {
     /// Enqueues a changed node, and all others if it may change whether every node is unreachable.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let node = change.object();
-        let name = node.metadata.name.clone().unwrap_or_default();
+        let name = node.metadata.name().to_owned();
         if matches!(change, Change::Deleted(_)) {
             self.heartbeats.forget(&name);
         } else {
@@ -179,7 +180,7 @@ impl NodeLifecycle {
     }
 
     fn is_overdue(&self, node: &Node) -> bool {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let name = node.metadata.name();
         self.heartbeats.silent(name) >= self.grace.min(OVERDUE)
     }
 
@@ -191,7 +192,7 @@ impl NodeLifecycle {
             let name = name.to_owned();
             return Some(NodeEvent::Removed { name, uid });
         };
-        let uid = node.metadata.uid.clone().unwrap_or_default();
+        let uid = node.metadata.uid().to_owned();
         let before = known.insert(name.to_owned(), uid.clone());
         (before != Some(uid)).then_some(NodeEvent::Registered)
     }
@@ -204,7 +205,7 @@ impl NodeLifecycle {
         {
             return Vec::new();
         }
-        let name = lease.metadata.name.clone().unwrap_or_default();
+        let name = lease.metadata.name().to_owned();
         self.heartbeats.lease(&name, renew_time(lease));
         let held_for_silent = self
             .nodes
@@ -269,7 +270,7 @@ impl Controller for NodeLifecycle {
         if is_silent {
             if let Some(status) = conditions::unknown(node, now) {
                 if condition_status(node, "Ready") == "True" {
-                    let name = node.metadata.name.as_deref().unwrap_or_default();
+                    let name = node.metadata.name();
                     let message = format!("Node {name} status is now: NodeNotReady");
                     plan.push(Action::event(
                         &**node,

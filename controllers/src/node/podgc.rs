@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules;
+use corten_api::rules::keys::TAINT_OUT_OF_SERVICE;
 use corten_api::rules::pod::EVICTED;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::options::DeleteOptions;
@@ -27,8 +28,6 @@ const PERIOD: Duration = Duration::from_secs(20);
 const QUARANTINE: Duration = Duration::from_secs(40);
 /// Finished pods that may stay, for their logs and status. Same as upstream.
 const TERMINATED_MAX: usize = 12_500;
-/// Set by people on a node that will not come back.
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// The controller and the caches that it reads.
 pub struct PodCollector {
@@ -96,7 +95,7 @@ impl PodCollector {
         }
         let out_of_service = |node: &Node| {
             condition_status(node, "Ready") != "True"
-                && taints(node).any(|t| t.key == OUT_OF_SERVICE)
+                && taints(node).any(|t| t.key == TAINT_OUT_OF_SERVICE)
         };
         if terminating
             && self
@@ -211,7 +210,7 @@ mod tests {
     }
 
     fn controller(pods: Vec<Pod>) -> PodCollector {
-        let taints = json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute"}]);
+        let taints = json!([{"key": TAINT_OUT_OF_SERVICE, "effect": "NoExecute"}]);
         let node = |name: &str, spec: Value| {
             serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).expect("node")
         };

@@ -5,11 +5,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::keys::POD_DELETION_COST;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-
-/// Pods with a lower value are deleted first.
-const COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The `count` pods to delete. `related` are further pods of the workload, which make their nodes fuller.
 pub(super) fn victims<'a>(
@@ -49,7 +47,7 @@ fn compare(a: &Pod, b: &Pod, on_node: &HashMap<&str, i64>, now: Timestamp) -> Or
             .metadata
             .annotations
             .as_ref()
-            .and_then(|a| a.get(COST_ANNOTATION));
+            .and_then(|a| a.get(POD_DELETION_COST));
         text.and_then(|text| text.parse().ok()).unwrap_or(0)
     };
     let pods_on_node = |pod: &Pod| on_node.get(node(pod)).copied().unwrap_or_default();

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::devices::{FINALIZER, allocation, consumers, has_finalizer, owning_pod};
 use corten_api::rules::pod::is_terminal;
 use corten_client::ObjectName;
@@ -49,7 +50,7 @@ impl Controller for Release {
         let Some(View { claim, pods }) = view else {
             return plan;
         };
-        let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
+        let namespace = claim.metadata.namespace();
         let ended = |wanted: &str| {
             pods.iter()
                 .find(|pod| uid(pod) == wanted)

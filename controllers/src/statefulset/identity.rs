@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use corten_api::rules::MetaExt;
 use corten_client::object::controller_reference;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -64,7 +65,7 @@ pub(super) fn revision(pod: &Pod) -> &str {
 /// Builds the pod of an ordinal from this revision.
 pub(super) fn new_pod(set: &StatefulSet, release: &PodRevision, ordinal: i32) -> Pod {
     let name = pod_name(set, ordinal);
-    let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = set.metadata.namespace();
     let owner = controller_reference(set);
     let mut pod = pods::from_template(&release.template, namespace, owner);
     pod.metadata.name = Some(name.clone());

@@ -11,6 +11,7 @@
 //! collected.
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_client::events::EventKind;
 use corten_client::object::{Object, controller_reference};
 use corten_client::runner::{Action, Plan};
@@ -141,7 +142,7 @@ pub(super) fn enforce(set: &StatefulSet, pod: &Pod, claims: &Claims, plan: &mut 
         if should_warn && is_managed_elsewhere(claim, set, pod) {
             let message = format!(
                 "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a manging controller, the retention policy is ignored for this claim",
-                meta.name.as_deref().unwrap_or_default()
+                meta.name()
             );
             let event = Action::event(set, EventKind::Warning, "ConflictingController", message);
             plan.push(event);

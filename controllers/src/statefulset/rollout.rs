@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::MetaExt;
 use corten_api::rules::int_or_percent::scaled;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
@@ -54,7 +55,7 @@ pub(super) struct Rollout<'a> {
 }
 
 fn pod_name(pod: &Pod) -> &str {
-    pod.metadata.name.as_deref().unwrap_or_default()
+    pod.metadata.name()
 }
 
 fn is_deleting(pod: &Pod) -> bool {
@@ -214,7 +215,7 @@ impl<'a> Rollout<'a> {
         let mut going = Vec::new();
         let set = name_of(self.set);
         for claim in storage::claims(self.set, ordinal) {
-            let name = claim.metadata.name.clone().unwrap_or_default();
+            let name = claim.metadata.name().to_owned();
             match self.claims.get(&name) {
                 Some(present) if present.metadata.deletion_timestamp.is_some() => going.push(name),
                 Some(_) => {}

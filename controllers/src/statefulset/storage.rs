@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules::MetaExt;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
@@ -17,7 +18,7 @@ fn templates(set: &StatefulSet) -> impl Iterator<Item = &PersistentVolumeClaim> 
 }
 
 fn template_name(template: &PersistentVolumeClaim) -> &str {
-    template.metadata.name.as_deref().unwrap_or_default()
+    template.metadata.name()
 }
 
 fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {

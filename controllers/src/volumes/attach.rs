@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::keys::TAINT_OUT_OF_SERVICE;
 use corten_api::rules::pod::is_terminal;
 use corten_api::rules::storage::{self, claim, volume};
 use corten_client::cache::Change;
@@ -26,10 +27,7 @@ use crate::starter::Starter;
 /// How long a node that is not ready keeps a mounted volume after its last pod has gone; upstream's value.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 /// Taints that assert that the node's containers have stopped.
-const STOPPED: [&str; 2] = [
-    "node.kubernetes.io/out-of-service",
-    "node.corten.dev/fenced",
-];
+const STOPPED: [&str; 2] = [TAINT_OUT_OF_SERVICE, "node.corten.dev/fenced"];
 
 pub(super) struct Attacher {
     storage: Storage,

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::pod::is_active;
 use corten_api::rules::storage::{
     self, BIND_COMPLETED, BOUND_BY_CONTROLLER, NO_PROVISIONER, SELECTED_NODE, claim, volume,
@@ -139,10 +140,7 @@ impl Binder {
                 .by_index(UNBOUND, claim::class(claim).unwrap_or_default());
             candidates.extend(free.into_iter().filter(|it| {
                 pinned.is_none_or(|Node { metadata, .. }| {
-                    volume::NodeAffinity::of(it).matches(
-                        metadata.name.as_deref().unwrap_or_default(),
-                        &metadata.labels,
-                    )
+                    volume::NodeAffinity::of(it).matches(metadata.name(), &metadata.labels)
                 })
             }));
         }

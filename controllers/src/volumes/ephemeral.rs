@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::pod::is_active;
 use corten_api::rules::storage::{claim, pod_claims};
 use corten_client::ObjectName;
@@ -29,21 +30,18 @@ pub(super) struct View {
 }
 
 pub(super) fn start(storage: &Storage, starter: &mut Starter) {
-    let runner =
-        starter
-            .runner(Ephemeral(storage.clone()))
-            .watch(&storage.pods, |_, change| {
-                let pod = &**change.object();
-                Vec::from_iter(templates(pod).next().map(|_| ObjectName::of(pod)))
-            })
-            .watch(&storage.claims, |_, change| {
-                let meta = &change.object().metadata;
-                let owner =
-                    controller_of(meta).filter(|owner| owner.kind == "Pod" && change.is_removed());
-                Vec::from_iter(owner.map(|pod| {
-                    ObjectName::new(meta.namespace.clone().unwrap_or_default(), &pod.name)
-                }))
-            });
+    let runner = starter
+        .runner(Ephemeral(storage.clone()))
+        .watch(&storage.pods, |_, change| {
+            let pod = &**change.object();
+            Vec::from_iter(templates(pod).next().map(|_| ObjectName::of(pod)))
+        })
+        .watch(&storage.claims, |_, change| {
+            let meta = &change.object().metadata;
+            let owner =
+                controller_of(meta).filter(|owner| owner.kind == "Pod" && change.is_removed());
+            Vec::from_iter(owner.map(|pod| ObjectName::new(meta.namespace().to_owned(), &pod.name)))
+        });
     starter.spawn(runner);
 }
 

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::LABEL_HOSTNAME;
 use corten_api::rules::storage::{self, PROVISIONED_BY, claim, format_size, local, volume};
 use corten_client::events::EventKind::{Normal, Warning};
 use corten_client::object::reference;
@@ -17,7 +19,6 @@ use serde_json::json;
 use super::binder::{View, reschedule};
 use super::{BY_NODE, Storage, if_unchanged};
 
-const HOSTNAME: &str = "kubernetes.io/hostname";
 /// How often a claim that lacks space looks again.
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -54,7 +55,7 @@ impl Pool {
             return "no suitable node reports a pool for local volumes; see the node agent's log"
                 .to_owned();
         };
-        let node = pool.node.metadata.name.as_deref().unwrap_or_default();
+        let node = pool.node.metadata.name();
         format!(
             "{} are needed, but node {node} has {} free for volumes",
             format_size(needed),
@@ -113,13 +114,13 @@ fn new_volume(
     pool: &Pool,
 ) -> PersistentVolume {
     let name = claim::provisioned_name(claim);
-    let node = pool.node.metadata.name.clone().unwrap_or_default();
+    let node = pool.node.metadata.name().to_owned();
     let hostname = pool
         .node
         .metadata
         .labels
         .as_ref()
-        .and_then(|it| it.get(HOSTNAME))
+        .and_then(|it| it.get(LABEL_HOSTNAME))
         .unwrap_or(&node);
     let mode = claim
         .spec
@@ -127,8 +128,7 @@ fn new_volume(
         .and_then(|spec| spec.volume_mode.as_deref());
     let mut attributes = class.parameters.clone().unwrap_or_default();
     attributes.insert(local::POOL.to_owned(), pool.id.clone());
-    let on_node =
-        json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [hostname]}]});
+    let on_node = json!({"matchExpressions": [{"key": LABEL_HOSTNAME, "operator": "In", "values": [hostname]}]});
     let volume = json!({
         "metadata": {
             "name": name,

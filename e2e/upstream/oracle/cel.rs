@@ -48,7 +48,7 @@ fn expressions_match_upstreams_recorded_answers() {
 }
 
 #[test]
-#[ignore = "needs upstream's Go packages: make e2e-upstream"]
+#[ignore = "needs upstream's Go packages: make e2e SUITE=upstream"]
 fn random_expressions_match_upstream() {
     let mut random = StdRng::seed_from_u64(setting("CORTEN_ORACLE_SEED", 1));
     let grammar = Grammar::parse(include_str!("../data/cel-grammar.txt"));

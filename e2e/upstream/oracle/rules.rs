@@ -2,7 +2,7 @@
 //! cost, and the errors and warnings of a create or update.
 
 use corten_api::field::FieldPath;
-use corten_api::validation_rules::{Rules, check_schema};
+use corten_api::validation_rules::{CompiledRules, check_schema};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -18,7 +18,7 @@ pub(super) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
         .then(|| value(&schema, &Value::Null, random));
     let new = value(&schema, old.as_ref().unwrap_or(&Value::Null), random);
     let errors = check_schema(&schema, &FieldPath::new("spec.validation.openAPIV3Schema"));
-    let rules = Rules::compile(&schema).filter(|_| errors.is_empty());
+    let rules = CompiledRules::compile(&schema).filter(|_| errors.is_empty());
     let outcome = rules
         .map(|rules| rules.validate(&new, old.as_ref()))
         .unwrap_or_default();

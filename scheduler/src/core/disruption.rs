@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::selector;
 use corten_api::selector::LabelSelector;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -25,7 +26,7 @@ impl Budget {
         let status = budget.status.as_ref();
         let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
         Self {
-            namespace: budget.metadata.namespace.clone().unwrap_or_default(),
+            namespace: budget.metadata.namespace().to_owned(),
             selector: selector::compile(selector),
             allowed: status.map_or(0, |status| status.disruptions_allowed),
             disrupted: disrupted

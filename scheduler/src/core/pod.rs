@@ -4,6 +4,7 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::devices;
 use corten_api::rules::host_port::{self, HostPort};
 use corten_api::rules::node_affinity::{NodeTerm, RequiredNodeAffinity};
@@ -177,7 +178,7 @@ impl PodInfo {
         let empty = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&empty);
         let meta = &pod.metadata;
-        let namespace = meta.namespace.clone().unwrap_or_default();
+        let namespace = meta.namespace().to_owned();
         let labels = meta.labels.clone().unwrap_or_default();
         let status = pod.status.as_ref();
         let owner = corten_client::object::controller_of(meta)
@@ -193,9 +194,9 @@ impl PodInfo {
         };
         let (spread_hard, spread_soft) = (spread("DoNotSchedule"), spread("ScheduleAnyway"));
         Self {
-            uid: meta.uid.clone().unwrap_or_default(),
+            uid: meta.uid().to_owned(),
             generation: meta.generation.unwrap_or(0),
-            name: meta.name.clone().unwrap_or_default(),
+            name: meta.name().to_owned(),
             owner,
             priority: spec.priority.unwrap_or(0),
             may_preempt: spec.preemption_policy.as_deref() != Some("Never"),

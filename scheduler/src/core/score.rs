@@ -3,6 +3,8 @@
 
 use std::collections::HashMap;
 
+use corten_api::rules::keys::{LABEL_HOSTNAME, LABEL_ZONE};
+
 use super::cluster::Cluster;
 use super::context::{Domains, count, eligible};
 use super::groups::Kind;
@@ -295,8 +297,8 @@ fn default_spread(pod: &PodInfo) -> Option<Vec<Spread>> {
         honor_taints: false,
     };
     Some(vec![
-        constraint("kubernetes.io/hostname", 3),
-        constraint("topology.kubernetes.io/zone", 5),
+        constraint(LABEL_HOSTNAME, 3),
+        constraint(LABEL_ZONE, 5),
     ])
 }
 

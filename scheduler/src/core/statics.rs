@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use corten_api::rules::keys::TAINT_UNSCHEDULABLE;
 use corten_api::rules::taint::is_tolerated;
 use k8s_openapi::api::core::v1::Taint;
 
@@ -35,14 +36,11 @@ impl Verdict {
     }
 }
 
-/// The key of the taint that cordoned nodes get.
-const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-
 impl StaticSpec {
     /// Checks a node's labels and taints.
     pub fn evaluate(&self, name: &str, node: &NodeSpec) -> Verdict {
         let cordon = || Taint {
-            key: UNSCHEDULABLE.to_owned(),
+            key: TAINT_UNSCHEDULABLE.to_owned(),
             effect: "NoSchedule".to_owned(),
             ..Taint::default()
         };

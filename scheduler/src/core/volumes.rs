@@ -6,6 +6,7 @@ pub mod filter;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::storage::{self, SELECTED_NODE, claim, local, volume};
 use corten_client::ObjectName;
 use corten_client::cache::Change;
@@ -66,7 +67,7 @@ pub struct Storage {
 impl PodClaim {
     /// The distinct claims of a pod.
     pub fn all_of(pod: &Pod) -> Vec<Self> {
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let namespace = pod.metadata.namespace();
         let mut claims: Vec<Self> = storage::pod_claims(pod)
             .map(|(volume, name)| Self {
                 name: ObjectName::new(namespace, name),
@@ -209,7 +210,7 @@ impl Storage {
 
 /// Applies a change, and returns the object that it replaced.
 fn put<K: Object>(objects: &mut ByName<K>, change: &Change<K>) -> Option<Arc<K>> {
-    let name = change.object().metadata().name.clone().unwrap_or_default();
+    let name = change.object().metadata().name().to_owned();
     if change.is_removed() {
         objects.remove(&name)
     } else {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::selector;
 use corten_client::cache::Change;
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
@@ -86,7 +87,7 @@ impl State {
     }
 
     fn pod_gone(&mut self, meta: &ObjectMeta) {
-        let uid = meta.uid.as_deref().unwrap_or_default();
+        let uid = meta.uid();
         self.assumed.remove(uid);
         self.queue.remove(uid);
         let cleared = self.cluster.clear_nomination(uid).is_some();
@@ -103,7 +104,7 @@ impl State {
     }
 
     fn node(&mut self, change: &Change<Node>) {
-        let name = change.object().metadata.name.as_deref().unwrap_or_default();
+        let name = change.object().metadata.name();
         if let Change::Deleted(_) = change {
             self.cluster.remove_node(name);
             self.queue.wake(waits::PODS, Instant::now());
@@ -130,7 +131,7 @@ impl State {
 
     fn namespace(&mut self, change: &Change<Namespace>) {
         let meta = &change.object().metadata;
-        let name = meta.name.as_deref().unwrap_or_default();
+        let name = meta.name();
         let labels = match change {
             Change::Deleted(_) => None,
             _ => Some(meta.labels.clone().unwrap_or_default()),
@@ -142,10 +143,7 @@ impl State {
 
     fn budget(&mut self, change: &Change<PodDisruptionBudget>) {
         let meta = &change.object().metadata;
-        let key = (
-            meta.namespace.clone().unwrap_or_default(),
-            meta.name.clone().unwrap_or_default(),
-        );
+        let key = (meta.namespace().to_owned(), meta.name().to_owned());
         match change {
             Change::Deleted(_) => self.budgets.remove(&key),
             _ => self.budgets.insert(key, Budget::read(change.object())),
@@ -154,8 +152,8 @@ impl State {
 
     fn service(&mut self, change: &Change<Service>) {
         let meta = &change.object().metadata;
-        let namespace = meta.namespace.clone().unwrap_or_default();
-        let name = meta.name.clone().unwrap_or_default();
+        let namespace = meta.namespace().to_owned();
+        let name = meta.name().to_owned();
         let selector = change
             .object()
             .spec

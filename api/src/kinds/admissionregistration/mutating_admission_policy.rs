@@ -11,7 +11,7 @@ use super::{CATEGORIES, GROUP, policy};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy};
 
 /// `mutatingadmissionpolicies` of admissionregistration.k8s.io/v1beta1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -49,8 +49,8 @@ pub const PATCH_TYPES: [(&str, &str, Purpose); 2] = [
 struct MutatingAdmissionPolicy;
 
 impl Strategy for MutatingAdmissionPolicy {
-    fn rules(&self) -> &Rules {
-        &policy::RULES
+    fn properties(&self) -> &KindProperties {
+        &policy::PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

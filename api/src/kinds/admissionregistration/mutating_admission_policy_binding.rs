@@ -7,7 +7,7 @@ use super::match_resources::forbid_delete;
 use super::validating_admission_policy_binding::{DESCRIPTOR as VALIDATING, validate_shared};
 use crate::field::Errors;
 use crate::json::Get;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `mutatingadmissionpolicybindings` of admissionregistration.k8s.io/v1beta1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -24,8 +24,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct MutatingAdmissionPolicyBinding;
 
 impl Strategy for MutatingAdmissionPolicyBinding {
-    fn rules(&self) -> &Rules {
-        VALIDATING.strategy.rules()
+    fn properties(&self) -> &KindProperties {
+        VALIDATING.strategy.properties()
     }
 
     fn default(&self, object: &mut Value) {

@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::webhook::{COLUMNS, RULES, default_webhooks, row, validate_webhooks};
+use super::webhook::{COLUMNS, PROPERTIES, default_webhooks, row, validate_webhooks};
 use super::{CATEGORIES, GROUP};
 use crate::field::Errors;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `mutatingwebhookconfigurations` of admissionregistration.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -30,8 +30,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct MutatingWebhookConfiguration;
 
 impl Strategy for MutatingWebhookConfiguration {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -10,14 +10,14 @@ use super::match_conditions::validate_match_conditions;
 use super::match_resources::{default_match_resources, validate_match_resources};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, object_at, same};
-use crate::strategy::{Generation, Rules, duration};
+use crate::strategy::{Generation, KindProperties, duration};
 use crate::validation::names;
 
 /// For the kinds without a status: bindings and mutating policies.
-pub(super) static RULES: Rules = Rules {
+pub(super) static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Spec,
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 pub(super) fn default(object: &mut Value) {

@@ -13,7 +13,8 @@ use crate::field::Errors;
 use crate::json::{Get, set};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, keep_client_metadata,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource,
+    keep_client_metadata,
 };
 
 /// `validatingadmissionpolicies` of admissionregistration.k8s.io/v1.
@@ -41,16 +42,16 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct ValidatingAdmissionPolicy;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for ValidatingAdmissionPolicy {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

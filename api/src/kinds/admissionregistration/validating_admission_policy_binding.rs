@@ -9,7 +9,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, object_at};
 use crate::kinds::selectors::validate_label_selector;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::names;
 
 /// `validatingadmissionpolicybindings` of admissionregistration.k8s.io/v1.
@@ -41,8 +41,8 @@ const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 struct ValidatingAdmissionPolicyBinding;
 
 impl Strategy for ValidatingAdmissionPolicyBinding {
-    fn rules(&self) -> &Rules {
-        &super::policy::RULES
+    fn properties(&self) -> &KindProperties {
+        &super::policy::PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

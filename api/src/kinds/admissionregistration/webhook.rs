@@ -11,7 +11,7 @@ use super::{FAILURE_POLICIES, MATCH_POLICIES};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, same};
 use crate::kinds::selectors::validate_label_selector;
-use crate::strategy::{Column, Generation, Rules, duration};
+use crate::strategy::{Column, Generation, KindProperties, duration};
 use crate::validation::names;
 
 /// Supported versions of AdmissionReview.
@@ -23,10 +23,10 @@ const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];
 /// Values of `reinvocationPolicy`.
 pub(super) const REINVOCATION_POLICIES: &[&str] = &["IfNeeded", "Never"];
 
-pub(super) static RULES: Rules = Rules {
+pub(super) static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Content,
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 pub(super) const COLUMNS: &[Column] = &[

@@ -23,8 +23,8 @@ use crate::kinds::admissionregistration::webhook_client::default_client;
 use crate::meta;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, keep_client_metadata,
-    object_meta,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource,
+    keep_client_metadata, object_meta,
 };
 use crate::structural::{PRESERVE, formats, visit_nodes};
 
@@ -50,18 +50,18 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 };
 
 /// `carry_over` increments the generation, because an empty value in a schema differs from an absent one.
-const RULES: Rules = Rules {
+const PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::First,
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 struct CustomResourceDefinition;
 
 impl Strategy for CustomResourceDefinition {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {
@@ -133,7 +133,7 @@ impl Strategy for CustomResourceDefinition {
     }
 
     fn validate_status_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        object_meta::validate_extension(new, Some(old), &RULES).finish()
+        object_meta::validate_extension(new, Some(old), &PROPERTIES).finish()
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -10,7 +10,7 @@ use crate::kinds::registry;
 use crate::meta;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, NameRule, Request, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, KindProperties, NameRule, Request, ResourceDescriptor, Strategy, Subresource, duration,
     keep_client_metadata,
 };
 use crate::validation::names;
@@ -74,17 +74,17 @@ fn available_condition(object: &Value) -> Option<&Value> {
 
 struct ApiService;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     // The core group's is called `v1.`.
     name: NameRule::PathSegment,
     status: true,
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for ApiService {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
 
 /// `controllerrevisions` of apps/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -36,8 +36,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
-    fn rules(&self) -> &Rules {
-        &Rules::NAMESPACED
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::NAMESPACED
     }
 
     fn default(&self, object: &mut Value) {

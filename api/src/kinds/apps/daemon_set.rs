@@ -18,7 +18,7 @@ use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `daemonsets` of apps/v1.
@@ -72,15 +72,15 @@ const COUNTS: &[&str] = &[
 
 struct DaemonSet;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for DaemonSet {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

@@ -13,7 +13,7 @@ use crate::kinds::core::pod;
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `deployments` of apps/v1.
@@ -45,15 +45,15 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct Deployment;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for Deployment {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

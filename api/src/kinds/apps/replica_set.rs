@@ -12,7 +12,7 @@ use crate::kinds::core::pod;
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `replicasets` of apps/v1.
@@ -44,15 +44,15 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct ReplicaSet;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for ReplicaSet {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

@@ -14,7 +14,8 @@ use crate::kinds::core::pod;
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, NameRule, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Generation, KindProperties, NameRule, ResourceDescriptor, Strategy, Subresource,
+    duration,
 };
 
 /// `statefulsets` of apps/v1.
@@ -43,17 +44,17 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct StatefulSet;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     // The name plus an ordinal becomes each pod's name and hostname.
     name: NameRule::Label,
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for StatefulSet {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::field::FieldError;
 use crate::strategy::descriptor::CREATE;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `selfsubjectreviews` of authentication.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -27,8 +27,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct SelfSubjectReview;
 
 impl Strategy for SelfSubjectReview {
-    fn rules(&self) -> &Rules {
-        &Rules::CLUSTER
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::CLUSTER
     }
 
     fn validate_create(&self, _object: &Value) -> Vec<FieldError> {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::CREATE;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `tokenreviews` of authentication.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -28,8 +28,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct TokenReview;
 
 impl Strategy for TokenReview {
-    fn rules(&self) -> &Rules {
-        &Rules::CLUSTER
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::CLUSTER
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -6,7 +6,7 @@ use super::validate_attributes;
 use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::CREATE;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `localsubjectaccessreviews` of authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -29,8 +29,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct LocalSubjectAccessReview;
 
 impl Strategy for LocalSubjectAccessReview {
-    fn rules(&self) -> &Rules {
-        &Rules::NAMESPACED
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::NAMESPACED
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::validate_attributes;
 use crate::field::{Errors, FieldError};
 use crate::strategy::descriptor::CREATE;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `selfsubjectaccessreviews` of authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -28,8 +28,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct SelfSubjectAccessReview;
 
 impl Strategy for SelfSubjectAccessReview {
-    fn rules(&self) -> &Rules {
-        &Rules::CLUSTER
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::CLUSTER
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

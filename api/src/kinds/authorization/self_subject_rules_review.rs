@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::CREATE;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `selfsubjectrulesreviews` of authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -28,8 +28,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct SelfSubjectRulesReview;
 
 impl Strategy for SelfSubjectRulesReview {
-    fn rules(&self) -> &Rules {
-        &Rules::CLUSTER
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::CLUSTER
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -16,7 +16,7 @@ use self::validate::{Options, validate_spec};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to, object_at, set};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, Subresource};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, Subresource};
 
 /// `horizontalpodautoscalers` of autoscaling/v2.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -53,14 +53,14 @@ const DEFAULT_CPU_PERCENT: i64 = 80;
 struct HorizontalPodAutoscaler;
 
 /// The rules of both versions.
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for HorizontalPodAutoscaler {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::field::{Errors, FieldError, Path};
 use crate::json::{Get, object_at, set};
 use crate::kinds::table::label_selector;
-use crate::strategy::{Generation, Rules, object_meta};
+use crate::strategy::{Generation, KindProperties, object_meta};
 
 /// The scale of a workload with `spec.replicas`, `spec.selector` and `status.replicas`.
 pub fn from_workload(workload: &Value) -> Value {
@@ -61,9 +61,9 @@ pub fn apply_to_workload(workload: &mut Value, scale: &Value) {
 /// Returns all validation errors of a Scale.
 pub fn validate(scale: &Value) -> Vec<FieldError> {
     let mut errors = Errors::new();
-    let rules = Rules {
+    let rules = KindProperties {
         generation: Generation::None,
-        ..Rules::NAMESPACED
+        ..KindProperties::NAMESPACED
     };
     object_meta::validate(scale, &rules, &mut errors);
     errors.non_negative(

@@ -11,7 +11,7 @@ use crate::kinds::apps::workload::{pod_name_warning, validate_non_negative};
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `cronjobs` of batch/v1.
@@ -48,15 +48,15 @@ const NAME_MAX: usize = 52;
 
 struct CronJob;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for CronJob {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

@@ -18,7 +18,7 @@ use crate::kinds::core::pod;
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `jobs` of batch/v1.
@@ -55,15 +55,15 @@ const PARALLELISM_SOFT_MAX: i64 = 10_000;
 
 struct Job;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for Job {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

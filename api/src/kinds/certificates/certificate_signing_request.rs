@@ -16,8 +16,8 @@ use crate::json::{Get, items_at, keep, object_at, remove, set};
 use crate::meta::format_time;
 use crate::strategy::descriptor::{ALL_VERBS, GET_PATCH_UPDATE};
 use crate::strategy::{
-    Column, Fields, NameRule, Request, ResourceDescriptor, Rules, Strategy, Subresource, duration,
-    keep_but_metadata, keep_system_metadata, object_meta,
+    Column, Fields, KindProperties, NameRule, Request, ResourceDescriptor, Strategy, Subresource,
+    duration, keep_but_metadata, keep_system_metadata, object_meta,
 };
 
 /// `certificatesigningrequests` of certificates.k8s.io/v1.
@@ -59,16 +59,16 @@ const REQUESTER: [&str; 4] = ["username", "uid", "groups", "extra"];
 
 struct CertificateSigningRequest;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     // Any valid path segment is a valid name.
     name: NameRule::PathSegment,
     status: true,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for CertificateSigningRequest {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn init(&self, object: &mut Value) {

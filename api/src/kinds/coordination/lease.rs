@@ -7,7 +7,7 @@ use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::disabled::drop_unused;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::names;
 
 /// `leases` of coordination.k8s.io/v1.
@@ -34,15 +34,15 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct Lease;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     create_on_update: true,
     unconditional_update: false,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for Lease {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     /// Coordinated leader election is off.

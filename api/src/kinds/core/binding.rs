@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::CREATE;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `bindings` of the core group; older clients post here instead of to the pod's subresource.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -28,8 +28,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct Binding;
 
 impl Strategy for Binding {
-    fn rules(&self) -> &Rules {
-        &Rules::NAMESPACED
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::NAMESPACED
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::field::FieldError;
 use crate::json::Get;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy};
 
 /// `componentstatuses` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -35,8 +35,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct ComponentStatus;
 
 impl Strategy for ComponentStatus {
-    fn rules(&self) -> &Rules {
-        &Rules::CLUSTER
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::CLUSTER
     }
 
     fn validate_create(&self, _object: &Value) -> Vec<FieldError> {

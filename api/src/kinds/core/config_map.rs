@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::{Get, same};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::names;
 
 /// `configmaps` of the core group.
@@ -39,8 +39,8 @@ const IMMUTABLE: &str = "field is immutable when `immutable` is set";
 struct ConfigMap;
 
 impl Strategy for ConfigMap {
-    fn rules(&self) -> &Rules {
-        &Rules::NAMESPACED
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::NAMESPACED
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {

@@ -7,13 +7,12 @@ use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at};
+use crate::rules::keys::LABEL_ENDPOINTS_MANAGED_BY;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::addresses::{ip_warnings, meant_ip};
 use crate::validation::names;
 
-/// The managed-by label, and its value for the endpoints controller.
-const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpoint-controller";
 
 /// `endpoints` of the core group.
@@ -43,14 +42,14 @@ const SHOWN_MAX: usize = 3;
 
 struct Endpoints;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     create_on_update: true,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for Endpoints {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {
@@ -84,7 +83,7 @@ impl Strategy for Endpoints {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let labels = object.at("metadata").at("labels");
-        if labels.text(MANAGED_BY) == CONTROLLER {
+        if labels.text(LABEL_ENDPOINTS_MANAGED_BY) == CONTROLLER {
             return Vec::new();
         }
         let mut warnings = Vec::new();

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, Fields, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, Fields, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::names;
 
 /// `events` of the core group.
@@ -49,10 +49,10 @@ pub(crate) const COLUMNS: &[Column] = &[
 ];
 
 /// The rules of both views of events.
-pub(crate) static RULES: Rules = Rules {
+pub(crate) static PROPERTIES: KindProperties = KindProperties {
     create_on_update: true,
     ttl_seconds: Some(3600),
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 /// Length limits for new-style events, in bytes: the short fields, then the message.
@@ -90,8 +90,8 @@ pub(crate) const REFERENCE_FIELDS: &[(&str, &str, &str)] = &[
 struct Event;
 
 impl Strategy for Event {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     /// Go always serializes these fields, and some clients assume that they are present.

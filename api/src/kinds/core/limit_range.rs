@@ -9,7 +9,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, object_at};
 use crate::quantity::{Format, Quantity};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy};
 use crate::validation::names;
 
 /// `limitranges` of v1.
@@ -44,14 +44,14 @@ const TYPES: &[&str] = &["Pod", "Container", "PersistentVolumeClaim"];
 
 struct LimitRange;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     create_on_update: true,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for LimitRange {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -10,7 +10,7 @@ use crate::json::{Get, keep, object_at, set};
 use crate::strategy::descriptor::{GET_PATCH_UPDATE, NO_COLLECTION_VERBS};
 use crate::strategy::object_meta::{self, validate_finalizer};
 use crate::strategy::{
-    Column, Fields, NameRule, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Fields, KindProperties, NameRule, ResourceDescriptor, Strategy, Subresource, duration,
     keep_but_metadata, keep_system_metadata,
 };
 
@@ -58,15 +58,15 @@ pub fn is_finalized(namespace: &Value) -> bool {
 
 struct Namespace;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     name: NameRule::Label,
     status: true,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for Namespace {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

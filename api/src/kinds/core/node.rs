@@ -8,7 +8,9 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};
 use crate::strategy::descriptor::{ALL_VERBS, PROXY};
 use crate::strategy::disabled::drop_unused;
-use crate::strategy::{Column, Fields, ResourceDescriptor, Rules, Strategy, Subresource, duration};
+use crate::strategy::{
+    Column, Fields, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
+};
 use crate::validation::addresses::{range_warnings, sloppy_range};
 use crate::validation::names;
 
@@ -63,14 +65,14 @@ const NODE_INFO: [&str; 10] = [
 
 struct Node;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for Node {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

@@ -4,26 +4,30 @@ use serde_json::Value;
 
 use crate::field::Path;
 use crate::json::Get;
+use crate::rules::keys::{
+    LABEL_ARCH, LABEL_ARCH_BETA, LABEL_INSTANCE_TYPE, LABEL_INSTANCE_TYPE_BETA, LABEL_OS,
+    LABEL_OS_BETA, LABEL_REGION, LABEL_REGION_BETA, LABEL_ZONE, LABEL_ZONE_BETA,
+};
 
 const DEPRECATED: &[(&str, &str)] = &[
     (
-        "beta.kubernetes.io/arch",
+        LABEL_ARCH_BETA,
         "deprecated since v1.14; use \"kubernetes.io/arch\" instead",
     ),
     (
-        "beta.kubernetes.io/os",
+        LABEL_OS_BETA,
         "deprecated since v1.14; use \"kubernetes.io/os\" instead",
     ),
     (
-        "failure-domain.beta.kubernetes.io/region",
+        LABEL_REGION_BETA,
         "deprecated since v1.17; use \"topology.kubernetes.io/region\" instead",
     ),
     (
-        "failure-domain.beta.kubernetes.io/zone",
+        LABEL_ZONE_BETA,
         "deprecated since v1.17; use \"topology.kubernetes.io/zone\" instead",
     ),
     (
-        "beta.kubernetes.io/instance-type",
+        LABEL_INSTANCE_TYPE_BETA,
         "deprecated since v1.17; use \"node.kubernetes.io/instance-type\" instead",
     ),
     ("app.kubernetes.io/created-by", "deprecated since v1.9"),
@@ -39,20 +43,11 @@ const DEPRECATED: &[(&str, &str)] = &[
 
 /// Beta labels and the ones that took their place.
 const SUCCESSORS: &[(&str, &str)] = &[
-    (
-        "failure-domain.beta.kubernetes.io/zone",
-        "topology.kubernetes.io/zone",
-    ),
-    (
-        "failure-domain.beta.kubernetes.io/region",
-        "topology.kubernetes.io/region",
-    ),
-    ("beta.kubernetes.io/os", "kubernetes.io/os"),
-    ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
-    (
-        "beta.kubernetes.io/instance-type",
-        "node.kubernetes.io/instance-type",
-    ),
+    (LABEL_ZONE_BETA, LABEL_ZONE),
+    (LABEL_REGION_BETA, LABEL_REGION),
+    (LABEL_OS_BETA, LABEL_OS),
+    (LABEL_ARCH_BETA, LABEL_ARCH),
+    (LABEL_INSTANCE_TYPE_BETA, LABEL_INSTANCE_TYPE),
 ];
 
 /// The deprecation notice for a label.

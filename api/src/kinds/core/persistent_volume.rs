@@ -18,10 +18,11 @@ use crate::kinds::core::node_labels;
 use crate::kinds::core::volume_source::default_source;
 use crate::meta::format_time;
 use crate::quantity::Quantity;
-use crate::rules::storage::{CLASS_ANNOTATION, class};
+use crate::rules::keys::STORAGE_CLASS_BETA;
+use crate::rules::storage::class;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Request, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, KindProperties, Request, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `persistentvolumes` of v1.
@@ -94,14 +95,14 @@ const GONE: [(&str, &str, &str); 6] = [
 
 struct PersistentVolume;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for PersistentVolume {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {
@@ -186,7 +187,7 @@ fn warnings(object: &Value) -> Vec<String> {
     let (annotations, spec) = (object.at("metadata").at("annotations"), object.at("spec"));
     let deprecated = [
         (
-            CLASS_ANNOTATION,
+            STORAGE_CLASS_BETA,
             "deprecated since v1.8; use \"storageClassName\" attribute instead",
         ),
         (

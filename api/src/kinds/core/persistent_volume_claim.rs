@@ -14,9 +14,12 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};
 use crate::kinds::core::persistent_volume::{access_modes, or_unset, phase, size};
 use crate::quantity::Quantity;
-use crate::rules::storage::{CLASS_ANNOTATION, class};
+use crate::rules::keys::STORAGE_CLASS_BETA;
+use crate::rules::storage::class;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, Subresource, duration};
+use crate::strategy::{
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
+};
 
 /// `persistentvolumeclaims` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -48,14 +51,14 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct PersistentVolumeClaim;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for PersistentVolumeClaim {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {
@@ -181,10 +184,10 @@ fn warnings(object: &Value) -> Vec<String> {
     if object
         .at("metadata")
         .at("annotations")
-        .has(CLASS_ANNOTATION)
+        .has(STORAGE_CLASS_BETA)
     {
         found.push(format!(
-            "metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
+            "metadata.annotations[{STORAGE_CLASS_BETA}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
         ));
     }
     found.extend(quantity_warnings(object.at("spec"), &Path::new("spec")));

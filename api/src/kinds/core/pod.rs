@@ -36,8 +36,8 @@ use crate::meta::format_time;
 use crate::rules;
 use crate::strategy::descriptor::{ALL_VERBS, CONNECT, CREATE, GET_PATCH_UPDATE, PROXY};
 use crate::strategy::{
-    Column, Fields, Generation, GracefulDelete, Request, ResourceDescriptor, Rules, Strategy,
-    Subresource, keep_but_metadata, object_meta,
+    Column, Fields, Generation, GracefulDelete, KindProperties, Request, ResourceDescriptor,
+    Strategy, Subresource, keep_but_metadata, object_meta,
 };
 
 /// `pods` of the core group.
@@ -97,10 +97,10 @@ const GRACE: &str = "terminationGracePeriodSeconds";
 
 struct Pod;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 /// Sets the account of a pod under both its names, the current and the old one.
@@ -110,8 +110,8 @@ pub fn set_service_account(spec: &mut Value, name: &str) {
 }
 
 impl Strategy for Pod {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

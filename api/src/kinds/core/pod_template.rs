@@ -9,7 +9,7 @@ use crate::kinds::apps::workload::validate_template_spec;
 use crate::kinds::core::pod;
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, Generation, ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{Column, Generation, KindProperties, ResourceDescriptor, Strategy};
 
 /// `podtemplates` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -36,14 +36,14 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct PodTemplate;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Content,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for PodTemplate {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

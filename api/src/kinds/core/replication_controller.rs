@@ -11,7 +11,7 @@ use crate::kinds::core::pod;
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `replicationcontrollers` of v1.
@@ -46,15 +46,15 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct ReplicationController;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for ReplicationController {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

@@ -8,7 +8,7 @@ use crate::json::{Get, set};
 use crate::quantity::Quantity;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, ResourceDescriptor, Rules, Strategy, Subresource, duration, immutable,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration, immutable,
 };
 use crate::validation::names;
 
@@ -89,14 +89,14 @@ const CONFLICTS: [(&str, &str); 2] = [
 
 struct ResourceQuota;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for ResourceQuota {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn init(&self, object: &mut Value) {

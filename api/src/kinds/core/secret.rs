@@ -9,8 +9,11 @@ use super::config_map::{DATA_BYTES_MAX, decoded_len, validate_immutable};
 use crate::account_token;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, object_at, remove, set};
+use crate::rules::keys::SECRET_TYPE_TLS;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, Fields, ResourceDescriptor, Rules, Strategy, duration, immutable};
+use crate::strategy::{
+    Column, Fields, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
+};
 use crate::validation::names;
 
 /// `secrets` of the core group.
@@ -39,8 +42,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct Secret;
 
 impl Strategy for Secret {
-    fn rules(&self) -> &Rules {
-        &Rules::NAMESPACED
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::NAMESPACED
     }
 
     fn default(&self, object: &mut Value) {
@@ -109,7 +112,7 @@ fn validate_type(object: &Value, path: &Path<'_>, errors: &mut Errors) {
             need(&["username", "password"]);
         }
         "kubernetes.io/ssh-auth" if data.is_empty_at("ssh-privatekey") => need(&["ssh-privatekey"]),
-        "kubernetes.io/tls" => need(&["tls.crt", "tls.key"]),
+        SECRET_TYPE_TLS => need(&["tls.crt", "tls.key"]),
         _ => {}
     }
 }

@@ -20,7 +20,7 @@ use crate::json::{Get, default_to, items_at, object_at, remove, set};
 use crate::kinds::table;
 use crate::strategy::descriptor::{ALL_VERBS, PROXY};
 use crate::strategy::{
-    Column, Fields, NameRule, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Fields, KindProperties, NameRule, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `services` of the core group.
@@ -57,11 +57,11 @@ const AFFINITY_SECONDS: i64 = 10_800;
 
 struct Service;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     name: NameRule::Label1035,
     status: true,
     create_on_update: true,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 /// Whether the service gets a cluster address: all but those of type ExternalName do, if only `None`.
@@ -88,8 +88,8 @@ fn spec_needs_node_ports(spec: &Value) -> bool {
 }
 
 impl Strategy for Service {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -1,7 +1,7 @@
 //! ServiceAccount: an identity for processes in pods.
 
 use crate::strategy::descriptor::{ALL_VERBS, CREATE};
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, Subresource};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, Subresource};
 
 /// `serviceaccounts` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -30,7 +30,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
-    fn rules(&self) -> &Rules {
-        &Rules::NAMESPACED
+    fn properties(&self) -> &KindProperties {
+        &KindProperties::NAMESPACED
     }
 }

@@ -6,10 +6,11 @@ use serde_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to, items_at, object_at, same};
 use crate::kinds::core::endpoints::validate_endpoint_ip;
+use crate::rules::keys::LABEL_SLICE_MANAGED_BY;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::object_meta::validate_labels;
 use crate::strategy::{
-    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, duration, immutable,
+    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
 };
 use crate::validation::addresses::{ip_list_warnings, meant_ip};
 use crate::validation::names;
@@ -38,8 +39,6 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &EndpointSlice,
 };
 
-/// The managed-by label, and its values for the built-in controllers.
-const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const CONTROLLERS: [&str; 2] = [
     "endpointslice-controller.k8s.io",
     "endpointslicemirroring-controller.k8s.io",
@@ -54,14 +53,14 @@ const TOPOLOGY_LABELS_MAX: usize = 16;
 
 struct EndpointSlice;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Content,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for EndpointSlice {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {
@@ -106,7 +105,7 @@ impl Strategy for EndpointSlice {
         }
         // The built-in controllers write canonical addresses.
         let labels = object.at("metadata").at("labels");
-        if !CONTROLLERS.contains(&labels.text(MANAGED_BY)) {
+        if !CONTROLLERS.contains(&labels.text(LABEL_SLICE_MANAGED_BY)) {
             let path = Path::new("endpoints");
             for (i, endpoint) in object.list("endpoints").iter().enumerate() {
                 let at = path.index(i);

@@ -7,10 +7,10 @@ use serde_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at, remove, same, set};
 use crate::kinds::core::event::{
-    COLUMNS, DESCRIPTOR as CORE, REFERENCE_FIELDS, RULES, row, validate,
+    COLUMNS, DESCRIPTOR as CORE, PROPERTIES, REFERENCE_FIELDS, row, validate,
 };
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Fields, ResourceDescriptor, Rules, Strategy, immutable};
+use crate::strategy::{Fields, KindProperties, ResourceDescriptor, Strategy, immutable};
 
 /// `events` of events.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -61,8 +61,8 @@ const FIXED: &[&str] = &[
 struct Event;
 
 impl Strategy for Event {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -12,7 +12,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, object_at, same, set};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
     keep_client_metadata,
 };
 
@@ -46,15 +46,15 @@ const DEFAULT_PRECEDENCE: i64 = 1000;
 
 struct FlowSchema;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for FlowSchema {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

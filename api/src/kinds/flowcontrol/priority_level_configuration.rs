@@ -9,7 +9,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, remove, same, set};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
     keep_client_metadata,
 };
 
@@ -48,15 +48,15 @@ const QUEUES_MAX: i64 = 10_000_000;
 
 struct PriorityLevelConfiguration;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for PriorityLevelConfiguration {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -13,7 +13,7 @@ use crate::kinds::core::service::validate_load_balancer_ingress;
 use crate::rules::ingress::CLASS_ANNOTATION;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `ingresses` of networking.k8s.io/v1.
@@ -46,15 +46,15 @@ const HOSTS_SHOWN_MAX: usize = 3;
 
 struct Ingress;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for Ingress {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn init(&self, object: &mut Value) {

@@ -8,7 +8,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, set};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, duration, immutable,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
 };
 use crate::validation::names;
 
@@ -39,14 +39,14 @@ const CONTROLLER_BYTES_MAX: usize = 250;
 
 struct IngressClass;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Spec,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for IngressClass {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -7,7 +7,7 @@ use super::{GROUP, validate_segment};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, NameRule, ResourceDescriptor, Rules, Strategy, immutable};
+use crate::strategy::{Column, KindProperties, NameRule, ResourceDescriptor, Strategy, immutable};
 use crate::validation::names;
 
 /// `ipaddresses` of networking.k8s.io/v1.
@@ -33,14 +33,14 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct IpAddress;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     name: NameRule::Ip,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for IpAddress {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {

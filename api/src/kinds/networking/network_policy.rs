@@ -11,7 +11,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, object_at, set};
 use crate::kinds::table;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, Generation, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, Generation, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::addresses::range_warnings;
 
 /// `networkpolicies` of networking.k8s.io/v1.
@@ -38,14 +38,14 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct NetworkPolicy;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Spec,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for NetworkPolicy {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -8,7 +8,8 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, object_at};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, ResourceDescriptor, Rules, Strategy, Subresource, duration, keep_client_metadata,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
+    keep_client_metadata,
 };
 use crate::validation::addresses::{sloppy_range, validate_range};
 
@@ -39,11 +40,11 @@ const IMMUTABLE: &str = "field is immutable";
 struct ServiceCidr;
 
 /// The main resource may write the status here, as upstream lets it.
-static RULES: Rules = Rules::CLUSTER;
+static PROPERTIES: KindProperties = KindProperties::CLUSTER;
 
 impl Strategy for ServiceCidr {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

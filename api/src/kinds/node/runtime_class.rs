@@ -9,7 +9,7 @@ use crate::kinds::core::node_labels;
 use crate::kinds::core::pod::{validate_resources, validate_tolerations};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::object_meta::validate_labels;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration, immutable};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration, immutable};
 use crate::validation::names;
 
 /// `runtimeclasses` of node.k8s.io/v1.
@@ -36,15 +36,15 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct RuntimeClass;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     create_on_update: true,
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for RuntimeClass {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {

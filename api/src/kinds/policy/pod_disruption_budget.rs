@@ -10,7 +10,7 @@ use crate::kinds::conditions::validate_conditions;
 use crate::kinds::selectors::validate_label_selector;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, Subresource, duration,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `poddisruptionbudgets` of policy/v1.
@@ -47,16 +47,16 @@ const COUNTS: &[&str] = &[
 
 struct PodDisruptionBudget;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     generation: Generation::Spec,
     unconditional_update: false,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for PodDisruptionBudget {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn init(&self, object: &mut Value) {

@@ -7,7 +7,7 @@ use super::{CLUSTER, GROUP, ROLE_COLUMNS, role_row, validate_aggregation, valida
 use crate::field::Errors;
 use crate::json::default_absent;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `clusterroles` of rbac.authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -30,7 +30,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct ClusterRole;
 
 impl Strategy for ClusterRole {
-    fn rules(&self) -> &Rules {
+    fn properties(&self) -> &KindProperties {
         &CLUSTER
     }
 

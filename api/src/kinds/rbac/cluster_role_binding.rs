@@ -9,7 +9,7 @@ use super::{
 };
 use crate::field::Errors;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `clusterrolebindings` of rbac.authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -32,7 +32,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct ClusterRoleBinding;
 
 impl Strategy for ClusterRoleBinding {
-    fn rules(&self) -> &Rules {
+    fn properties(&self) -> &KindProperties {
         &CLUSTER
     }
 

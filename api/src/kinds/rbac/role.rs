@@ -7,7 +7,7 @@ use super::{GROUP, NAMESPACED, ROLE_COLUMNS, role_row, validate_rules};
 use crate::field::Errors;
 use crate::json::default_absent;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
 /// `roles` of rbac.authorization.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -30,7 +30,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct Role;
 
 impl Strategy for Role {
-    fn rules(&self) -> &Rules {
+    fn properties(&self) -> &KindProperties {
         &NAMESPACED
     }
 

@@ -8,7 +8,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, same};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::disabled::drop_unused;
-use crate::strategy::{Column, Generation, ResourceDescriptor, Rules, Strategy};
+use crate::strategy::{Column, Generation, KindProperties, ResourceDescriptor, Strategy};
 
 /// `deviceclasses` of resource.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -30,14 +30,14 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct DeviceClass;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Spec,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for DeviceClass {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

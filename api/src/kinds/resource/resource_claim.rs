@@ -14,7 +14,7 @@ use crate::json::{Get, set};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::disabled::drop_unused;
 use crate::strategy::{
-    Column, ResourceDescriptor, Rules, Strategy, Subresource, duration, immutable,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration, immutable,
     keep_client_metadata,
 };
 
@@ -45,14 +45,14 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct ResourceClaim;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for ResourceClaim {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

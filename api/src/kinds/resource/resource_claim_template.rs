@@ -8,7 +8,7 @@ use crate::json::{Get, object_at};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::disabled::drop_unused;
 use crate::strategy::object_meta::validate_bare_template;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, immutable};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, immutable};
 
 /// `resourceclaimtemplates` of resource.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -30,15 +30,15 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct ResourceClaimTemplate;
 
-static RULES: Rules = Rules::NAMESPACED;
+static PROPERTIES: KindProperties = KindProperties::NAMESPACED;
 
 fn claim(object: &mut Value) -> Option<&mut Value> {
     object.pointer_mut("/spec/spec")
 }
 
 impl Strategy for ResourceClaimTemplate {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -14,7 +14,7 @@ use crate::kinds::storage::validate_driver_name;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::disabled::{Feature, drop_unused};
 use crate::strategy::{
-    Column, Fields, Generation, ResourceDescriptor, Rules, Strategy, duration, immutable,
+    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
 };
 use crate::validation::names;
 
@@ -46,14 +46,14 @@ const DEVICES_MAX: usize = 128;
 
 struct ResourceSlice;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Spec,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for ResourceSlice {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, remove};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, Generation, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, Generation, KindProperties, ResourceDescriptor, Strategy, duration};
 
 /// `priorityclasses` of scheduling.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -65,14 +65,14 @@ pub fn system_classes() -> Vec<Value> {
 
 struct PriorityClass;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::First,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for PriorityClass {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -7,7 +7,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at, remove, set};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, ResourceDescriptor, Rules, Strategy, duration, immutable,
+    Column, Generation, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
 };
 
 /// `csidrivers` of storage.k8s.io/v1.
@@ -47,15 +47,15 @@ const UPDATE_PERIOD_SECONDS_MIN: i64 = 10;
 
 struct CsiDriver;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     generation: Generation::Spec,
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for CsiDriver {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -9,7 +9,7 @@ use super::validate_driver_name;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, items_at, remove, set};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration, immutable};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration, immutable};
 use crate::validation::names;
 
 /// `csinodes` of storage.k8s.io/v1.
@@ -39,14 +39,14 @@ const NODE_ID_BYTES_MAX: usize = 256;
 
 struct CsiNode;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for CsiNode {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     /// Go serializes this list even when it is nil.

@@ -10,7 +10,7 @@ use crate::kinds::core::node_labels;
 use crate::kinds::selectors::validate_label_selector;
 use crate::quantity::Quantity;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, immutable};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, immutable};
 use crate::validation::names;
 
 /// `csistoragecapacities` of storage.k8s.io/v1.
@@ -33,14 +33,14 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct CsiStorageCapacity;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     unconditional_update: false,
-    ..Rules::NAMESPACED
+    ..KindProperties::NAMESPACED
 };
 
 impl Strategy for CsiStorageCapacity {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {

@@ -9,8 +9,9 @@ use super::{forbid_change, validate_parameters, validate_provisioner};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent};
 use crate::kinds::core::node_labels;
+use crate::rules::keys::{DEFAULT_STORAGE_CLASS, DEFAULT_STORAGE_CLASS_BETA};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration, immutable};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration, immutable};
 use crate::validation::names;
 
 /// `storageclasses` of storage.k8s.io/v1.
@@ -42,10 +43,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 };
 
 /// The current and beta annotations that mark the default class.
-pub const DEFAULT_ANNOTATIONS: [&str; 2] = [
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-];
+pub const DEFAULT_ANNOTATIONS: [&str; 2] = [DEFAULT_STORAGE_CLASS, DEFAULT_STORAGE_CLASS_BETA];
 
 /// Whether claims that name no class get this one.
 pub fn is_default(class: &Value) -> bool {
@@ -56,11 +54,11 @@ pub fn is_default(class: &Value) -> bool {
 
 struct StorageClass;
 
-static RULES: Rules = Rules::CLUSTER;
+static PROPERTIES: KindProperties = KindProperties::CLUSTER;
 
 impl Strategy for StorageClass {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -10,7 +10,7 @@ use crate::kinds::core::persistent_volume::{self, Context};
 use crate::kinds::core::volume_source;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, ResourceDescriptor, Rules, Strategy, Subresource, duration, immutable,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration, immutable,
     keep_client_metadata,
 };
 use crate::validation::names;
@@ -49,15 +49,15 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 
 struct VolumeAttachment;
 
-static RULES: Rules = Rules {
+static PROPERTIES: KindProperties = KindProperties {
     status: true,
     unconditional_update: false,
-    ..Rules::CLUSTER
+    ..KindProperties::CLUSTER
 };
 
 impl Strategy for VolumeAttachment {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

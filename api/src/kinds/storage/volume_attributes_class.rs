@@ -7,7 +7,7 @@ use super::{forbid_change, validate_parameters, validate_provisioner};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, ResourceDescriptor, Rules, Strategy, duration};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
 
 /// `volumeattributesclasses` of storage.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -33,11 +33,11 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 struct VolumeAttributesClass;
 
-static RULES: Rules = Rules::CLUSTER;
+static PROPERTIES: KindProperties = KindProperties::CLUSTER;
 
 impl Strategy for VolumeAttributesClass {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {

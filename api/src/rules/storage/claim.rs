@@ -2,12 +2,14 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use super::{BIND_COMPLETED, CLASS_ANNOTATION, SELECTED_NODE, annotation};
+use super::{BIND_COMPLETED, SELECTED_NODE, annotation};
+use crate::rules::MetaExt;
+use crate::rules::keys::STORAGE_CLASS_BETA;
 use crate::rules::quantity;
 
 /// The name of its StorageClass. `Some("")` asks for no class; `None` takes the default once there is one.
 pub fn class(claim: &PersistentVolumeClaim) -> Option<&str> {
-    annotation(&claim.metadata, CLASS_ANNOTATION)
+    annotation(&claim.metadata, STORAGE_CLASS_BETA)
         .or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
 }
 
@@ -59,7 +61,7 @@ pub fn bound_volume(claim: &PersistentVolumeClaim) -> Option<&str> {
 
 /// The name that provisioners give to its volume.
 pub fn provisioned_name(claim: &PersistentVolumeClaim) -> String {
-    format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
+    format!("pvc-{}", claim.metadata.uid())
 }
 
 /// The node that the scheduler chose for provisioning.
@@ -92,8 +94,8 @@ pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, pod_uid: &str) -> R
     if owners.any(|owner| owner.controller == Some(true) && owner.uid == pod_uid) {
         return Ok(());
     }
-    let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
-    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    let namespace = claim.metadata.namespace();
+    let name = claim.metadata.name();
     Err(format!(
         "PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)"
     ))

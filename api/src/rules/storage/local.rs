@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
 
 use super::{annotation, claim, volume};
+use crate::rules::MetaExt;
 use crate::rules::quantity;
 use crate::rules::selector::LabelMap;
 
@@ -57,12 +58,7 @@ pub fn needed(claim: &PersistentVolumeClaim, class: &StorageClass) -> i64 {
 /// The node of a local volume. `None` for all other volumes.
 pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
     volume::csi(volume).filter(|source| source.driver == DRIVER)?;
-    volume
-        .metadata
-        .labels
-        .as_ref()?
-        .get(NODE_LABEL)
-        .map(String::as_str)
+    volume.metadata.label(NODE_LABEL)
 }
 
 /// The pool of a local volume, and the bytes that it takes of it.

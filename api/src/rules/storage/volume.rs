@@ -6,7 +6,9 @@ use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim,
 };
 
-use super::{CLASS_ANNOTATION, annotation, claim};
+use super::{annotation, claim};
+use crate::rules::MetaExt;
+use crate::rules::keys::STORAGE_CLASS_BETA;
 use crate::rules::node_affinity::NodeTerm;
 use crate::rules::{quantity, selector};
 use crate::selector::Labels;
@@ -40,12 +42,12 @@ impl NodeAffinity {
 
 /// `metadata.name`.
 pub fn name(volume: &PersistentVolume) -> &str {
-    volume.metadata.name.as_deref().unwrap_or_default()
+    volume.metadata.name()
 }
 
 /// The name of its StorageClass; empty for none.
 pub fn class(volume: &PersistentVolume) -> &str {
-    annotation(&volume.metadata, CLASS_ANNOTATION)
+    annotation(&volume.metadata, STORAGE_CLASS_BETA)
         .or_else(|| volume.spec.as_ref()?.storage_class_name.as_deref())
         .unwrap_or_default()
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::pod::{condition, is_ready, long_running_containers, phase};
 use corten_api::rules::quantity::milli;
 use corten_api::rules::resources::{self, Field};
@@ -263,7 +264,7 @@ fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i64, String>
 }
 
 fn name(pod: &Pod) -> &str {
-    pod.metadata.name.as_deref().unwrap_or_default()
+    pod.metadata.name()
 }
 
 /// Rounds up, and saturates.

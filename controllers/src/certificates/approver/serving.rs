@@ -3,6 +3,7 @@
 //! Upstream leaves these to an operator, and so does a cluster that grants nobody `certificatesigningrequests/selfnodeserver`.
 //! A node reports its own addresses, so grant it only where serving certificates have a CA of their own.
 
+use corten_api::rules::keys::SIGNER_KUBELET_SERVING;
 use corten_client::cache::Caches;
 use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{ObjectName, Result};
@@ -16,8 +17,6 @@ use crate::signing::{self, NODE_PREFIX};
 use crate::starter::Starter;
 
 const NAME: &str = "kubelet-serving-approving-controller";
-
-const SIGNER: &str = "kubernetes.io/kubelet-serving";
 
 struct ServingApprover(Approver);
 
@@ -45,9 +44,9 @@ impl Reconciler for ServingApprover {
     async fn step(&self, key: ObjectName, _run: &Run<'_, ObjectName>) -> Result<Step> {
         let Self(approver) = self;
         let request = approver.requests.get_named(&key);
-        let Some(request) =
-            request.filter(|it| it.spec.signer_name == SIGNER && conditions(it).is_empty())
-        else {
+        let Some(request) = request.filter(|it| {
+            it.spec.signer_name == SIGNER_KUBELET_SERVING && conditions(it).is_empty()
+        }) else {
             return Ok(Step::Done);
         };
         let Some(name) = request

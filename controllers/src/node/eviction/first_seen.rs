@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use corten_api::rules::keys::{TAINT_NOT_READY, TAINT_UNREACHABLE};
 use k8s_openapi::api::core::v1::Taint;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::node::{NOT_READY, UNREACHABLE};
 
 #[derive(Debug, Default)]
 struct Timestamps {
@@ -39,7 +38,7 @@ impl FirstSeen {
         let before = known.taints.remove(node).unwrap_or_default();
         let after: BTreeMap<String, Instant> = taints
             .flat_map(|taint| {
-                let is_unready = [NOT_READY, UNREACHABLE].contains(&taint.key.as_str());
+                let is_unready = [TAINT_NOT_READY, TAINT_UNREACHABLE].contains(&taint.key.as_str());
                 [Some(name(taint)), is_unready.then(|| UNREADY.to_owned())]
             })
             .flatten()

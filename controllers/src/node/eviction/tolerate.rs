@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use corten_api::rules::keys::{TAINT_NOT_READY, TAINT_UNREACHABLE};
 use corten_api::rules::taint::tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
-
-use crate::node::{NOT_READY, UNREACHABLE};
 
 /// The time left until eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +26,7 @@ pub(super) fn remaining_time(
         .flat_map(|spec| spec.tolerations.iter().flatten())
         .collect();
     // As upstream, a timer that runs goes on when one of these taints replaces the other.
-    let pair = [NOT_READY, UNREACHABLE];
+    let pair = [TAINT_NOT_READY, TAINT_UNREACHABLE];
     let has_timer = |key: &&str| {
         let taint = Taint {
             key: (*key).to_owned(),

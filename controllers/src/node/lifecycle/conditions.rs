@@ -1,26 +1,26 @@
 //! What a node's state means in conditions and taints. Pure.
 
+use corten_api::rules::keys::{
+    TAINT_DISK_PRESSURE, TAINT_MEMORY_PRESSURE, TAINT_NETWORK_UNAVAILABLE, TAINT_NOT_READY,
+    TAINT_PID_PRESSURE, TAINT_UNREACHABLE, TAINT_UNSCHEDULABLE,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod, PodCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::super::{NOT_READY, UNREACHABLE, condition, condition_status};
+use super::super::{condition, condition_status};
 
 /// The conditions that become Unknown when heartbeats stop.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
-const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Conditions that keep new pods away while they are true.
 const PRESSURES: [(&str, &str); 4] = [
-    ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
-    ("DiskPressure", "node.kubernetes.io/disk-pressure"),
-    ("PIDPressure", "node.kubernetes.io/pid-pressure"),
-    (
-        "NetworkUnavailable",
-        "node.kubernetes.io/network-unavailable",
-    ),
+    ("MemoryPressure", TAINT_MEMORY_PRESSURE),
+    ("DiskPressure", TAINT_DISK_PRESSURE),
+    ("PIDPressure", TAINT_PID_PRESSURE),
+    ("NetworkUnavailable", TAINT_NETWORK_UNAVAILABLE),
 ];
 
 /// The heartbeat that a node's status carries. Our own writes keep it.
@@ -88,8 +88,8 @@ pub(super) fn taints(node: &Node, skip_no_execute: bool, now: Timestamp) -> Vec<
     let mut wanted: Vec<(&str, &str)> = Vec::new();
     let of_ready = match condition_status(node, "Ready") {
         "True" => None,
-        "False" => Some(NOT_READY),
-        _ => Some(UNREACHABLE),
+        "False" => Some(TAINT_NOT_READY),
+        _ => Some(TAINT_UNREACHABLE),
     };
     if let Some(key) = of_ready {
         wanted.push((key, NO_SCHEDULE));
@@ -103,7 +103,7 @@ pub(super) fn taints(node: &Node, skip_no_execute: bool, now: Timestamp) -> Vec<
         }
     }
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
-        wanted.push((UNSCHEDULABLE, NO_SCHEDULE));
+        wanted.push((TAINT_UNSCHEDULABLE, NO_SCHEDULE));
     }
     let is_wanted = |taint: &Taint| wanted.contains(&(taint.key.as_str(), taint.effect.as_str()));
     let mut taints: Vec<Taint> = super::super::taints(node)
@@ -129,9 +129,9 @@ pub(super) fn taints(node: &Node, skip_no_execute: bool, now: Timestamp) -> Vec<
 fn is_ours(taint: &Taint) -> bool {
     let key = taint.key.as_str();
     match taint.effect.as_str() {
-        NO_EXECUTE => key == NOT_READY || key == UNREACHABLE,
+        NO_EXECUTE => key == TAINT_NOT_READY || key == TAINT_UNREACHABLE,
         NO_SCHEDULE => {
-            [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key)
+            [TAINT_NOT_READY, TAINT_UNREACHABLE, TAINT_UNSCHEDULABLE].contains(&key)
                 || PRESSURES.iter().any(|(_, ours)| *ours == key)
         }
         _ => false,

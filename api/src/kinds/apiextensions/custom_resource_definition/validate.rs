@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::status::is_true;
-use super::{RULES, conversion, versions};
+use super::{PROPERTIES, conversion, versions};
 use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;
 use crate::meta;
@@ -15,7 +15,7 @@ const APPROVAL: &str = "api-approved.kubernetes.io";
 
 /// All errors of a definition. `old` is `None` for a create.
 pub(super) fn definition(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = object_meta::validate_extension(new, old, &RULES);
+    let mut errors = object_meta::validate_extension(new, old, &PROPERTIES);
     let spec = new.at("spec");
     let (name, group) = (meta::name(new), spec.text("group"));
     if old.is_none() && name != format!("{}.{group}", spec.at("names").text("plural")) {

@@ -8,11 +8,11 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::convert::{to_v1, to_v2};
-use super::{COLUMNS, DESCRIPTOR as V2, RULES};
+use super::{COLUMNS, DESCRIPTOR as V2, PROPERTIES};
 use crate::field::Errors;
 use crate::json::{default_to, object_at};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{ResourceDescriptor, Rules, Strategy, Subresource};
+use crate::strategy::{KindProperties, ResourceDescriptor, Strategy, Subresource};
 
 /// `horizontalpodautoscalers` of autoscaling/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -35,8 +35,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 struct HorizontalPodAutoscaler;
 
 impl Strategy for HorizontalPodAutoscaler {
-    fn rules(&self) -> &Rules {
-        &RULES
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
     }
 
     fn default(&self, object: &mut Value) {

@@ -8,13 +8,12 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, same};
 use crate::names::{DNS_LABEL_MAX, DNS_SUBDOMAIN_MAX, dns1123_label, dns1123_subdomain};
 use crate::quote::quote;
+use crate::rules::keys::SIGNER_LEGACY;
 
 /// Conditions that are true or not there.
 const TRUE_ONLY: &[&str] = &["Approved", "Denied", "Failed"];
 /// The minimum certificate lifetime.
 const EXPIRATION_SECONDS_MIN: i64 = 600;
-/// A signer that only a former version of the API knew.
-const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 /// Longest signer: a subdomain, and a path that may name a namespaced resource in it.
 const SIGNER_BYTES_MAX: usize = 2 * DNS_SUBDOMAIN_MAX + DNS_LABEL_MAX + 2;
 
@@ -91,8 +90,8 @@ fn validate_spec(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
     validate_usages(spec, old, &path.child("usages"), errors);
     let signer = spec.text("signerName");
     let at = path.child("signerName");
-    let legacy_before = old.is_some_and(|old| old.text("signerName") == LEGACY_SIGNER);
-    if signer == LEGACY_SIGNER && !legacy_before {
+    let legacy_before = old.is_some_and(|old| old.text("signerName") == SIGNER_LEGACY);
+    if signer == SIGNER_LEGACY && !legacy_before {
         let detail = "the legacy signerName is not allowed via this API version";
         errors.invalid(&at, signer, detail);
     } else {

@@ -237,7 +237,7 @@ fn rows_and_warnings() {
     assert_eq!(PersistentVolume.row(&object, now)[4], "Terminating");
     object["spec"]["persistentVolumeReclaimPolicy"] = json!("Recycle");
     object["spec"]["rbd"] = json!({});
-    object["metadata"]["annotations"] = json!({CLASS_ANNOTATION: "silver"});
+    object["metadata"]["annotations"] = json!({crate::rules::keys::STORAGE_CLASS_BETA: "silver"});
     assert_eq!(PersistentVolume.row(&object, now)[6], "silver");
     assert_eq!(PersistentVolume.warnings(&object).len(), 3);
 }

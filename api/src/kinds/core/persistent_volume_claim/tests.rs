@@ -169,7 +169,7 @@ fn classes_move_from_the_annotation_to_the_field() {
     let old = with(
         claim(),
         "/metadata/annotations",
-        json!({CLASS_ANNOTATION: "gold"}),
+        json!({crate::rules::keys::STORAGE_CLASS_BETA: "gold"}),
     );
     let none: Vec<String> = vec![];
     let moved = with(claim(), "/spec/storageClassName", json!("gold"));
@@ -177,7 +177,7 @@ fn classes_move_from_the_annotation_to_the_field() {
     let other = with(
         claim(),
         "/metadata/annotations",
-        json!({CLASS_ANNOTATION: "silver"}),
+        json!({crate::rules::keys::STORAGE_CLASS_BETA: "silver"}),
     );
     assert_eq!(
         update(&PersistentVolumeClaim, other, old),

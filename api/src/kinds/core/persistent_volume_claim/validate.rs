@@ -7,7 +7,7 @@ use crate::json::{Get, differences, keep, object_at, remove, same, set};
 use crate::kinds::core::persistent_volume::{validate_access_modes, validate_volume_mode};
 use crate::kinds::selectors::validate_label_selector;
 use crate::quantity::Quantity;
-use crate::rules::storage::CLASS_ANNOTATION;
+use crate::rules::keys::STORAGE_CLASS_BETA;
 use crate::strategy::immutable;
 use crate::strategy::object_meta::validate_bare_template;
 use crate::validation::names;
@@ -153,7 +153,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
 fn mask_class(masked: &mut Value, new: &Value, old: &Value, errors: &mut Errors) {
     let annotation = |object: &'_ Value| {
         let annotations = object.at("metadata").at("annotations");
-        annotations.opt_text(CLASS_ANNOTATION).map(str::to_owned)
+        annotations.opt_text(STORAGE_CLASS_BETA).map(str::to_owned)
     };
     let (after, before) = (annotation(new), annotation(old));
     let class = new.at("spec").opt_text(CLASS);
@@ -169,7 +169,7 @@ fn mask_class(masked: &mut Value, new: &Value, old: &Value, errors: &mut Errors)
     );
     if after != before_text {
         let path = Path::new("metadata.annotations");
-        errors.invalid(&path.child(CLASS_ANNOTATION), after, "field is immutable");
+        errors.invalid(&path.child(STORAGE_CLASS_BETA), after, "field is immutable");
     }
     if unset && class.is_some() && (before.is_none() || same_class) {
         remove(masked, CLASS);

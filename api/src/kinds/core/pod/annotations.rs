@@ -6,10 +6,8 @@ use serde_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::core::volume_source::validate_no_backsteps;
+use crate::rules::keys::{MIRROR_POD, POD_DELETION_COST};
 
-/// Marks the mirror pod of a static pod.
-pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
@@ -19,9 +17,9 @@ const AT: Path<'static> = Path::new("metadata.annotations");
 /// Checks a new pod's annotations.
 pub(super) fn validate_new(pod: &Value, errors: &mut Errors) {
     let annotations = pod.at("metadata").at("annotations");
-    if annotations.has(MIRROR) && pod.at("spec").is_empty_at("nodeName") {
+    if annotations.has(MIRROR_POD) && pod.at("spec").is_empty_at("nodeName") {
         let detail = "must set spec.nodeName if mirror pod annotation is set";
-        errors.invalid(&AT.key(MIRROR), annotations.at(MIRROR), detail);
+        errors.invalid(&AT.key(MIRROR_POD), annotations.at(MIRROR_POD), detail);
     }
     validate(pod, errors);
 }
@@ -29,7 +27,7 @@ pub(super) fn validate_new(pod: &Value, errors: &mut Errors) {
 fn validate(pod: &Value, errors: &mut Errors) {
     for (key, value) in pod.at("metadata").entries("annotations") {
         let value = value.as_str().unwrap_or("");
-        if key == DELETION_COST {
+        if key == POD_DELETION_COST {
             if value.starts_with('+') || value.parse::<i32>().is_err() {
                 errors.invalid(&AT.key(key), value, "must be a 32bit integer");
             }
@@ -72,7 +70,7 @@ pub(super) fn validate_change(new: &Value, old: &Value, errors: &mut Errors) {
     let (new_ones, old_ones) = (of(new), of(old));
     let mut forbid = |key: &str, what: &str| {
         let whose = match key {
-            MIRROR => "mirror pod annotation",
+            MIRROR_POD => "mirror pod annotation",
             key if key.starts_with(APP_ARMOR) => "AppArmor annotations",
             _ => return,
         };

@@ -5,11 +5,11 @@
 
 use serde_json::Value;
 
-use super::annotations::MIRROR;
 use super::validate_spec;
 use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, keep, object_at, same, set};
 use crate::rules::json::{is_sidecar, qos_class, spec_resources};
+use crate::rules::keys::MIRROR_POD;
 use crate::rules::resources::has_pod_level;
 
 /// The subresource.
@@ -97,7 +97,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
 
 /// Why pods like this one are never resized.
 fn never_resized(pod: &Value) -> Option<&'static str> {
-    if pod.at("metadata").at("annotations").has(MIRROR) {
+    if pod.at("metadata").at("annotations").has(MIRROR_POD) {
         Some("static pods cannot be resized")
     } else if pod.at("spec").at("os").text("name") == "windows" {
         Some("windows pods cannot be resized")

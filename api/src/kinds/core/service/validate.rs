@@ -7,6 +7,7 @@ use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::core::endpoints::validate_endpoint_ip;
 use crate::rules::ip::SOURCE_RANGES;
+use crate::rules::keys::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use crate::strategy::object_meta::validate_labels;
 use crate::validation::addresses::sloppy_range;
 use crate::validation::names;
@@ -17,9 +18,6 @@ const AFFINITY_SECONDS_MAX: i64 = 86_400;
 const IP_MODES: &[&str] = &["Proxy", "VIP"];
 const POLICIES: &[&str] = &["Cluster", "Local"];
 const DISTRIBUTIONS: &[&str] = &["PreferClose", "PreferSameZone", "PreferSameNode"];
-/// Annotations that fields have replaced.
-pub(super) const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
-pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 
 /// Checks a new or updated service except for its addresses.
 pub(super) fn service(service: &Value, errors: &mut Errors) {

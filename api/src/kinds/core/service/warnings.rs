@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use super::validate::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use crate::field::Path;
 use crate::json::Get;
+use crate::rules::keys::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use crate::validation::addresses::{ip_list_warnings, ip_warnings, range_warnings};
 
 /// All warnings about a Service.

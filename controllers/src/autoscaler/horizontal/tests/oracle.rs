@@ -21,7 +21,7 @@ struct Outcome {
 }
 
 #[test]
-#[ignore = "needs upstream's Go packages: make e2e-upstream"]
+#[ignore = "needs upstream's Go packages: make e2e SUITE=upstream"]
 fn decisions_match_upstream() {
     let setting = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let seed = setting("CORTEN_ORACLE_SEED").unwrap_or(1);

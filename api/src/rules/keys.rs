@@ -1,0 +1,88 @@
+//! Kubernetes' well-known labels, annotations, taints, finalizers and other names that more than one module uses.
+//!
+//! Source: the reference page "Well-Known Labels, Annotations and Taints".
+
+/// The node label with its host name.
+pub const LABEL_HOSTNAME: &str = "kubernetes.io/hostname";
+/// The node label with its operating system.
+pub const LABEL_OS: &str = "kubernetes.io/os";
+/// The node label with its processor architecture.
+pub const LABEL_ARCH: &str = "kubernetes.io/arch";
+/// The node label with its type of machine.
+pub const LABEL_INSTANCE_TYPE: &str = "node.kubernetes.io/instance-type";
+/// The node label with its zone.
+pub const LABEL_ZONE: &str = "topology.kubernetes.io/zone";
+/// The node label with its region.
+pub const LABEL_REGION: &str = "topology.kubernetes.io/region";
+/// The deprecated form of [`LABEL_OS`].
+pub const LABEL_OS_BETA: &str = "beta.kubernetes.io/os";
+/// The deprecated form of [`LABEL_ARCH`].
+pub const LABEL_ARCH_BETA: &str = "beta.kubernetes.io/arch";
+/// The deprecated form of [`LABEL_INSTANCE_TYPE`].
+pub const LABEL_INSTANCE_TYPE_BETA: &str = "beta.kubernetes.io/instance-type";
+/// The deprecated form of [`LABEL_ZONE`].
+pub const LABEL_ZONE_BETA: &str = "failure-domain.beta.kubernetes.io/zone";
+/// The deprecated form of [`LABEL_REGION`].
+pub const LABEL_REGION_BETA: &str = "failure-domain.beta.kubernetes.io/region";
+/// The label with an EndpointSlice's Service.
+pub const LABEL_SERVICE_NAME: &str = "kubernetes.io/service-name";
+/// The label of the endpoints of a Service without a cluster IP.
+pub const LABEL_HEADLESS: &str = "service.kubernetes.io/headless";
+/// The label of Endpoints that are not mirrored to EndpointSlices.
+pub const LABEL_SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
+/// The label with the controller of an Endpoints object.
+pub const LABEL_ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+/// The label with the controller of an EndpointSlice.
+pub const LABEL_SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+/// The label with the allocator of an IPAddress.
+pub const LABEL_IP_MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
+/// The annotation of a pod that stands for a node's static pod.
+pub const MIRROR_POD: &str = "kubernetes.io/config.mirror";
+/// The annotation by which a ReplicaSet deletes its cheapest pods first.
+pub const POD_DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+/// The annotation with the manifest of the last client-side apply.
+pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The annotation that turns on zone hints for a Service.
+pub const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+/// The deprecated form of [`TOPOLOGY_MODE`].
+pub const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+/// The annotation of the default StorageClass.
+pub const DEFAULT_STORAGE_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+/// The deprecated form of [`DEFAULT_STORAGE_CLASS`].
+pub const DEFAULT_STORAGE_CLASS_BETA: &str = "storageclass.beta.kubernetes.io/is-default-class";
+/// The annotation that `storageClassName` has replaced.
+pub const STORAGE_CLASS_BETA: &str = "volume.beta.kubernetes.io/storage-class";
+/// The taint of a node whose Ready condition is False.
+pub const TAINT_NOT_READY: &str = "node.kubernetes.io/not-ready";
+/// The taint of a node whose Ready condition is Unknown.
+pub const TAINT_UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+/// The taint of a cordoned node.
+pub const TAINT_UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+/// The taint of a node that is short of memory.
+pub const TAINT_MEMORY_PRESSURE: &str = "node.kubernetes.io/memory-pressure";
+/// The taint of a node that is short of disk space.
+pub const TAINT_DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
+/// The taint of a node that is short of process IDs.
+pub const TAINT_PID_PRESSURE: &str = "node.kubernetes.io/pid-pressure";
+/// The taint of a node without a pod network.
+pub const TAINT_NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
+/// The taint by which an administrator says that a node is shut down.
+pub const TAINT_OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+/// The finalizer that keeps a bound PersistentVolume.
+pub const FINALIZER_VOLUME: &str = "kubernetes.io/pv-protection";
+/// The finalizer that keeps a PersistentVolumeClaim while a pod uses it.
+pub const FINALIZER_CLAIM: &str = "kubernetes.io/pvc-protection";
+/// The finalizer that keeps a VolumeAttributesClass while it is in use.
+pub const FINALIZER_ATTRIBUTES_CLASS: &str = "kubernetes.io/vac-protection";
+/// The signer of client certificates for the API server.
+pub const SIGNER_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+/// The signer of nodes' client certificates.
+pub const SIGNER_KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+/// The signer of nodes' serving certificates.
+pub const SIGNER_KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
+/// The signer of requests from before there were signer names.
+pub const SIGNER_LEGACY: &str = "kubernetes.io/legacy-unknown";
+/// The type of a Secret with a certificate and its key.
+pub const SECRET_TYPE_TLS: &str = "kubernetes.io/tls";
+/// The type of a Secret with a bootstrap token.
+pub const SECRET_TYPE_BOOTSTRAP_TOKEN: &str = "bootstrap.kubernetes.io/token";
