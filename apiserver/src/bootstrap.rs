@@ -20,6 +20,7 @@ pub mod token_tracking;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::json::Get;
 use corten_api::kinds::flowcontrol::{self, mandatory};
 use corten_api::meta;
 use corten_api::rules::ip::PerFamily;
@@ -145,7 +146,7 @@ async fn ensure_flow_control(
         group: flowcontrol::GROUP,
         name,
     };
-    let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
+    let name = wanted.at("metadata").text("name");
     let Some(mut present) = objects.get(resource, "", name).await? else {
         let name = name.to_owned();
         return create_if_missing(objects, resource, "", &name, wanted).await;
@@ -216,7 +217,7 @@ fn merge_role(present: &mut Value, wanted: &Value) -> bool {
 fn merge_binding(present: &mut Value, wanted: &Value) -> bool {
     let mut subjects = present["subjects"].as_array().cloned().unwrap_or_default();
     let before = subjects.len();
-    for subject in wanted["subjects"].as_array().into_iter().flatten() {
+    for subject in wanted.list("subjects") {
         if !subjects.contains(subject) {
             subjects.push(subject.clone());
         }

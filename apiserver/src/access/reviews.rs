@@ -9,6 +9,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use corten_api::field::{FieldError, FieldPath};
+use corten_api::json::Get;
 use corten_api::meta::GroupKind;
 use corten_api::status::Status;
 use serde_json::{Map, Value, json};
@@ -88,13 +89,13 @@ impl Reviewer<'_> {
     }
 
     async fn token(&self, spec: &Value) -> Result<Value, Status> {
-        let token = spec["token"].as_str().unwrap_or_default();
+        let token = spec.text("token");
         if token.is_empty() {
             return Err(Status::bad_request(
                 "token is required for TokenReview in authentication",
             ));
         }
-        let asked = texts(&spec["audiences"]);
+        let asked = spec.strings("audiences");
         Ok(match self.authenticator.verify_token(token, &asked).await {
             Ok(verified) => json!({
                 "authenticated": true,
@@ -143,7 +144,7 @@ impl Reviewer<'_> {
     }
 
     fn rules(&self, user: &User, spec: &Value) -> Result<Value, Status> {
-        let namespace = spec["namespace"].as_str().unwrap_or_default();
+        let namespace = spec.text("namespace");
         if namespace.is_empty() {
             return Err(Status::bad_request("no namespace on request"));
         }
@@ -195,7 +196,7 @@ fn one_selector(resource: &Value, path: &FieldPath) -> Option<FieldError> {
         .into_iter()
         .find(|name| {
             let selector = &resource[*name];
-            let raw = selector["rawSelector"].as_str().unwrap_or_default();
+            let raw = selector.text("rawSelector");
             !raw.is_empty()
                 && selector["requirements"]
                     .as_array()
@@ -212,8 +213,8 @@ fn one_selector(resource: &Value, path: &FieldPath) -> Option<FieldError> {
 
 /// The user that a (Local)SubjectAccessReview asks about.
 fn subject(kind: &str, spec: &Value) -> Result<User, Status> {
-    let name = spec["user"].as_str().unwrap_or_default().to_owned();
-    let groups = texts(&spec["groups"]);
+    let name = spec.text("user").to_owned();
+    let groups = spec.strings("groups");
     if name.is_empty() && groups.is_empty() {
         let path = FieldPath::new("spec").child("user");
         let why = "at least one of user or group must be specified";
@@ -221,14 +222,12 @@ fn subject(kind: &str, spec: &Value) -> Result<User, Status> {
         let errors: Vec<FieldError> = attributes_error(spec).into_iter().chain([nobody]).collect();
         return Err(invalid(kind, &errors));
     }
-    let extra = spec["extra"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(key, values)| (key.to_lowercase(), texts(values)));
+    let extra = spec
+        .entries("extra")
+        .map(|(key, _)| (key.to_lowercase(), spec.at("extra").strings(key)));
     Ok(User {
         name,
-        uid: spec["uid"].as_str().unwrap_or_default().to_owned(),
+        uid: spec.text("uid").to_owned(),
         groups,
         extra: extra.collect(),
     })
@@ -236,9 +235,7 @@ fn subject(kind: &str, spec: &Value) -> Result<User, Status> {
 
 fn check_local(kind: &str, namespace: &str, review: &Value) -> Result<(), Status> {
     let path = FieldPath::new("spec");
-    let asked = review["spec"]["resourceAttributes"]["namespace"]
-        .as_str()
-        .unwrap_or_default();
+    let asked = review.at("spec").at("resourceAttributes").text("namespace");
     if !review["spec"]["nonResourceAttributes"].is_null() {
         let path = path.child("nonResourceAttributes");
         let why = "disallowed on this kind of request";
@@ -284,7 +281,7 @@ fn selector(value: &Value) -> Option<String> {
 
 fn requirement(value: &Value) -> Option<String> {
     let key = value["key"].as_str()?;
-    let values = texts(&value["values"]);
+    let values = value.strings("values");
     match (value["operator"].as_str()?, values.as_slice()) {
         ("In", [one]) => Some(format!("{key}={one}")),
         ("In", several) => Some(format!("{key} in ({})", several.join(","))),
@@ -311,12 +308,4 @@ pub fn user_info(user: &User) -> Value {
         info.insert("extra".into(), json!(extra));
     }
     Value::Object(info)
-}
-
-fn texts(value: &Value) -> Vec<String> {
-    let items = value.as_array().map(Vec::as_slice).unwrap_or_default();
-    items
-        .iter()
-        .filter_map(|item| item.as_str().map(str::to_owned))
-        .collect()
 }

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_api::account_token;
+use corten_api::json::Get;
 use corten_api::status::Status;
 use corten_base::clock::Clock;
 use corten_base::jwt::Keys;
@@ -124,9 +125,9 @@ impl Tokens {
         }
         let accepted = self.check_claims(&claims, audiences)?;
         let private = &claims["kubernetes.io"];
-        let namespace = private["namespace"].as_str().unwrap_or_default();
+        let namespace = private.text("namespace");
         let account = &private["serviceaccount"];
-        let name = account["name"].as_str().unwrap_or_default();
+        let name = account.text("name");
         if namespace.is_empty() || claims["sub"] != format!("{USER_PREFIX}{namespace}:{name}") {
             return Err(TokenError::Signature);
         }
@@ -185,7 +186,7 @@ impl Tokens {
         namespace: &str,
         reference: &Value,
     ) -> Result<(), TokenError> {
-        let name = reference["name"].as_str().unwrap_or_default();
+        let name = reference.text("name");
         let holds = |object: &Value| {
             object["metadata"]["uid"] == reference["uid"] && !self.is_long_deleted(object)
         };

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::json::Get;
 use corten_api::selector::LabelSelector;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -62,12 +63,7 @@ async fn run(objects: Arc<dyn Objects>, mut changes: mpsc::Receiver<Change>) {
 }
 
 fn take(roles: &mut BTreeMap<String, Value>, change: Change) {
-    let name = |role: &Value| {
-        role["metadata"]["name"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let name = |role: &Value| role.at("metadata").text("name").to_owned();
     match change {
         Change::Reset(all) => *roles = all.into_iter().map(|role| (name(&role), role)).collect(),
         Change::Set(role) => drop(roles.insert(name(&role), role)),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use corten_api::rules::keys::{LABEL_SERVICE_NAME, LABEL_SKIP_MIRROR};
 use corten_api::status::{Reason, Status};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -224,7 +225,7 @@ impl EndpointReconciler {
             "apiVersion": "v1", "kind": "Endpoints",
             "metadata": {
                 "name": NAME, "namespace": NAMESPACE,
-                "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"},
+                "labels": {LABEL_SKIP_MIRROR: "true"},
             },
             "subsets": subsets,
         });
@@ -242,7 +243,7 @@ impl EndpointReconciler {
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
             "metadata": {
                 "name": NAME, "namespace": NAMESPACE,
-                "labels": {"kubernetes.io/service-name": NAME},
+                "labels": {LABEL_SERVICE_NAME: NAME},
             },
             "addressType": family, "endpoints": ready, "ports": port,
         });

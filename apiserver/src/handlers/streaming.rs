@@ -14,6 +14,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use corten_api::json::Get;
 use corten_api::meta::GroupResource;
 use corten_api::status::{Reason, Status};
 use corten_base::tasks::{TaskKind, spawn};
@@ -63,7 +64,7 @@ impl Streaming {
             .ok_or_else(|| Status::not_found(&pods, &info.name))?;
         let query = request.uri().query().unwrap_or_default();
         let location = Location::resolve(&info.subresource, &pod, query)?;
-        let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        let node_name = pod.at("spec").text("nodeName");
         let Some(node) = self
             .node_of(node_name, &info.subresource, &info.name)
             .await?

@@ -14,6 +14,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use corten_api::field::{FieldError, FieldPath};
+use corten_api::json::Get;
 use corten_api::kinds::core::service::{
     needs_cluster_ip, needs_health_check_port, needs_node_ports,
 };
@@ -197,7 +198,7 @@ fn fill_cluster_ips(pool: &AddressPool, service: &mut Value) -> Result<(), Field
     }
     let spec = &mut service["spec"];
     let mut ips = listed_ips(spec).to_vec();
-    let families = spec["ipFamilies"].as_array().into_iter().flatten();
+    let families = spec.list("ipFamilies").iter();
     for family in families
         .skip(ips.len())
         .filter_map(|name| Family::parse(name.as_str()?))
@@ -275,7 +276,7 @@ const HEALTH_PORT: &str = "healthCheckNodePort";
 
 /// All node ports of a Service, with their field paths.
 fn ports_of(service: &Value) -> impl Iterator<Item = (FieldPath, u16)> + '_ {
-    let ports = service["spec"]["ports"].as_array().into_iter().flatten();
+    let ports = service.at("spec").list("ports").iter();
     let ports = ports
         .enumerate()
         .filter_map(|(index, port)| Some((port_path(index), node_port_of(port)?)));

@@ -141,7 +141,7 @@ pub(super) fn decode_configuration(
     }
     check_identity(target, &config)?;
     // The manager must not own fields that this path does not write.
-    let status = target.descriptor.strategy().rules().status;
+    let status = target.descriptor.strategy().properties().status;
     if let Some(fields) = config.as_object_mut() {
         match part {
             Part::Status => {

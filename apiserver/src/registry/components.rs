@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use corten_api::json::Get;
 use corten_api::meta::GroupResource;
 use corten_api::status::Status;
 use jiff::{SignedDuration, Timestamp};
@@ -78,7 +79,7 @@ impl Registry {
 fn lease_error(lease: &str, spec: &Value, now: Timestamp) -> Option<String> {
     let renewed: Option<Timestamp> = spec["renewTime"].as_str().and_then(|it| it.parse().ok());
     let good_for = spec["leaseDurationSeconds"].as_i64().unwrap_or(0);
-    let holder = spec["holderIdentity"].as_str().unwrap_or("");
+    let holder = spec.text("holderIdentity");
     match renewed {
         _ if holder.is_empty() => Some(format!("nobody holds the lease {lease}")),
         Some(at) if now.duration_since(at) <= SignedDuration::from_secs(good_for) => None,

@@ -208,7 +208,7 @@ impl Registry {
             object = self.converter.object(object, &storage).await?;
         }
         // A create has dropped the status, whose default a read would show.
-        if converts || target.descriptor.strategy().rules().status {
+        if converts || target.descriptor.strategy().properties().status {
             storage.schema().apply_defaults(&mut object);
         }
         Ok(object)

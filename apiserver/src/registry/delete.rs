@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use corten_api::field::{FieldError, FieldPath};
 use corten_api::handle::Descriptor;
+use corten_api::json::Get;
 use corten_api::meta;
 use corten_api::status::{Details, Status};
 use corten_api::strategy::GracefulDelete;
@@ -69,7 +70,7 @@ impl DeleteOptions {
             (None, Some(false)) => Some(Propagation::Background),
             (None, None) => None,
         };
-        let dry_runs = body["dryRun"].as_array().map_or(&[][..], Vec::as_slice);
+        let dry_runs = body.list("dryRun");
         if let Some(other) = dry_runs.iter().find(|stage| **stage != "All") {
             let path = FieldPath::new("dryRun");
             let other = other.as_str().unwrap_or_default();

@@ -37,7 +37,7 @@ pub(super) fn set(object: &mut Value, managers: Value) {
 /// `managedFields` of a new object. The creator does not own the status if the kind has a status subresource.
 pub(super) fn after_create(context: &Context, target: &Target, object: &mut Value) -> Value {
     let nothing = Value::Object(serde_json::Map::new());
-    let rules = target.descriptor.strategy().rules();
+    let rules = target.descriptor.strategy().properties();
     let fields = object.as_object_mut().filter(|_| rules.status);
     let status = fields.and_then(|fields| fields.shift_remove("status"));
     let managers = after_update(context, target, &nothing, object, None);

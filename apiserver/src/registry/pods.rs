@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use corten_api::json::Get;
 use corten_api::kinds::core::pod::binding::bind as apply;
 use corten_api::kinds::policy::eviction::ignores_budgets;
 use corten_api::meta;
@@ -44,7 +45,7 @@ impl Registry {
                 ));
             }
         };
-        let node = binding["target"]["name"].as_str().unwrap_or("");
+        let node = binding.at("target").text("name");
         let kind = binding["target"]["kind"].as_str().unwrap_or("Node");
         if node.is_empty() || !matches!(kind, "" | "Node") {
             return Err(Status::bad_request(
@@ -309,7 +310,7 @@ fn check_budget(name: &str, budget: &Value) -> Result<(), Status> {
 
 /// Explains why a budget allows no disruption. Its counts are meaningless after a failed sync.
 fn denial_reason(name: &str, status: &Value) -> String {
-    let conditions = status["conditions"].as_array().into_iter().flatten();
+    let conditions = status.list("conditions").iter();
     let mut cause = conditions.filter(|condition| {
         condition["type"] == "DisruptionAllowed" && condition["status"] == "False"
     });

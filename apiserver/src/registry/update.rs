@@ -53,7 +53,8 @@ impl Registry {
         let part = part_of(target)?;
         let mut compute = |_: &Value| Ok(object.clone());
         let updated = self.modify(context, target, part, &mut compute).await;
-        let creates = part == Part::Main && target.descriptor.strategy().rules().create_on_update;
+        let creates =
+            part == Part::Main && target.descriptor.strategy().properties().create_on_update;
         match updated {
             Err(status) if target.is_missing(&status) && creates => {
                 // A UID precondition cannot match a missing object.

@@ -212,8 +212,12 @@ impl Write<'_> {
         let Some((old, revision)) = self.old else {
             return identity::assign(self.context, target, object);
         };
-        let required =
-            self.part == Part::Main && !target.descriptor.strategy().rules().unconditional_update;
+        let required = self.part == Part::Main
+            && !target
+                .descriptor
+                .strategy()
+                .properties()
+                .unconditional_update;
         identity::check_revision(target, required, object, revision)?;
         identity::check_uid(target, object, old)?;
         meta::set_gvk(object, &target.descriptor.gvk());
@@ -459,6 +463,6 @@ pub(super) fn encode(object: &Value) -> bytes::Bytes {
 }
 
 pub(super) fn time_to_live(target: &Target) -> Option<Duration> {
-    let seconds = target.descriptor.strategy().rules().ttl_seconds?;
+    let seconds = target.descriptor.strategy().properties().ttl_seconds?;
     u64::try_from(seconds).ok().map(Duration::from_secs)
 }

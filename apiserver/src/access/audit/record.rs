@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::decode::{self, Encoding};
+use corten_api::json::Get;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
@@ -84,7 +85,7 @@ pub fn annotate(key: &str, value: &str) {
 
 /// Adds the decoded object of a create or update, or below the level Request only its name.
 pub fn request_object(object: &Value) {
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    let name = object.at("metadata").text("name");
     at_level(Level::Metadata, |state| {
         state.created_name = truncate(name, NAME_CHARS_MAX)
     });

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use corten_api::rules::keys::SECRET_TYPE_BOOTSTRAP_TOKEN;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -57,7 +58,7 @@ fn verify(object: &Value, id: &str, secret: &str, now: Timestamp) -> Option<User
     };
     let (expiration, groups) = (field("expiration")?, field("auth-extra-groups")?);
     let mut groups: Vec<&str> = groups.split_terminator(',').collect();
-    let is_valid = object["type"] == "bootstrap.kubernetes.io/token"
+    let is_valid = object["type"] == SECRET_TYPE_BOOTSTRAP_TOKEN
         && object["metadata"]["deletionTimestamp"].is_null()
         && verify_slices_are_equal(field("token-secret")?.as_bytes(), secret.as_bytes()).is_ok()
         && field("token-id")? == id

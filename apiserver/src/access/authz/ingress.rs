@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::gateway::objects::{Gateway, GatewayClass, ReferenceGrant};
+use corten_api::rules::keys::SECRET_TYPE_TLS;
 use corten_api::rules::{gateway, ingress};
 use corten_api::selector::FieldSelector;
 use corten_base::shutdown::Shutdown;
@@ -110,7 +111,7 @@ impl Certificates {
     pub(super) fn allows(&self, asked: &Attributes<'_>) -> bool {
         let selects_tls = |text| {
             FieldSelector::parse(text)
-                .is_ok_and(|it| it.required_value("type") == Some(ingress::SECRET_TYPE))
+                .is_ok_and(|it| it.required_value("type") == Some(SECRET_TYPE_TLS))
         };
         let runs_ingress = |node: &str| {
             let labelled = &self.labelled_nodes;

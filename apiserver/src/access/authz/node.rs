@@ -6,7 +6,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+use corten_api::json::Get;
 use corten_api::references::Referent;
+use corten_api::rules::keys::MIRROR_POD;
 use corten_api::rules::{load_balancer, network_policy};
 use corten_api::selector::FieldSelector;
 use serde_json::Value;
@@ -26,37 +28,28 @@ pub struct Graph {
     pub(super) storage: storage::Edges,
 }
 
-/// References of mirror pods are ignored: the agent writes them and could widen its own permissions.
-const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
-
 impl Graph {
     /// Adds or updates a pod.
     pub fn set_pod(&mut self, pod: &Value) {
-        let namespace = text(&pod["metadata"]["namespace"]);
-        let name = text(&pod["metadata"]["name"]);
+        let namespace = pod.at("metadata").text("namespace");
+        let name = pod.at("metadata").text("name");
         self.remove_pod(namespace, name);
-        let node = text(&pod["spec"]["nodeName"]);
+        let node = pod.at("spec").text("nodeName");
         if node.is_empty() {
             return;
         }
-        let mirror = pod["metadata"]["annotations"]
-            .get(MIRROR_ANNOTATION)
-            .is_some();
+        let mirror = pod["metadata"]["annotations"].get(MIRROR_POD).is_some();
         let references = if mirror {
             HashSet::new()
         } else {
             let mut references = references_of(&pod["spec"], namespace);
-            let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+            let volumes = pod.at("spec").list("volumes").iter();
             for volume in volumes.filter(|volume| volume["ephemeral"].is_object()) {
-                let claim = format!("{name}-{}", text(&volume["name"]));
+                let claim = format!("{name}-{}", volume.text("name"));
                 references.insert((Referent::Claim, namespace.to_owned(), claim));
             }
-            for generated in pod["status"]["resourceClaimStatuses"]
-                .as_array()
-                .into_iter()
-                .flatten()
-            {
-                let claim = text(&generated["resourceClaimName"]).to_owned();
+            for generated in pod.at("status").list("resourceClaimStatuses") {
+                let claim = generated.text("resourceClaimName").to_owned();
                 references.insert((Referent::ResourceClaim, namespace.to_owned(), claim));
             }
             references
@@ -109,7 +102,7 @@ impl Graph {
 }
 
 /// The objects that a pod spec references.
-pub(super) fn references_of(spec: &Value, namespace: &str) -> HashSet<Reference> {
+fn references_of(spec: &Value, namespace: &str) -> HashSet<Reference> {
     let found = corten_api::references::references_of(spec).into_iter();
     found
         .map(|(referent, name)| (referent, namespace.to_owned(), name.to_owned()))
@@ -359,8 +352,4 @@ fn node_rules() -> &'static [Rule] {
             .collect()
     });
     &PARSED
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

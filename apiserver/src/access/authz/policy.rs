@@ -5,7 +5,11 @@
 
 use std::sync::Arc;
 
+use corten_api::json::Get;
 use imbl::{HashMap, HashSet};
+use k8s_openapi::api::rbac::v1::{self as rbac, PolicyRule, RoleRef};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// One rule of a role.
@@ -125,21 +129,18 @@ impl Policy {
 impl Binding {
     fn of(object: &Value) -> Self {
         let (namespace, name) = key_of(object);
-        let subjects = object["subjects"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default();
+        // The two kinds of binding have the same fields.
+        let subjects = list_at::<rbac::Subject>(object, "subjects").into_iter();
         let subjects = subjects
-            .iter()
-            .filter_map(|value| subject_of(value, &namespace))
+            .filter_map(|it| subject_of(it, &namespace))
             .collect();
-        let role = &object["roleRef"];
+        let role = RoleRef::deserialize(object.at("roleRef")).unwrap_or_default();
         Self {
             namespace,
             name,
             subjects,
-            to_cluster_role: role["kind"] == "ClusterRole",
-            role: text(&role["name"]),
+            to_cluster_role: role.kind == "ClusterRole",
+            role: role.name,
         }
     }
 
@@ -156,14 +157,15 @@ impl Binding {
     }
 }
 
-fn subject_of(value: &Value, namespace: &str) -> Option<(Subject, String)> {
-    let name = text(&value["name"]);
-    match value["kind"].as_str()? {
+fn subject_of(subject: rbac::Subject, namespace: &str) -> Option<(Subject, String)> {
+    let name = subject.name;
+    match subject.kind.as_str() {
         "User" => Some((Subject::User(name.clone()), format!("User {name:?}"))),
         "Group" => Some((Subject::Group(name.clone()), format!("Group {name:?}"))),
         "ServiceAccount" => {
-            let own = value["namespace"]
-                .as_str()
+            let own = subject
+                .namespace
+                .as_deref()
                 .filter(|own| !own.is_empty())
                 .unwrap_or(namespace);
             let user = format!("system:serviceaccount:{own}:{name}");
@@ -178,24 +180,17 @@ fn subject_of(value: &Value, namespace: &str) -> Option<(Subject, String)> {
 
 /// The rules of a Role or ClusterRole object.
 pub fn rules_of(object: &Value) -> Vec<Rule> {
-    object["rules"]
-        .as_array()
-        .map(|rules| rules.iter().map(Rule::of).collect())
-        .unwrap_or_default()
+    let rule = |rule: PolicyRule| Rule {
+        verbs: rule.verbs,
+        api_groups: rule.api_groups.unwrap_or_default(),
+        resources: rule.resources.unwrap_or_default(),
+        resource_names: rule.resource_names.unwrap_or_default(),
+        non_resource_urls: rule.non_resource_urls.unwrap_or_default(),
+    };
+    list_at(object, "rules").into_iter().map(rule).collect()
 }
 
 impl Rule {
-    /// Reads one element of `rules`.
-    pub fn of(value: &Value) -> Self {
-        Self {
-            verbs: texts(&value["verbs"]),
-            api_groups: texts(&value["apiGroups"]),
-            resources: texts(&value["resources"]),
-            resource_names: texts(&value["resourceNames"]),
-            non_resource_urls: texts(&value["nonResourceURLs"]),
-        }
-    }
-
     /// The element of `rules`, without the empty lists.
     pub fn to_value(&self) -> Value {
         let fields = [
@@ -215,19 +210,18 @@ impl Rule {
 }
 
 fn key_of(object: &Value) -> Key {
+    let metadata = object.at("metadata");
     (
-        text(&object["metadata"]["namespace"]),
-        text(&object["metadata"]["name"]),
+        metadata.text("namespace").to_owned(),
+        metadata.text("name").to_owned(),
     )
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
-fn texts(value: &Value) -> Vec<String> {
-    value
-        .as_array()
-        .map(|list| list.iter().map(text).collect())
-        .unwrap_or_default()
+/// An item that cannot be decoded is left out, and so grants nothing.
+fn list_at<T: DeserializeOwned>(object: &Value, key: &str) -> Vec<T> {
+    object
+        .list(key)
+        .iter()
+        .filter_map(|it| T::deserialize(it).ok())
+        .collect()
 }

@@ -3,11 +3,23 @@
 //! Invariant: an agent changes only its own Node, Lease and pods, and cannot set node labels that attract workloads
 //! meant for other nodes.
 
-use corten_api::references::Referent;
+use corten_api::codec::Decode;
+use corten_api::json::Get;
+use corten_api::references::{Referent, references_of};
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::{
+    LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_INSTANCE_TYPE, LABEL_INSTANCE_TYPE_BETA,
+    LABEL_OS, LABEL_OS_BETA, LABEL_REGION, LABEL_REGION_BETA, LABEL_ZONE, LABEL_ZONE_BETA,
+    MIRROR_POD,
+};
 use corten_api::rules::load_balancer::LEASE_LABEL;
+use k8s_openapi::api::authentication::v1::BoundObjectReference;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod, Volume};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::Deserialize;
 use serde_json::Value;
 
-use crate::access::authz::node::references_of;
 use crate::access::user::User;
 
 /// A write as admission sees it.
@@ -29,6 +41,16 @@ pub struct Write<'a> {
     pub old: Option<&'a Value>,
     /// The object to be stored.
     pub new: Option<&'a Value>,
+}
+
+impl Write<'_> {
+    /// A create has the name in its object only.
+    fn object_name(&self) -> &str {
+        match self.name {
+            "" => self.new.map_or("", |new| new.at("metadata").text("name")),
+            name => name,
+        }
+    }
 }
 
 /// The type of write.
@@ -60,7 +82,7 @@ pub fn check(write: &Write<'_>) -> Result<(), String> {
 
 fn pod(write: &Write<'_>, node: &str, subresource: &str) -> Result<(), String> {
     match (subresource, write.operation) {
-        ("", Operation::Create) => new_pod(write.new.unwrap_or(&Value::Null), node),
+        ("", Operation::Create) => new_pod(write.new, node),
         ("", Operation::Delete)
         | ("status", Operation::Update)
         | ("eviction", Operation::Create) => {
@@ -100,25 +122,25 @@ fn pod(write: &Write<'_>, node: &str, subresource: &str) -> Result<(), String> {
 }
 
 /// Agents create only mirror pods, bound to themselves, that refer to nothing.
-fn new_pod(pod: &Value, node: &str) -> Result<(), String> {
-    if pod["metadata"]["annotations"]
-        .get("kubernetes.io/config.mirror")
-        .is_none()
-    {
+fn new_pod(object: Option<&Value>, node: &str) -> Result<(), String> {
+    let Pod { metadata, spec, .. } = typed(object)?;
+    let spec = spec.unwrap_or_default();
+    if metadata.annotation(MIRROR_POD).is_none() {
         return Err(format!(
-            "pod does not have \"kubernetes.io/config.mirror\" annotation, node {node:?} can only create mirror pods"
+            "pod does not have {MIRROR_POD:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
-    if pod["spec"]["nodeName"] != node {
+    if spec.node_name.as_deref() != Some(node) {
         return Err(format!(
             "node {node:?} can only create pods with spec.nodeName set to itself"
         ));
     }
-    owned_by_node(pod, node)?;
+    owned_by_node(&metadata, node)?;
     // The agent could gain access to any object that the pod references.
-    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
-    let named = references_of(&pod["spec"], namespace);
-    let first = named.iter().map(|(referent, ..)| *referent).min();
+    let named = object
+        .into_iter()
+        .flat_map(|pod| references_of(pod.at("spec")));
+    let first = named.map(|(referent, _)| referent).min();
     if let Some(referent) = first {
         let what = match referent {
             Referent::ServiceAccount => "a service account",
@@ -131,22 +153,18 @@ fn new_pod(pod: &Value, node: &str) -> Result<(), String> {
             "node {node:?} can not create pods that reference {what}"
         ));
     }
-    let refers = [
-        "secret",
-        "configMap",
-        "persistentVolumeClaim",
-        "projected",
-        "csi",
-        "ephemeral",
-    ];
-    let volumes = pod["spec"]["volumes"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    if pod["spec"]["resourceClaims"].get(0).is_some()
-        || volumes
-            .iter()
-            .any(|volume| refers.iter().any(|field| volume.get(field).is_some()))
+    let refers = |it: &Volume| {
+        it.secret.is_some()
+            || it.config_map.is_some()
+            || it.persistent_volume_claim.is_some()
+            || it.projected.is_some()
+            || it.csi.is_some()
+            || it.ephemeral.is_some()
+    };
+    if spec
+        .resource_claims
+        .is_some_and(|claims| !claims.is_empty())
+        || spec.volumes.iter().flatten().any(refers)
     {
         return Err(format!(
             "node {node:?} can not create pods that reference API objects"
@@ -156,17 +174,14 @@ fn new_pod(pod: &Value, node: &str) -> Result<(), String> {
 }
 
 /// A workload's controller would count a pod that it owns or can adopt, and delete a real one instead.
-fn owned_by_node(pod: &Value, node: &str) -> Result<(), String> {
-    match pod["metadata"]["ownerReferences"]
-        .as_array()
-        .map(Vec::as_slice)
-    {
+fn owned_by_node(pod: &ObjectMeta, node: &str) -> Result<(), String> {
+    match pod.owner_references.as_deref() {
         Some([owner])
-            if owner["apiVersion"] == "v1"
-                && owner["kind"] == "Node"
-                && owner["name"] == node
-                && owner["controller"] == true
-                && owner["blockOwnerDeletion"] != true =>
+            if owner.api_version == "v1"
+                && owner.kind == "Node"
+                && owner.name == node
+                && owner.controller == Some(true)
+                && owner.block_owner_deletion != Some(true) =>
         {
             Ok(())
         }
@@ -177,44 +192,37 @@ fn owned_by_node(pod: &Value, node: &str) -> Result<(), String> {
 }
 
 fn node_object(write: &Write<'_>, node: &str) -> Result<(), String> {
-    let name = match write.name {
-        "" => write
-            .new
-            .and_then(|new| new["metadata"]["name"].as_str())
-            .unwrap_or_default(),
-        name => name,
-    };
+    let name = write.object_name();
     if name != node {
         return Err(format!(
             "node {node:?} is not allowed to modify node {name:?}"
         ));
     }
-    let Some(new) = write.new else { return Ok(()) };
-    let nothing = Value::Null;
-    let old = write.old.unwrap_or(&nothing);
+    if write.new.is_none() {
+        return Ok(());
+    }
+    let (old, new): (Node, Node) = (typed(write.old)?, typed(write.new)?);
+    let (old_spec, new_spec) = (old.spec.unwrap_or_default(), new.spec.unwrap_or_default());
     if write.operation == Operation::Update && write.subresource.is_empty() {
-        if old["spec"]["taints"] != new["spec"]["taints"] {
+        if old_spec.taints != new_spec.taints {
             return Err(format!("node {node:?} is not allowed to modify taints"));
         }
-        if old["spec"]["configSource"] != new["spec"]["configSource"] {
+        if old_spec.config_source != new_spec.config_source {
             return Err(format!(
                 "node {node:?} is not allowed to update spec.configSource"
             ));
         }
     }
     // Every host routes a node's pod CIDRs to it, so only node IPAM and administrators assign them.
-    if ["podCIDR", "podCIDRs"]
-        .iter()
-        .any(|key| old["spec"][key] != new["spec"][key])
-    {
+    if (old_spec.pod_cidr, old_spec.pod_cidrs) != (new_spec.pod_cidr, new_spec.pod_cidrs) {
         return Err(format!("node {node:?} is not allowed to set its pod CIDRs"));
     }
-    if old["metadata"]["ownerReferences"] != new["metadata"]["ownerReferences"] {
+    if old.metadata.owner_references != new.metadata.owner_references {
         return Err(format!(
             "node {node:?} is not allowed to modify ownerReferences"
         ));
     }
-    let mut forbidden = changed_labels(old, new);
+    let mut forbidden = changed_labels(old.metadata, new.metadata);
     forbidden.retain(|label| !may_set(label));
     if forbidden.is_empty() {
         return Ok(());
@@ -226,14 +234,11 @@ fn node_object(write: &Write<'_>, node: &str) -> Result<(), String> {
     ))
 }
 
-fn changed_labels(old: &Value, new: &Value) -> Vec<String> {
-    let labels = |object: &Value| {
-        object["metadata"]["labels"]
-            .as_object()
-            .cloned()
-            .unwrap_or_default()
-    };
-    let (old, new) = (labels(old), labels(new));
+fn changed_labels(old: ObjectMeta, new: ObjectMeta) -> Vec<String> {
+    let (old, new) = (
+        old.labels.unwrap_or_default(),
+        new.labels.unwrap_or_default(),
+    );
     let keys = old
         .keys()
         .chain(new.keys().filter(|key| !old.contains_key(*key)));
@@ -245,17 +250,17 @@ fn changed_labels(old: &Value, new: &Value) -> Vec<String> {
 /// Labels in Kubernetes' domains are reserved, except those that a kubelet normally sets.
 fn may_set(label: &str) -> bool {
     const OWN: [&str; 12] = [
-        "kubernetes.io/hostname",
-        "kubernetes.io/arch",
-        "kubernetes.io/os",
-        "beta.kubernetes.io/arch",
-        "beta.kubernetes.io/os",
-        "node.kubernetes.io/instance-type",
-        "beta.kubernetes.io/instance-type",
-        "topology.kubernetes.io/zone",
-        "topology.kubernetes.io/region",
-        "failure-domain.beta.kubernetes.io/zone",
-        "failure-domain.beta.kubernetes.io/region",
+        LABEL_HOSTNAME,
+        LABEL_ARCH,
+        LABEL_OS,
+        LABEL_ARCH_BETA,
+        LABEL_OS_BETA,
+        LABEL_INSTANCE_TYPE,
+        LABEL_INSTANCE_TYPE_BETA,
+        LABEL_ZONE,
+        LABEL_REGION,
+        LABEL_ZONE_BETA,
+        LABEL_REGION_BETA,
         "node.kubernetes.io/windows-build",
     ];
     // It gives access to the certificates of all Ingresses.
@@ -280,50 +285,61 @@ fn may_set(label: &str) -> bool {
 
 /// An agent's token must be bound to a pod. The token issuer checks that the pod runs on this node.
 fn token(write: &Write<'_>) -> Result<(), String> {
-    let bound = write
-        .new
-        .map_or(&Value::Null, |new| &new["spec"]["boundObjectRef"]);
-    if bound["kind"] != "Pod" {
+    // Not the whole request: client-go sends a status that `TokenRequest` cannot decode.
+    let bound = write.new.map(|new| new.at("spec").at("boundObjectRef"));
+    let bound = bound
+        .and_then(|it| BoundObjectReference::deserialize(it).ok())
+        .unwrap_or_default();
+    if bound.kind.as_deref() != Some("Pod") {
         return Err("node requested token not bound to a pod".to_owned());
     }
-    if bound["uid"].as_str().unwrap_or_default().is_empty() {
+    if bound.uid.is_none_or(|uid| uid.is_empty()) {
         return Err("node requested token with a pod binding without a uid".to_owned());
     }
-    if bound["name"].as_str().unwrap_or_default().is_empty() {
+    if bound.name.is_none_or(|name| name.is_empty()) {
         return Err("node requested token with a pod binding without a name".to_owned());
     }
     Ok(())
 }
 
 /// The metadata of a load balancer's Lease tells all nodes which address to announce.
-fn address_lease(old: &Value, new: &Value, node: &str) -> Result<(), String> {
-    let fixed = ["labels", "annotations", "finalizers", "ownerReferences"];
-    let holder = new["spec"]["holderIdentity"].as_str().unwrap_or_default();
-    if fixed
-        .iter()
-        .all(|key| old["metadata"][key] == new["metadata"][key])
-        && (holder == node || holder.is_empty())
-    {
+fn address_lease(old: Lease, new: Lease, node: &str) -> Result<(), String> {
+    let fixed = |it: ObjectMeta| {
+        (
+            it.labels,
+            it.annotations,
+            it.finalizers,
+            it.owner_references,
+        )
+    };
+    let holder = new
+        .spec
+        .and_then(|it| it.holder_identity)
+        .unwrap_or_default();
+    if fixed(old.metadata) == fixed(new.metadata) && (holder == node || holder.is_empty()) {
         return Ok(());
     }
     Err("can only acquire, renew or release the lease of a load balancer address".to_owned())
 }
 
 fn lease(write: &Write<'_>, node: &str) -> Result<(), String> {
-    if let (Some(old), Some(new)) = (write.old, write.new)
-        && old["metadata"]["labels"].get(LEASE_LABEL).is_some()
+    if let (Some(old), Some(_)) = (write.old, write.new)
+        && old.at("metadata").at("labels").has(LEASE_LABEL)
     {
-        return address_lease(old, new, node);
+        return address_lease(typed(write.old)?, typed(write.new)?, node);
     }
-    let name = match write.name {
-        "" => write
-            .new
-            .and_then(|new| new["metadata"]["name"].as_str())
-            .unwrap_or_default(),
-        name => name,
-    };
+    let name = write.object_name();
     if name == node {
         return Ok(());
     }
     Err("can only access node lease with the same name as the requesting node".to_owned())
+}
+
+/// The checks read types, where a misspelt key would make two objects look the same. Heartbeats and pod statuses are too
+/// frequent for that.
+fn typed<K: Decode + Default>(object: Option<&Value>) -> Result<K, String> {
+    let decoded = object.map(K::from_value).transpose();
+    decoded
+        .map(Option::unwrap_or_default)
+        .map_err(|error| format!("cannot read the object: {error}"))
 }

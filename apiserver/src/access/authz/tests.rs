@@ -349,6 +349,28 @@ fn write_of(user: &User) -> restriction::Write<'_> {
 }
 
 #[test]
+fn an_agents_token_must_be_bound_to_a_pod() {
+    let n1 = User::authenticated("system:node:n1", ["system:nodes"]);
+    for (bound, allowed) in [
+        (json!({"kind": "Pod", "name": "p", "uid": "u"}), true),
+        (json!({"kind": "Pod", "name": "p"}), false),
+        (json!({"kind": "Secret", "name": "p", "uid": "u"}), false),
+        (Value::Null, false),
+    ] {
+        // client-go always sends this status.
+        let request = json!({"spec": {"boundObjectRef": bound}, "status": {"token": ""}});
+        let write = restriction::Write {
+            operation: restriction::Operation::Create,
+            resource: "serviceaccounts",
+            subresource: "token",
+            new: Some(&request),
+            ..write_of(&n1)
+        };
+        assert_eq!(restriction::check(&write).is_ok(), allowed, "{bound}");
+    }
+}
+
+#[test]
 fn agents_change_their_own_node_within_limits() {
     let n1 = User::authenticated("system:node:n1", ["system:nodes"]);
     let base = write_of(&n1);

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use corten_api::json::Get;
 use serde_json::{Value, json};
 
 use super::{Attributes, Decision};
@@ -26,7 +27,7 @@ pub(super) async fn authorize(webhook: &ReviewWebhook, attributes: &Attributes<'
             "the authorization webhook failed; see the API server's log".to_owned(),
         );
     };
-    let reason = status["reason"].as_str().unwrap_or_default().to_owned();
+    let reason = status.text("reason").to_owned();
     match (status["denied"] == true, status["allowed"] == true) {
         (true, _) => Decision::Deny(reason),
         (false, true) => Decision::Allow(reason),

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a node gets no token that the pod would not get through its volumes.
 
+use corten_api::json::Get;
 use corten_api::status::Status;
 use serde_json::Value;
 
@@ -18,18 +19,18 @@ pub(super) async fn is_referenced(
     pod: &Value,
     audience: &str,
 ) -> Result<bool, Status> {
-    let asks = |request: &Value| request.is_object() && text(&request["audience"]) == audience;
-    let volumes = items(&pod["spec"]["volumes"]);
+    let asks = |request: &Value| request.is_object() && request.text("audience") == audience;
+    let volumes = pod.at("spec").list("volumes");
     let mut sources = volumes
         .iter()
-        .flat_map(|it| items(&it["projected"]["sources"]));
+        .flat_map(|it| it.at("projected").list("sources"));
     if sources.any(|source| asks(&source["serviceAccountToken"])) {
         return Ok(true);
     }
     for volume in volumes {
         if let Some(driver) = driver_of(objects, pod, volume).await?
             && let Some(driver) = objects.get(CSI_DRIVERS, "", &driver).await?
-            && items(&driver["spec"]["tokenRequests"]).iter().any(asks)
+            && driver.at("spec").list("tokenRequests").iter().any(asks)
         {
             return Ok(true);
         }
@@ -48,15 +49,15 @@ async fn driver_of(
         None if volume["ephemeral"].is_object() => {
             format!(
                 "{}-{}",
-                text(&pod["metadata"]["name"]),
-                text(&volume["name"])
+                pod.at("metadata").text("name"),
+                volume.text("name")
             )
         }
         None => return Ok(driver(volume)),
     };
     let (claims, namespace) = (
         Resource::core("persistentvolumeclaims"),
-        text(&pod["metadata"]["namespace"]),
+        pod.at("metadata").text("namespace"),
     );
     let claim = objects
         .get(claims, namespace, &claim)
@@ -69,12 +70,4 @@ async fn driver_of(
         .get(Resource::core("persistentvolumes"), "", name)
         .await?;
     Ok(bound.and_then(|bound| driver(&bound["spec"])))
-}
-
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

@@ -11,6 +11,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corten_api::account_token::{self, Claims, INVALID_SINCE, LAST_USED};
+use corten_api::json::Get;
 use corten_api::meta;
 use corten_base::tasks::{TaskKind, spawn};
 use jiff::ToSpan as _;
@@ -92,7 +93,7 @@ impl Tokens {
 
 /// Whether the Secret contains this token, compared in constant time.
 fn holds(secret: &Value, token: &str) -> bool {
-    let held = secret["data"]["token"].as_str().unwrap_or_default();
+    let held = secret.at("data").text("token");
     let held = BASE64.decode(held).unwrap_or_default();
     verify_slices_are_equal(&held, token.as_bytes()).is_ok()
 }

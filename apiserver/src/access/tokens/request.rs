@@ -4,6 +4,7 @@
 //! that does not exist, or about a pod that runs under another account or, for a node agent, on another node.
 
 use corten_api::field::{FieldError, FieldPath};
+use corten_api::json::Get;
 use corten_api::meta::{self, GroupKind, GroupResource};
 use corten_api::status::Status;
 use serde_json::{Map, Value, json};
@@ -98,10 +99,7 @@ impl Tokens {
 
     /// The audiences of a TokenRequest; the server's own if it names none.
     pub(crate) fn requested_audiences(&self, request: &Value) -> Vec<String> {
-        let asked = request["spec"]["audiences"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default();
+        let asked = request.at("spec").list("audiences");
         match asked {
             [] => self.audiences.clone(),
             some => some
@@ -153,7 +151,7 @@ impl Tokens {
                 )));
             }
         };
-        let name = reference["name"].as_str().unwrap_or_default();
+        let name = reference.text("name");
         let within = if resource == "nodes" { "" } else { namespace };
         let group_resource = GroupResource::new("", resource);
         let object = self
@@ -161,8 +159,8 @@ impl Tokens {
             .get(Resource::core(resource), within, name)
             .await?
             .ok_or_else(|| Status::not_found(&group_resource, name))?;
-        let uid = object["metadata"]["uid"].as_str().unwrap_or_default();
-        let wanted = reference["uid"].as_str().unwrap_or_default();
+        let uid = object.at("metadata").text("uid");
+        let wanted = reference.text("uid");
         if !wanted.is_empty() && wanted != uid {
             let why = format!(
                 "the UID in the bound object reference ({wanted}) does not match the UID in record. The object might \
@@ -201,13 +199,13 @@ impl Tokens {
         private: &mut Map<String, Value>,
     ) -> Result<(), Status> {
         let pods = GroupResource::new("", "pods");
-        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+        let name = pod.at("metadata").text("name");
         if pod["spec"]["serviceAccountName"] != account {
             return Err(Status::bad_request(format!(
                 "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
             )));
         }
-        let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        let node = pod.at("spec").text("nodeName");
         if user.node_name().is_some_and(|own| own != node) {
             let why = "node requested token bound to a pod scheduled on a different node";
             return Err(Status::forbidden(Some(&pods), name, why));

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use corten_api::json::Get;
 use corten_api::kinds::flowcontrol::mandatory;
 use serde_json::{Value, json};
 
@@ -26,8 +27,8 @@ impl Id {
     pub(super) fn of(object: &Value) -> Self {
         let meta = &object["metadata"];
         Self {
-            name: text(&meta["name"]).into(),
-            uid: text(&meta["uid"]).into(),
+            name: meta.text("name").into(),
+            uid: meta.text("uid").into(),
         }
     }
 }
@@ -174,13 +175,13 @@ impl Schema {
         Self {
             id: Id::of(object),
             precedence: spec["matchingPrecedence"].as_i64().unwrap_or_default(),
-            level: text(&spec["priorityLevelConfiguration"]["name"]).into(),
-            method: match text(&spec["distinguisherMethod"]["type"]) {
+            level: spec.at("priorityLevelConfiguration").text("name").into(),
+            method: match spec.at("distinguisherMethod").text("type") {
                 "ByUser" => Method::ByUser,
                 "ByNamespace" => Method::ByNamespace,
                 _ => Method::None,
             },
-            rules: list(&spec["rules"]).iter().map(Rule::parse).collect(),
+            rules: spec.list("rules").iter().map(Rule::parse).collect(),
         }
     }
 
@@ -204,14 +205,16 @@ impl Schema {
 
 impl Rule {
     fn parse(rule: &Value) -> Self {
-        let subjects = list(&rule["subjects"]).iter();
+        let subjects = rule.list("subjects").iter();
         Self {
             subjects: subjects.filter_map(Subject::parse).collect(),
-            resources: list(&rule["resourceRules"])
+            resources: rule
+                .list("resourceRules")
                 .iter()
                 .map(Resources::parse)
                 .collect(),
-            paths: list(&rule["nonResourceRules"])
+            paths: rule
+                .list("nonResourceRules")
                 .iter()
                 .map(Paths::parse)
                 .collect(),
@@ -233,11 +236,11 @@ impl Rule {
 impl Subject {
     fn parse(subject: &Value) -> Option<Self> {
         let name = |field: &str| subject[field]["name"].as_str().map(str::to_owned);
-        match text(&subject["kind"]) {
+        match subject.text("kind") {
             "User" => name("user").map(Self::User),
             "Group" => name("group").map(Self::Group),
             "ServiceAccount" => Some(Self::ServiceAccount {
-                namespace: text(&subject["serviceAccount"]["namespace"]).to_owned(),
+                namespace: subject.at("serviceAccount").text("namespace").to_owned(),
                 name: name("serviceAccount")?,
             }),
             _ => None,
@@ -262,10 +265,10 @@ impl Subject {
 impl Resources {
     fn parse(rule: &Value) -> Self {
         Self {
-            verbs: NameSet::parse(&rule["verbs"]),
-            groups: NameSet::parse(&rule["apiGroups"]),
-            resources: NameSet::parse(&rule["resources"]),
-            namespaces: NameSet::parse(&rule["namespaces"]),
+            verbs: NameSet::new(rule.strings("verbs")),
+            groups: NameSet::new(rule.strings("apiGroups")),
+            resources: NameSet::new(rule.strings("resources")),
+            namespaces: NameSet::new(rule.strings("namespaces")),
             cluster: rule["clusterScope"].as_bool().unwrap_or_default(),
         }
     }
@@ -285,8 +288,8 @@ impl Resources {
 impl Paths {
     fn parse(rule: &Value) -> Self {
         Self {
-            verbs: NameSet::parse(&rule["verbs"]),
-            paths: texts(&rule["nonResourceURLs"]),
+            verbs: NameSet::new(rule.strings("verbs")),
+            paths: rule.strings("nonResourceURLs"),
         }
     }
 
@@ -307,8 +310,7 @@ fn covers(rule: &str, path: &str) -> bool {
 }
 
 impl NameSet {
-    fn parse(value: &Value) -> Self {
-        let names = texts(value);
+    fn new(names: Vec<String>) -> Self {
         match names.as_slice() {
             [only] if only == "*" => Self::Any,
             _ => Self::Of(names),
@@ -336,19 +338,6 @@ impl NameSet {
             }),
         }
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-fn texts(value: &Value) -> Vec<String> {
-    let texts = list(value).iter().filter_map(Value::as_str);
-    texts.map(str::to_owned).collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use corten_api::json::Get;
 use corten_api::kinds::apiregistration::api_service::set_available;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
@@ -162,7 +163,7 @@ async fn check(backend: &Backend) -> Result<Observed, Failure> {
 }
 
 fn unresolved(reference: &Value, why: &Unresolved) -> Failure {
-    let name = reference["name"].as_str().unwrap_or_default();
+    let name = reference.text("name");
     let service = format!("service/{name} in {}", reference["namespace"]);
     match why {
         Unresolved::NoService(_) => ("ServiceNotFound", format!("{service} is not present")),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use corten_api::json::Get;
 use corten_api::status::{Reason, Status};
 use corten_base::tasks::{TaskKind, spawn};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, LOCATION, TRANSFER_ENCODING, UPGRADE};
@@ -70,8 +71,8 @@ impl Backend {
             Client::new(Destination::of_reference(&spec["service"]), options)
         };
         Self {
-            group: spec["group"].as_str().unwrap_or_default().to_owned(),
-            version: spec["version"].as_str().unwrap_or_default().to_owned(),
+            group: spec.text("group").to_owned(),
+            version: spec.text("version").to_owned(),
             client: client(),
             observed: ArcSwap::new(
                 previous

@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 
 use corten_api::custom::version_priority;
+use corten_api::json::Get;
 use indexmap::IndexMap;
 use serde_json::{Value, json};
 
@@ -55,7 +56,7 @@ pub(super) fn merge(document: &mut Value, routes: &Routes) {
         group["versions"] = versions.into();
     }
     groups.sort_by_cached_key(|group| {
-        let versions = group["versions"].as_array().into_iter().flatten();
+        let versions = group.list("versions").iter();
         Reverse(
             versions
                 .map(|entry| priorities(routes, name_of(group), entry).0)
@@ -151,11 +152,9 @@ fn resources(list: k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceLi
 }
 
 fn name_of(group: &Value) -> &str {
-    group.get("metadata").unwrap_or(group)["name"]
-        .as_str()
-        .unwrap_or_default()
+    group.get("metadata").unwrap_or(group).text("name")
 }
 
 fn version_of(entry: &Value) -> &str {
-    entry["version"].as_str().unwrap_or_default()
+    entry.text("version")
 }

@@ -1,5 +1,6 @@
 //! Turns a node agent's `/stats/summary` into NodeMetrics and PodMetrics, and those into a Table. Pure.
 
+use corten_api::json::Get;
 use corten_api::quantity::{Format, Quantity};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -100,11 +101,7 @@ impl Stats {
 pub(super) fn table(items: impl Iterator<Item = Value>) -> Value {
     let row = |item: Value| {
         let total = |resource: &str| {
-            let parts = item["containers"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .chain([&item]);
+            let parts = item.list("containers").iter().chain([&item]);
             let parts = parts.filter_map(|part| Quantity::from_json(&part["usage"][resource]).ok());
             parts.sum::<Quantity>().to_string()
         };

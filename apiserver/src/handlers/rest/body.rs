@@ -5,6 +5,7 @@
 use bytes::{Bytes, BytesMut};
 use corten_api::custom;
 use corten_api::decode::{self, BODY_BYTES_MAX, Decoded, Encoding};
+use corten_api::json::Get;
 use corten_api::meta::GroupVersionKind;
 use corten_api::status::Status;
 use http::HeaderMap;
@@ -75,7 +76,7 @@ pub(crate) fn delete_options(bytes: &[u8], media_type: MediaType) -> Result<Valu
         MediaType::Text(encoding) => decode::parse(bytes, encoding)?,
         MediaType::Protobuf => return protobuf::parse(bytes, &DELETE_OPTIONS),
     };
-    let kind = options["kind"].as_str().unwrap_or_default();
+    let kind = options.text("kind");
     if !matches!(kind, "" | "DeleteOptions") {
         return Err(Status::bad_request(format!(
             "the body of a delete must be DeleteOptions, not {kind}"

@@ -2,12 +2,13 @@
 //!
 //! Invariant: with several containers none is guessed, and the error names them all.
 
+use corten_api::json::Get;
 use corten_api::status::Status;
 use serde_json::Value;
 
 /// The container's name, checked or chosen.
 pub(super) fn choose(pod: &Value, wanted: &str) -> Result<String, Status> {
-    let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+    let name = pod.at("metadata").text("name");
     let own = names(pod, "containers");
     let init = names(pod, "initContainers");
     let ephemeral = names(pod, "ephemeralContainers");

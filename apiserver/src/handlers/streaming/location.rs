@@ -3,6 +3,7 @@
 //! Invariant: only known, validated parameters are forwarded.
 
 use corten_api::field::{FieldError, FieldPath};
+use corten_api::json::Get;
 use corten_api::meta::GroupKind;
 use corten_api::rules::pod::is_terminal_phase;
 use corten_api::status::Status;
@@ -111,7 +112,7 @@ fn log(pod: &Value, query: &str) -> Result<Location, Status> {
 }
 
 fn command(subresource: &str, pod: &Value, query: &str) -> Result<Location, Status> {
-    let phase = pod["status"]["phase"].as_str().unwrap_or_default();
+    let phase = pod.at("status").text("phase");
     if is_terminal_phase(phase) {
         let what = if subresource == "exec" {
             "exec into"
@@ -181,7 +182,7 @@ pub(super) fn ports(query: &str) -> Result<Vec<u16>, Status> {
 }
 
 fn name_of(pod: &Value) -> &str {
-    pod["metadata"]["name"].as_str().unwrap_or_default()
+    pod.at("metadata").text("name")
 }
 
 /// Percent-encodes everything but the unreserved characters of RFC 3986.

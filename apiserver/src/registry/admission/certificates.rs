@@ -2,7 +2,9 @@
 //!
 //! Invariant: permissions are checked for the signer in the stored object, not the one that the client sent.
 
+use corten_api::json::Get;
 use corten_api::kinds::certificates::certificate_signing_request::organizations;
+use corten_api::rules::keys::SIGNER_CLIENT;
 use corten_api::status::Status;
 use serde_json::Value;
 
@@ -12,8 +14,6 @@ use crate::registry::Registry;
 
 const GROUP: &str = "certificates.k8s.io";
 const RESOURCE: &str = "certificatesigningrequests";
-/// The signer whose certificates the API server trusts.
-const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 /// The superuser group.
 const MASTERS: &str = "system:masters";
 
@@ -39,14 +39,14 @@ pub(super) fn validate(
 }
 
 fn signer(object: &Value) -> &str {
-    object["spec"]["signerName"].as_str().unwrap_or_default()
+    object.at("spec").text("signerName")
 }
 
 fn restrict_subject(review: &Review<'_>, new: &Value) -> Result<(), Status> {
-    let request = new["spec"]["request"].as_str().unwrap_or_default();
-    if signer(new) == CLIENT_SIGNER && organizations(request).iter().any(|name| name == MASTERS) {
+    let request = new.at("spec").text("request");
+    if signer(new) == SIGNER_CLIENT && organizations(request).iter().any(|name| name == MASTERS) {
         return Err(review.target.forbidden(&format!(
-            "use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed"
+            "use of {SIGNER_CLIENT} signer with {MASTERS} group is not allowed"
         )));
     }
     Ok(())
@@ -107,7 +107,7 @@ mod tests {
         }));
         let refused = api
             .registry
-            .create(&jane, &target, request(CLIENT_SIGNER))
+            .create(&jane, &target, request(SIGNER_CLIENT))
             .await
             .unwrap_err();
         assert_eq!(refused.code(), 403);
@@ -134,7 +134,7 @@ mod tests {
             target: &Target::resolve(GROUP, "v1", RESOURCE, "", "r", "status").unwrap(),
             operation: Operation::Update,
         };
-        let old = json!({"spec": {"signerName": CLIENT_SIGNER}, "status": {}});
+        let old = json!({"spec": {"signerName": SIGNER_CLIENT}, "status": {}});
         let mut failed = old.clone();
         failed["status"]["conditions"] = json!([{"type": "Failed", "status": "True"}]);
         for (new, allowed) in [(&old, true), (&failed, false)] {

@@ -2,6 +2,7 @@
 //! in a namespace with the label `resource.kubernetes.io/admin-access: "true"`.
 
 use corten_api::field::{FieldError, FieldPath};
+use corten_api::json::Get;
 use corten_api::rules::devices::ADMIN_ACCESS_LABEL;
 use corten_api::status::Status;
 use serde_json::Value;
@@ -48,7 +49,7 @@ pub(super) async fn check_admin_access(
     );
     Err(Status::invalid(
         &target.group_kind(),
-        new["metadata"]["name"].as_str().unwrap_or_default(),
+        new.at("metadata").text("name"),
         &[error],
     ))
 }

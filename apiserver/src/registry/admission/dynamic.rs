@@ -182,13 +182,3 @@ impl Registry {
         ))
     }
 }
-
-/// The items of a JSON list; none if it is absent.
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// A JSON string; empty if it is absent.
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}

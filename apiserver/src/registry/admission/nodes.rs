@@ -2,9 +2,9 @@
 //!
 //! The node lifecycle controller removes it. Invariant: a node is never schedulable before it has been ready.
 
+use corten_api::rules::keys::TAINT_NOT_READY;
 use serde_json::{Value, json};
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const NO_SCHEDULE: &str = "NoSchedule";
 
 /// Adds the taint unless the node brings it.
@@ -21,9 +21,9 @@ pub(super) fn taint(node: &mut Value) {
     let mut taints = spec["taints"].as_array().cloned().unwrap_or_default();
     let present = taints
         .iter()
-        .any(|taint| taint["key"] == NOT_READY && taint["effect"] == NO_SCHEDULE);
+        .any(|taint| taint["key"] == TAINT_NOT_READY && taint["effect"] == NO_SCHEDULE);
     if !present && spec.is_object() {
-        taints.push(json!({"key": NOT_READY, "effect": NO_SCHEDULE}));
+        taints.push(json!({"key": TAINT_NOT_READY, "effect": NO_SCHEDULE}));
         spec["taints"] = taints.into();
     }
 }

@@ -13,6 +13,7 @@ use corten_api::field::{FieldError, FieldPath};
 use corten_api::status::Status;
 use serde_json::Value;
 
+use self::containers::Pod;
 use super::{Operation, Review};
 use crate::registry::Registry;
 
@@ -62,13 +63,6 @@ impl Violation {
     }
 }
 
-/// A pod or the template of one.
-#[derive(Clone, Copy)]
-struct PodView<'a> {
-    metadata: &'a Value,
-    spec: &'a Value,
-}
-
 /// Rejects pods that violate the enforced level, and invalid namespace labels.
 pub(super) fn validate(
     registry: &Registry,
@@ -83,12 +77,12 @@ pub(super) fn validate(
     if !is_pod(review) || !is_significant(review, object, old) {
         return Ok(());
     }
-    match check_policy(registry, review, "enforce", view_of_pod(object)) {
-        None => Ok(()),
-        Some(verdict) => Err(review
-            .target
-            .forbidden(&format!("violates PodSecurity {verdict}"))),
-    }
+    let reason = match check_policy(registry, review, "enforce", object) {
+        Ok(None) => return Ok(()),
+        Ok(Some(verdict)) => format!("violates PodSecurity {verdict}"),
+        Err(error) => format!("PodSecurity cannot read the pod: {error}"),
+    };
+    Err(review.target.forbidden(&reason))
 }
 
 /// Warnings for the client about an admitted object. Violations of the `audit` level go to the audit log.
@@ -100,17 +94,18 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let template = &object["spec"]["template"];
     let view = if is_pod(review) && is_significant(review, object, old) {
-        view_of_pod(object)
+        object
     } else if template.is_object() && review.target.subresource.is_empty() {
-        view_of_pod(template)
+        template
     } else {
         return Vec::new();
     };
-    if let Some(verdict) = check_policy(registry, review, "audit", view) {
+    // The `template` of a custom kind need not be a pod's.
+    if let Ok(Some(verdict)) = check_policy(registry, review, "audit", view) {
         let key = "pod-security.kubernetes.io/audit-violations";
         crate::access::audit::annotate(key, &format!("would violate PodSecurity {verdict}"));
     }
-    let verdict = check_policy(registry, review, "warn", view);
+    let verdict = check_policy(registry, review, "warn", view).unwrap_or_default();
     let warning = verdict.map(|verdict| format!("would violate PodSecurity {verdict}"));
     warning.into_iter().collect()
 }
@@ -120,15 +115,17 @@ fn check_policy(
     registry: &Registry,
     review: &Review<'_>,
     mode: &str,
-    pod: PodView<'_>,
-) -> Option<String> {
+    pod: &Value,
+) -> serde_json::Result<Option<String>> {
     let namespaces = registry.caches().builtin("", "namespaces").snapshot();
-    let labels =
-        namespaces.get("", &review.target.namespace)?.value()["metadata"]["labels"].clone();
-    let (level, version) = policy(&labels, mode);
-    let violations = evaluate(level, pod);
-    (!violations.is_empty())
-        .then(|| format!("\"{}:{version}\": {}", level.name(), describe(&violations)))
+    let namespace = namespaces.get("", &review.target.namespace);
+    let found = namespace.map(|it| policy(&it.value()["metadata"]["labels"], mode));
+    let Some((level, version)) = found.filter(|(level, _)| *level != Level::Privileged) else {
+        return Ok(None);
+    };
+    let violations = evaluate(level, &Pod::read(pod)?);
+    Ok((!violations.is_empty())
+        .then(|| format!("\"{}:{version}\": {}", level.name(), describe(&violations))))
 }
 
 fn policy(labels: &Value, mode: &str) -> (Level, String) {
@@ -141,7 +138,7 @@ fn policy(labels: &Value, mode: &str) -> (Level, String) {
 }
 
 /// All violations, in upstream's order: baseline's by name, then restricted's.
-fn evaluate(level: Level, pod: PodView<'_>) -> Vec<Violation> {
+fn evaluate(level: Level, pod: &Pod) -> Vec<Violation> {
     match level {
         Level::Privileged => Vec::new(),
         Level::Baseline => {
@@ -162,13 +159,6 @@ fn describe(violations: &[Violation]) -> String {
         detail => format!("{} ({detail})", violation.reason),
     };
     violations.iter().map(one).collect::<Vec<_>>().join(", ")
-}
-
-fn view_of_pod(pod: &Value) -> PodView<'_> {
-    PodView {
-        metadata: &pod["metadata"],
-        spec: &pod["spec"],
-    }
 }
 
 /// Pods themselves, and their ephemeral containers.

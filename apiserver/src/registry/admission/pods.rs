@@ -2,20 +2,17 @@
 //!
 //! Invariant: an admitted pod has a numeric priority; an unknown priority class is rejected.
 
+use corten_api::json::Get;
+use corten_api::rules::keys::{LABEL_REGION, LABEL_ZONE, TAINT_NOT_READY, TAINT_UNREACHABLE};
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
 use super::{Admission, Review};
 use crate::registry::Registry;
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const PREEMPT_LOWER: &str = "PreemptLowerPriority";
 /// Labels that a pod takes over from its node, so that its programs can read them through the downward API.
-const TOPOLOGY: [&str; 2] = [
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-];
+const TOPOLOGY: [&str; 2] = [LABEL_ZONE, LABEL_REGION];
 
 /// Labels a pod, or the binding that gives it its node, with the zone and region of that node. A node that is not known has none.
 pub(super) fn add_topology(registry: &Registry, node: &str, object: &mut Value) {
@@ -39,10 +36,7 @@ pub(super) fn set_priority(
         .caches()
         .builtin("scheduling.k8s.io", "priorityclasses");
     let classes = cache.snapshot();
-    let named = pod["spec"]["priorityClassName"]
-        .as_str()
-        .unwrap_or("")
-        .to_owned();
+    let named = pod.at("spec").text("priorityClassName").to_owned();
     let class = if named.is_empty() {
         // Should there be several defaults, the lowest does the least harm.
         let defaults = classes
@@ -106,12 +100,12 @@ pub(super) fn add_default_tolerations(admission: &Admission, pod: &mut Value) {
         return;
     };
     for (key, seconds) in [
-        (NOT_READY, admission.not_ready_toleration_seconds),
-        (UNREACHABLE, admission.unreachable_toleration_seconds),
+        (TAINT_NOT_READY, admission.not_ready_toleration_seconds),
+        (TAINT_UNREACHABLE, admission.unreachable_toleration_seconds),
     ] {
         let tolerated = list.iter().any(|toleration| {
-            let keys = toleration["key"].as_str().unwrap_or("");
-            let effect = toleration["effect"].as_str().unwrap_or("");
+            let keys = toleration.text("key");
+            let effect = toleration.text("effect");
             (keys.is_empty() || keys == key) && matches!(effect, "" | "NoExecute")
         });
         if !tolerated {

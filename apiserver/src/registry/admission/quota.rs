@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use corten_api::json::Get;
 use corten_api::rules::quota::{self, Quantities};
 use corten_api::status::Status;
 use jiff::Timestamp;
@@ -118,7 +119,7 @@ fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, 
     } = *charge;
     let descriptor = &target.descriptor;
     let (group, resource) = (descriptor.group(), descriptor.resource());
-    let name = quota["metadata"]["name"].as_str().unwrap_or_default();
+    let name = quota.at("metadata").text("name");
     let forbidden = |why: String| target.forbidden(&why);
     let hard = quota::quantities(&quota["status"]["hard"]);
     let usage = |object: &Value| -> Quantities {

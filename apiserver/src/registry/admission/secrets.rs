@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use corten_api::rules::keys::SECRET_TYPE_TLS;
 use corten_base::tls::check_pair;
 use serde_json::Value;
 
@@ -10,7 +11,7 @@ use super::Review;
 
 /// Warnings for the client about an admitted object.
 pub(super) fn warnings(review: &Review<'_>, secret: &Value) -> Option<String> {
-    if !review.is("", "secrets") || secret["type"] != "kubernetes.io/tls" {
+    if !review.is("", "secrets") || secret["type"] != SECRET_TYPE_TLS {
         return None;
     }
     let part = |name: &str| STANDARD.decode(secret["data"][name].as_str()?).ok();

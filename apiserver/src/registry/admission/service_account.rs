@@ -4,6 +4,7 @@
 //! existing account, unless it is a mirror pod.
 
 use corten_api::references::{Referent, references_of};
+use corten_api::rules::keys::MIRROR_POD;
 use corten_api::status::Status;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -13,8 +14,6 @@ use crate::registry::{Registry, Target};
 
 /// Where in-cluster clients read their credentials.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Set on pods that a node agent runs from its own files.
-const MIRROR: &str = "kubernetes.io/config.mirror";
 /// On a ServiceAccount: its pods may use only the Secrets that it lists. Deprecated upstream, and still enforced.
 const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 /// Lifetime of a projected token. As upstream, the odd value identifies tokens that this plugin requested.
@@ -26,7 +25,7 @@ pub(super) async fn admit(
     review: &Review<'_>,
     pod: &mut Value,
 ) -> Result<(), Status> {
-    if pod["metadata"]["annotations"].get(MIRROR).is_some() {
+    if pod["metadata"]["annotations"].get(MIRROR_POD).is_some() {
         return Ok(());
     }
     if !pod["spec"].is_object() {

@@ -1,7 +1,11 @@
 //! Storage admission plugins: in-use protection finalizers, the default StorageClass, and claim expansion.
 
+use corten_api::json::Get;
 use corten_api::meta;
 use corten_api::quantity::Quantity;
+use corten_api::rules::keys::{
+    FINALIZER_ATTRIBUTES_CLASS, FINALIZER_CLAIM, FINALIZER_VOLUME, STORAGE_CLASS_BETA,
+};
 use corten_api::rules::storage::DEFAULT_CLASS;
 use corten_api::status::Status;
 use serde_json::Value;
@@ -9,18 +13,15 @@ use serde_json::Value;
 use super::{Operation, Review};
 use crate::registry::Registry;
 
-/// The older way to name a class.
-const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-
 /// Adds the protection finalizer, which a controller removes once the object is unused.
 pub(super) fn protect(review: &Review<'_>, object: &mut Value) {
     for (group, resource, finalizer) in [
-        ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
-        ("", "persistentvolumes", "kubernetes.io/pv-protection"),
+        ("", "persistentvolumeclaims", FINALIZER_CLAIM),
+        ("", "persistentvolumes", FINALIZER_VOLUME),
         (
             "storage.k8s.io",
             "volumeattributesclasses",
-            "kubernetes.io/vac-protection",
+            FINALIZER_ATTRIBUTES_CLASS,
         ),
     ] {
         if review.is(group, resource) {
@@ -31,7 +32,7 @@ pub(super) fn protect(review: &Review<'_>, object: &mut Value) {
 
 /// Gives a new claim that names no class the default one; of several the newest, and of those the first by name.
 pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, claim: &mut Value) {
-    let annotated = !claim["metadata"]["annotations"][CLASS_ANNOTATION].is_null();
+    let annotated = !claim["metadata"]["annotations"][STORAGE_CLASS_BETA].is_null();
     // An empty name is a choice too: no class at all.
     let chosen = !claim["spec"]["storageClassName"].is_null() || annotated;
     if !review.is("", "persistentvolumeclaims") || chosen {
@@ -85,7 +86,7 @@ pub(super) fn validate_expansion(
         let why = "Only bound persistent volume claims can be expanded";
         return Err(review.target.forbidden(why));
     }
-    let class = old["spec"]["storageClassName"].as_str().unwrap_or_default();
+    let class = old.at("spec").text("storageClassName");
     let cache = registry.caches().named("storage.k8s.io", "storageclasses");
     let allowed = cache
         .and_then(|cache| cache.snapshot().get("", class).cloned())

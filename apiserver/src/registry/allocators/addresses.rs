@@ -11,6 +11,7 @@ use bytes::Bytes;
 use corten_api::kinds::networking::GROUP;
 use corten_api::meta::{self, Uid};
 use corten_api::rules::ip::{Family, PerFamily};
+use corten_api::rules::keys::LABEL_IP_MANAGED_BY;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -20,7 +21,7 @@ use crate::storage::cache::{Caches, Snapshot};
 /// Key prefix of IPAddress objects.
 pub(crate) const IP_PREFIX: &str = "/registry/ipaddresses/";
 /// Label of the IPAddresses that this allocator manages; it never removes others.
-const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
+const MANAGED_BY: (&str, &str) = (LABEL_IP_MANAGED_BY, "ipallocator.k8s.io");
 const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 
 /// The IPAddress of a Service's address; `service` is its `namespace/name`.

@@ -11,6 +11,7 @@ use corten_api::custom::CustomKind;
 use corten_api::decode::{self, BODY_BYTES_MAX, FieldValidation};
 use corten_api::field::{Errors, Path};
 use corten_api::handle::Descriptor;
+use corten_api::json::Get;
 use corten_api::status::Status;
 use corten_api::strategy::object_meta;
 use corten_api::{custom, field, meta};
@@ -135,10 +136,7 @@ impl Converter {
         objects: Vec<Value>,
         to: &CustomKind,
     ) -> Result<Vec<Value>, String> {
-        let versions = webhook["conversionReviewVersions"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let versions = webhook.list("conversionReviewVersions").iter();
         let version = versions
             .filter_map(Value::as_str)
             .find(|version| matches!(*version, "v1" | "v1beta1"));
@@ -205,9 +203,7 @@ fn converted_objects(
             .unwrap_or("response.result.status was not 'Success'")
             .to_owned());
     }
-    let originals = request["request"]["objects"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
+    let originals = request.at("request").list("objects");
     let objects = review["response"]["convertedObjects"]
         .as_array_mut()
         .map(std::mem::take)

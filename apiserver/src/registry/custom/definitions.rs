@@ -4,6 +4,7 @@
 //! names also advances a guard key of the group, and is conditional on the revision of that key that it was computed from.
 
 use corten_api::handle::Descriptor;
+use corten_api::json::Get;
 use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, Names, status};
 use corten_api::meta;
 use corten_api::status::Status;
@@ -112,5 +113,5 @@ impl Registry {
 }
 
 fn group_of(definition: &Value) -> &str {
-    definition["spec"]["group"].as_str().unwrap_or_default()
+    definition.at("spec").text("group")
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use corten_api::handle::Descriptor;
+use corten_api::json::Get;
 use corten_api::selector::Labels;
 use corten_api::{kinds, meta, schema};
 use serde::Deserialize;
@@ -250,7 +251,7 @@ fn read_built_in(descriptor: &Descriptor, object: &mut Value) {
         return;
     }
     let gvk = descriptor.gvk();
-    let stored_as = object["apiVersion"].as_str().unwrap_or_default();
+    let stored_as = object.text("apiVersion");
     if stored_as != gvk.api_version() {
         if let Some(other) = kinds::registry().type_meta(stored_as, &gvk.kind) {
             other.strategy.encode_for_storage(object);

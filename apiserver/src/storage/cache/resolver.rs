@@ -2,6 +2,8 @@
 //!
 //! The cluster IP is not used, so the API server does not depend on a service proxy on its host.
 
+use corten_api::json::Get;
+use corten_api::rules::keys::LABEL_SERVICE_NAME;
 use serde_json::Value;
 
 use super::Caches;
@@ -18,7 +20,7 @@ impl Resolver for Caches {
             .snapshot();
         let slices: Vec<Value> = slices
             .range(Some(namespace), None)
-            .filter(|slice| slice.label("kubernetes.io/service-name") == Some(name))
+            .filter(|slice| slice.label(LABEL_SERVICE_NAME) == Some(name))
             .map(|slice| slice.value())
             .collect();
         addresses(reference, &service.value()["spec"], &slices)
@@ -32,7 +34,7 @@ fn addresses(
 ) -> Result<Vec<Address>, Unresolved> {
     let (name, port) = (reference.name.clone(), reference.port);
     if spec["type"] == "ExternalName" {
-        let host = spec["externalName"].as_str().unwrap_or_default().to_owned();
+        let host = spec.text("externalName").to_owned();
         return Ok(vec![Address { host, port }]);
     }
     let is_wanted = |known: &&Value| known["port"] == port && known["protocol"] == "TCP";
@@ -74,7 +76,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn name_of(port: &Value) -> &str {
-    port["name"].as_str().unwrap_or_default()
+    port.text("name")
 }
 
 #[cfg(test)]

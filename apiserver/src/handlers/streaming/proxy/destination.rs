@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use corten_api::json::Get;
 use corten_api::status::Status;
 use serde_json::Value;
 
@@ -119,11 +120,11 @@ pub(super) async fn of_service(
     chance: u32,
 ) -> Result<Destination, Status> {
     let wanted = port_name(service, name)?;
-    let subsets = endpoints["subsets"].as_array().into_iter().flatten();
+    let subsets = endpoints.list("subsets").iter();
     let mut found = Vec::new();
     for subset in subsets {
-        let ports = subset["ports"].as_array().into_iter().flatten();
-        let named = |port: &&Value| port["name"].as_str().unwrap_or_default() == wanted;
+        let ports = subset.list("ports").iter();
+        let named = |port: &&Value| port.text("name") == wanted;
         let port = ports
             .into_iter()
             .find(named)
@@ -131,14 +132,12 @@ pub(super) async fn of_service(
         let Some(port) = port.and_then(|port| u16::try_from(port).ok()) else {
             continue;
         };
-        let addresses = subset["addresses"].as_array().into_iter().flatten();
+        let addresses = subset.list("addresses").iter();
         found.extend(addresses.map(|address| (address, port)));
     }
     let first = usize::try_from(chance).unwrap_or(0) % found.len().max(1);
     found.rotate_left(first);
-    let namespace = service["metadata"]["namespace"]
-        .as_str()
-        .unwrap_or_default();
+    let namespace = service.at("metadata").text("namespace");
     for (endpoint, port) in found {
         if let Some(address) = pod_address(objects, namespace, endpoint).await? {
             return Ok(Destination {
@@ -171,7 +170,7 @@ async fn pod_address(
         .get(Resource::core("pods"), namespace, name)
         .await?
         .unwrap_or_default();
-    let mut own = pod["status"]["podIPs"].as_array().into_iter().flatten();
+    let mut own = pod.at("status").list("podIPs").iter();
     Ok(allowed(&endpoint["ip"]).filter(|_| own.any(|own| own["ip"] == endpoint["ip"])))
 }
 
@@ -180,14 +179,14 @@ fn port_name(service: &Value, name: &Name<'_>) -> Result<String, Status> {
     let Ok(number) = name.port.parse::<u64>() else {
         return Ok(name.port.to_owned());
     };
-    let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
+    let mut ports = service.at("spec").list("ports").iter();
     let port = ports.find(|port| port["port"] == number).ok_or_else(|| {
         Status::service_unavailable(format!(
             "no service port {number} found for service {:?}",
             name.name
         ))
     })?;
-    Ok(port["name"].as_str().unwrap_or_default().to_owned())
+    Ok(port.text("name").to_owned())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! that the failure policy decides.
 
 use corten_api::account_token::USER_PREFIX;
+use corten_api::json::Get;
 use corten_api::kinds::admissionregistration::expressions::{Compiler, Purpose};
 use corten_cel::{
     AccessCheck, Bindings, Budget, Decision, EvalError, MATCH_CONDITIONS_BUDGET, Program,
@@ -11,7 +12,6 @@ use corten_cel::{
 use serde_json::Value;
 
 use super::request::{Request, View};
-use super::{items, text};
 use crate::access::authz::{Attributes, Authorizer};
 use crate::access::tokens::GROUP_ALL;
 use crate::access::user::User;
@@ -24,7 +24,7 @@ pub(super) struct MatchConditions(Vec<Expression>);
 
 impl Expression {
     pub(super) fn new(compiler: &Compiler, source: &Value, purpose: Purpose) -> Self {
-        Self(compiler.compile(text(source), purpose))
+        Self(compiler.compile(source.as_str().unwrap_or_default(), purpose))
     }
 
     /// Fails with upstream's message for the client.
@@ -52,12 +52,7 @@ impl MatchConditions {
         let compile = |condition: &Value| {
             Expression::new(compiler, &condition["expression"], Purpose::MatchCondition)
         };
-        Self(
-            items(&spec["matchConditions"])
-                .iter()
-                .map(compile)
-                .collect(),
-        )
+        Self(spec.list("matchConditions").iter().map(compile).collect())
     }
 
     /// False if one condition is, even if another fails.

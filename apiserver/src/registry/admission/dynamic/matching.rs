@@ -5,10 +5,11 @@
 use std::collections::HashMap;
 
 use corten_api::handle::Descriptor;
+use corten_api::json::Get;
 use corten_api::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{Operation, Review, items, text};
+use super::{Operation, Review};
 
 const ANY: &str = "*";
 const OPERATIONS: [Operation; 4] = [
@@ -42,7 +43,7 @@ struct Rule {
 
 impl Matcher {
     pub(super) fn new(spec: &Value) -> Self {
-        let rules = |list: &Value| items(list).iter().map(Rule::new).collect();
+        let rules = |key| spec.list(key).iter().map(Rule::new).collect();
         let selector = |field: &str| {
             let parsed = spec
                 .get(field)
@@ -50,8 +51,12 @@ impl Matcher {
             parsed.unwrap_or_else(LabelSelector::everything)
         };
         Self {
-            rules: rules(spec.get("rules").unwrap_or(&spec["resourceRules"])),
-            excluded: rules(&spec["excludeResourceRules"]),
+            rules: rules(if spec.get("rules").is_some() {
+                "rules"
+            } else {
+                "resourceRules"
+            }),
+            excluded: rules("excludeResourceRules"),
             equivalent: spec["matchPolicy"] != "Exact",
             namespaces: selector("namespaceSelector"),
             objects: selector("objectSelector"),
@@ -86,19 +91,13 @@ impl Matcher {
 
 impl Rule {
     fn new(rule: &Value) -> Self {
-        let list = |field: &str| {
-            items(&rule[field])
-                .iter()
-                .map(|item| text(item).to_owned())
-                .collect()
-        };
         Self {
-            operations: list("operations"),
-            groups: list("apiGroups"),
-            versions: list("apiVersions"),
-            resources: list("resources"),
-            names: list("resourceNames"),
-            namespaced: match text(&rule["scope"]) {
+            operations: rule.strings("operations"),
+            groups: rule.strings("apiGroups"),
+            versions: rule.strings("apiVersions"),
+            resources: rule.strings("resources"),
+            names: rule.strings("resourceNames"),
+            namespaced: match rule.text("scope") {
                 "Namespaced" => Some(true),
                 "Cluster" => Some(false),
                 _ => None,

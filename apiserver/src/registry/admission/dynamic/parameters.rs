@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use corten_api::field::{FieldError, FieldPath};
 use corten_api::handle::Descriptor;
+use corten_api::json::Get;
 use corten_api::kinds::admissionregistration::GROUP;
 use corten_api::meta::{self, GroupVersionKind};
 use corten_api::selector::LabelSelector;
@@ -14,7 +15,7 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use super::request::{Request, to_go_form};
-use super::{Attributes, Review, text};
+use super::{Attributes, Review};
 use crate::access::authz;
 use crate::objects::{Objects, Resource};
 use crate::registry::Registry;
@@ -42,8 +43,8 @@ pub(super) struct ParamSource {
 impl ParamRef {
     pub(super) fn new(reference: &Value) -> Self {
         Self {
-            namespace: text(&reference["namespace"]).to_owned(),
-            name: text(&reference["name"]).to_owned(),
+            namespace: reference.text("namespace").to_owned(),
+            name: reference.text("name").to_owned(),
             selector: LabelSelector::from_json(&reference["selector"])
                 .unwrap_or_else(|_| LabelSelector::nothing()),
             required: reference["parameterNotFoundAction"] == "Deny",
@@ -148,19 +149,16 @@ pub(super) async fn authorize(
                 "MutatingAdmissionPolicyBinding" => "mutatingadmissionpolicies",
                 _ => "validatingadmissionpolicies",
             };
-            let policy = registry.latest(
-                Resource { group: GROUP, name },
-                "",
-                text(&spec["policyName"]),
-            );
+            let policy =
+                registry.latest(Resource { group: GROUP, name }, "", spec.text("policyName"));
             let kind = policy
                 .await?
                 .and_then(|policy| meta::gvk(policy["spec"].get("paramKind")?));
             (
                 "paramRef",
                 kind,
-                text(&reference["namespace"]),
-                text(&reference["name"]),
+                reference.text("namespace"),
+                reference.text("name"),
             )
         }
         _ => return Ok(()),

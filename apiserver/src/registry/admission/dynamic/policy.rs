@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use corten_api::json::Get;
 use corten_api::kinds::admissionregistration::expressions::{Compiler, Purpose};
 use corten_api::kinds::admissionregistration::mutating_admission_policy::PATCH_TYPES;
 use corten_api::meta::{self, GroupVersionKind};
@@ -15,7 +16,6 @@ use super::evaluation::{self, Expression, MatchConditions};
 use super::matching::Matcher;
 use super::parameters::{ParamRef, ParamSource};
 use super::request::{Request, View};
-use super::{items, text};
 use crate::storage::cache::Item;
 
 /// A policy with at least one binding.
@@ -142,24 +142,17 @@ impl Compiled {
     fn new(spec: &Value) -> Self {
         let mut compiler = Compiler::of(spec);
         // One that does not compile stays unbound, so the expressions that use it fail.
-        let variable = |it: &Value| {
-            Some((
-                text(&it["name"]).to_owned(),
-                compiler.add_variable(it).ok()?,
-            ))
-        };
-        let variables = items(&spec["variables"])
-            .iter()
-            .filter_map(variable)
-            .collect();
+        let variable =
+            |it: &Value| Some((it.text("name").to_owned(), compiler.add_variable(it).ok()?));
+        let variables = spec.list("variables").iter().filter_map(variable).collect();
         let compile = |source: &Value, purpose| Expression::new(&compiler, source, purpose);
         let validation = |it: &Value| Validation {
             expression: compile(&it["expression"], Purpose::Validation),
             message_expression: it
                 .get("messageExpression")
                 .map(|source| compile(source, Purpose::Message)),
-            message: match text(&it["message"]).trim() {
-                "" => format!("failed expression: {}", text(&it["expression"]).trim()),
+            message: match it.text("message").trim() {
+                "" => format!("failed expression: {}", it.text("expression").trim()),
                 message => message.to_owned(),
             },
             reason: it["reason"]
@@ -168,7 +161,7 @@ impl Compiled {
         };
         let annotation = |it: &Value| {
             (
-                text(&it["key"]).to_owned(),
+                it.text("key").to_owned(),
                 compile(&it["valueExpression"], Purpose::AuditAnnotation),
             )
         };
@@ -181,15 +174,13 @@ impl Compiled {
         Self {
             conditions: MatchConditions::new(&compiler, spec),
             variables,
-            validations: items(&spec["validations"]).iter().map(validation).collect(),
-            audit_annotations: items(&spec["auditAnnotations"])
+            validations: spec.list("validations").iter().map(validation).collect(),
+            audit_annotations: spec
+                .list("auditAnnotations")
                 .iter()
                 .map(annotation)
                 .collect(),
-            mutations: items(&spec["mutations"])
-                .iter()
-                .filter_map(mutation)
-                .collect(),
+            mutations: spec.list("mutations").iter().filter_map(mutation).collect(),
         }
     }
 
@@ -218,8 +209,9 @@ impl Binding {
         };
         Self {
             name: meta::name(binding).to_owned(),
-            policy: text(&spec["policyName"]).to_owned(),
-            actions: items(&spec["validationActions"])
+            policy: spec.text("policyName").to_owned(),
+            actions: spec
+                .list("validationActions")
                 .iter()
                 .filter_map(action)
                 .collect(),

@@ -3,10 +3,9 @@
 //! Invariant: errors quote nothing of the response, since they are logged and it may hold a Secret's data.
 
 use corten_api::decode::{self, Encoding, read_bytes, repair_json};
+use corten_api::json::Get;
 use corten_api::status::Status;
 use serde_json::{Value, json};
-
-use super::{items, text};
 
 /// The AdmissionReview version whose responses are checked strictly. For v1beta1, webhooks never had to echo anything.
 pub(super) const V1: &str = "admission.k8s.io/v1";
@@ -64,7 +63,10 @@ impl Response {
     }
 
     pub(super) fn warnings(&self) -> impl Iterator<Item = &str> {
-        items(&self.fields["warnings"]).iter().map(text)
+        self.fields
+            .list("warnings")
+            .iter()
+            .filter_map(Value::as_str)
     }
 
     pub(super) fn audit_annotations(&self) -> impl Iterator<Item = (&String, &str)> {
@@ -72,7 +74,7 @@ impl Response {
             .as_object()
             .into_iter()
             .flatten();
-        annotations.map(|(key, value)| (key, text(value)))
+        annotations.map(|(key, value)| (key, value.as_str().unwrap_or_default()))
     }
 
     /// The client's error, unless the request was allowed. Its code is at least 400, whatever the webhook says.
@@ -82,7 +84,7 @@ impl Response {
         }
         let given = &self.fields["status"];
         let denied = format!("admission webhook {webhook:?} denied the request");
-        let message = match (text(&given["message"]), text(&given["reason"])) {
+        let message = match (given.text("message"), given.text("reason")) {
             ("", "") => format!("{denied} without explanation"),
             ("", why) | (why, _) => format!("{denied}: {why}"),
         };

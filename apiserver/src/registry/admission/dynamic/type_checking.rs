@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::handle::Descriptor;
+use corten_api::json::Get;
 use corten_api::kinds::admissionregistration::GROUP;
 use corten_api::kinds::admissionregistration::type_checking::{self, KINDS_MAX};
 use corten_api::{meta, schema};
@@ -14,7 +15,6 @@ use corten_base::shutdown::Shutdown;
 use corten_cel::Decl;
 use serde_json::{Value, json};
 
-use super::{items, text};
 use crate::objects::{Objects, Resource};
 use crate::registry::Registry;
 use crate::storage::cache::Caches;
@@ -69,8 +69,8 @@ async fn update(registry: &Registry, mut policy: Value) -> bool {
 /// Rules with wildcards or subresources name no kind and are not checked.
 fn warnings(caches: &Caches, spec: &Value) -> Vec<Value> {
     let mut matched = BTreeMap::new();
-    for rule in items(&spec["matchConstraints"]["resourceRules"]) {
-        let list = |field: &str| items(&rule[field]).iter().map(text);
+    for rule in spec.at("matchConstraints").list("resourceRules") {
+        let list = |field: &str| rule.list(field).iter().filter_map(Value::as_str);
         for group in list("apiGroups") {
             let versions = list("resources").flat_map(|resource| caches.versions(group, resource));
             let named = versions
@@ -96,7 +96,9 @@ fn type_of(caches: &Caches, kind: &Descriptor) -> Option<Decl> {
     let definition = definitions
         .get("", &format!("{}.{}", kind.resource(), kind.group()))?
         .value();
-    let version = items(&definition["spec"]["versions"])
+    let version = definition
+        .at("spec")
+        .list("versions")
         .iter()
         .find(|version| version["name"] == kind.version())?;
     Some(type_checking::custom_type(

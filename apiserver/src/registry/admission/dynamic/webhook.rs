@@ -5,6 +5,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use corten_api::json::Get;
 use corten_api::kinds::admissionregistration::expressions::Compiler;
 use corten_api::meta;
 use corten_api::status::Status;
@@ -16,7 +17,6 @@ use super::evaluation::MatchConditions;
 use super::matching::Matcher;
 use super::request::{Request, View};
 use super::response::{Response, V1};
-use super::{items, text};
 use crate::access::audit;
 use crate::outbound::{self, Client};
 
@@ -56,7 +56,7 @@ impl Webhook {
     /// The webhooks of a mutating or validating configuration.
     pub(super) fn all_of(configuration: &Value) -> Vec<Arc<Self>> {
         let parse = |spec: &Value| Self {
-            name: text(&spec["name"]).to_owned(),
+            name: spec.text("name").to_owned(),
             configuration: meta::name(configuration).to_owned(),
             mutating: configuration["kind"] == "MutatingWebhookConfiguration",
             matcher: Matcher::new(spec),
@@ -64,7 +64,8 @@ impl Webhook {
             client: OnceLock::new(),
             spec: spec.clone(),
         };
-        items(&configuration["webhooks"])
+        configuration
+            .list("webhooks")
             .iter()
             .map(parse)
             .map(Arc::new)
@@ -103,8 +104,7 @@ impl Webhook {
         position: &str,
     ) -> Result<Option<Value>, Status> {
         let (name, context) = (&self.name, request.review.context);
-        if request.is_dry_run()
-            && !matches!(text(&self.spec["sideEffects"]), "None" | "NoneOnDryRun")
+        if request.is_dry_run() && !matches!(self.spec.text("sideEffects"), "None" | "NoneOnDryRun")
         {
             return Err(Status::bad_request(format!(
                 "admission webhook {name:?} does not support dry run"
@@ -149,9 +149,11 @@ impl Webhook {
         let client = client
             .as_ref()
             .map_err(|error| format!("could not get REST client: {error}"))?;
-        let mut versions = items(&self.spec["admissionReviewVersions"])
+        let mut versions = self
+            .spec
+            .list("admissionReviewVersions")
             .iter()
-            .map(text);
+            .filter_map(Value::as_str);
         let api_version = match versions.find(|version| matches!(*version, "v1" | "v1beta1")) {
             Some("v1beta1") => "admission.k8s.io/v1beta1",
             _ => V1,

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use k8s_openapi::api::core::v1::{SELinuxOptions, SecurityContext};
 
-use super::containers::{all, distinct, items, named, plural, quoted, setters, texts, words};
-use super::{PodView, Violation};
+use super::Violation;
+use super::containers::{Pod, distinct, plural, quoted, seccomp_type, words};
 
 /// What containers have by default, and may therefore also ask for.
 const CAPABILITIES: [&str; 13] = [
@@ -47,10 +47,10 @@ const SELINUX_TYPES: [&str; 5] = [
 ];
 const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-type Check = fn(PodView<'_>) -> Option<Violation>;
+type Check = fn(&Pod) -> Option<Violation>;
 
 /// Violations of the checks that also apply at the restricted level, by check name.
-pub(super) fn shared(pod: PodView<'_>) -> BTreeMap<&'static str, Violation> {
+pub(super) fn shared(pod: &Pod) -> BTreeMap<&'static str, Violation> {
     let checks: [(&'static str, Check); 9] = [
         ("appArmorProfile", app_armor),
         ("hostNamespaces", host_namespaces),
@@ -66,7 +66,7 @@ pub(super) fn shared(pod: PodView<'_>) -> BTreeMap<&'static str, Violation> {
 }
 
 /// Violations of the checks that the restricted level replaces with stricter ones.
-pub(super) fn replaced_by_restricted(pod: PodView<'_>) -> BTreeMap<&'static str, Violation> {
+pub(super) fn replaced_by_restricted(pod: &Pod) -> BTreeMap<&'static str, Violation> {
     let checks: [(&'static str, Check); 3] = [
         ("capabilities_baseline", capabilities),
         ("hostPathVolumes", host_paths),
@@ -75,24 +75,24 @@ pub(super) fn replaced_by_restricted(pod: PodView<'_>) -> BTreeMap<&'static str,
     found(&checks, pod)
 }
 
-fn found(checks: &[(&'static str, Check)], pod: PodView<'_>) -> BTreeMap<&'static str, Violation> {
+fn found(checks: &[(&'static str, Check)], pod: &Pod) -> BTreeMap<&'static str, Violation> {
     checks
         .iter()
         .filter_map(|(name, check)| Some((*name, check(pod)?)))
         .collect()
 }
 
-fn app_armor(pod: PodView<'_>) -> Option<Violation> {
-    let unconfined =
-        |holder: &Value| holder["securityContext"]["appArmorProfile"]["type"] == "Unconfined";
-    let mut details = Vec::new();
-    let by = setters(unconfined(pod.spec), &named(pod, unconfined));
-    details
-        .extend(by.map(|by| format!("{by} must not set AppArmor profile type to \"Unconfined\"")));
-    let annotations = pod.metadata["annotations"].as_object();
-    for (key, value) in annotations.into_iter().flatten() {
-        let value = value.as_str().unwrap_or("");
-        let allowed = matches!(value, "" | "runtime/default") || value.starts_with("localhost/");
+fn app_armor(pod: &Pod) -> Option<Violation> {
+    let by = pod.setters(|it| {
+        it.app_armor_profile
+            .as_ref()
+            .is_some_and(|it| it.type_ == "Unconfined")
+    });
+    let by = by.map(|by| format!("{by} must not set AppArmor profile type to \"Unconfined\""));
+    let mut details = Vec::from_iter(by);
+    for (key, value) in &pod.annotations {
+        let allowed =
+            matches!(value.as_str(), "" | "runtime/default") || value.starts_with("localhost/");
         if key.starts_with(APPARMOR_ANNOTATION) && !allowed {
             details.push(format!("annotation \"{key}={value}\""));
         }
@@ -101,39 +101,27 @@ fn app_armor(pod: PodView<'_>) -> Option<Violation> {
     (!details.is_empty()).then(|| Violation::new(reason, details.join(", ")))
 }
 
-fn capabilities(pod: PodView<'_>) -> Option<Violation> {
-    let foreign = |container: &Value| {
-        texts(&container["securityContext"]["capabilities"]["add"])
-            .filter(|name| !CAPABILITIES.contains(name))
-            .map(str::to_owned)
-            .collect::<Vec<_>>()
-    };
-    let names = named(pod, |container| !foreign(container).is_empty());
-    let added: Vec<String> = all(pod)
-        .flat_map(|(_, container)| foreign(container))
-        .collect();
-    (!names.is_empty()).then(|| {
-        let added = quoted(&distinct(added.iter().map(String::as_str)));
-        let who = words(&names);
-        let detail = format!("{who} must not include {added} in securityContext.capabilities.add");
-        Violation::new("non-default capabilities", detail)
-    })
+fn capabilities(pod: &Pod) -> Option<Violation> {
+    let detail = pod.added_capabilities(&CAPABILITIES)?;
+    Some(Violation::new("non-default capabilities", detail))
 }
 
-fn host_namespaces(pod: PodView<'_>) -> Option<Violation> {
-    let shared: Vec<String> = ["hostNetwork", "hostPID", "hostIPC"]
-        .iter()
-        .filter(|field| pod.spec[**field] == true)
-        .map(|field| format!("{field}=true"))
-        .collect();
+fn host_namespaces(pod: &Pod) -> Option<Violation> {
+    let all = [
+        ("hostNetwork=true", pod.spec.host_network),
+        ("hostPID=true", pod.spec.host_pid),
+        ("hostIPC=true", pod.spec.host_ipc),
+    ];
+    let shared = all.into_iter().filter(|(_, set)| *set == Some(true));
+    let shared: Vec<&str> = shared.map(|(words, _)| words).collect();
     (!shared.is_empty()).then(|| Violation::new("host namespaces", shared.join(", ")))
 }
 
-fn host_paths(pod: PodView<'_>) -> Option<Violation> {
-    let names: Vec<&str> = items(&pod.spec["volumes"])
-        .iter()
-        .filter(|volume| !volume["hostPath"].is_null())
-        .filter_map(|volume| volume["name"].as_str())
+fn host_paths(pod: &Pod) -> Option<Violation> {
+    let volumes = pod.spec.volumes.iter().flatten();
+    let names: Vec<_> = volumes
+        .filter(|it| it.host_path.is_some())
+        .map(|it| &it.name)
         .collect();
     (!names.is_empty()).then(|| {
         let detail = format!("{} {}", plural("volume", names.len()), quoted(&names));
@@ -141,108 +129,84 @@ fn host_paths(pod: PodView<'_>) -> Option<Violation> {
     })
 }
 
-fn host_ports(pod: PodView<'_>) -> Option<Violation> {
-    let ports = |container: &Value| {
-        items(&container["ports"])
+fn host_ports(pod: &Pod) -> Option<Violation> {
+    let (names, used) = pod.offenders(|container, _| {
+        let ports = container
+            .ports
             .iter()
-            .filter_map(|port| port["hostPort"].as_i64())
-            .filter(|port| *port != 0)
-            .collect::<Vec<i64>>()
-    };
-    let names = named(pod, |container| !ports(container).is_empty());
-    let used: std::collections::BTreeSet<i64> = all(pod)
-        .flat_map(|(_, container)| ports(container))
-        .collect();
-    (!names.is_empty()).then(|| {
-        let verb = if names.len() == 1 { "uses" } else { "use" };
-        let list: Vec<String> = used.iter().map(ToString::to_string).collect();
-        let (who, what) = (words(&names), plural("hostPort", used.len()));
-        let detail = format!("{who} {verb} {what} {}", list.join(", "));
-        Violation::new("hostPort", detail)
-    })
+            .flatten()
+            .filter_map(|it| it.host_port);
+        ports.filter(|port| *port != 0).collect()
+    })?;
+    let verb = if names.len() == 1 { "uses" } else { "use" };
+    let list: Vec<String> = used.iter().map(ToString::to_string).collect();
+    let (who, what) = (words(&names), plural("hostPort", used.len()));
+    let detail = format!("{who} {verb} {what} {}", list.join(", "));
+    Some(Violation::new("hostPort", detail))
 }
 
 /// A probe with a host lets the node's agent reach what the pod cannot.
-fn host_probes(pod: PodView<'_>) -> Option<Violation> {
-    let hosts = |container: &Value| {
-        let probes = ["livenessProbe", "readinessProbe", "startupProbe"];
-        let hooks = ["postStart", "preStop"];
-        let handlers = probes
+fn host_probes(pod: &Pod) -> Option<Violation> {
+    let (names, used) = pod.offenders(|container, _| {
+        let probes = [
+            &container.liveness_probe,
+            &container.readiness_probe,
+            &container.startup_probe,
+        ];
+        let probes = probes
+            .into_iter()
+            .flatten()
+            .map(|it| (&it.http_get, &it.tcp_socket));
+        let hooks = container
+            .lifecycle
             .iter()
-            .map(|probe| &container[*probe])
-            .chain(hooks.iter().map(|hook| &container["lifecycle"][*hook]));
-        handlers
-            .flat_map(|handler| [&handler["httpGet"]["host"], &handler["tcpSocket"]["host"]])
-            .filter_map(Value::as_str)
-            .filter(|host| !host.is_empty())
-            .map(str::to_owned)
-            .collect::<Vec<_>>()
-    };
-    let names = named(pod, |container| !hosts(container).is_empty());
-    let used: Vec<String> = all(pod)
-        .flat_map(|(_, container)| hosts(container))
-        .collect();
-    (!names.is_empty()).then(|| {
-        let verb = if names.len() == 1 { "uses" } else { "use" };
-        let used = distinct(used.iter().map(String::as_str));
-        let what = plural("probe or lifecycle host", used.len());
-        let detail = format!("{} {verb} {what} {}", words(&names), quoted(&used));
-        Violation::new("probe or lifecycle host", detail)
-    })
+            .flat_map(|it| [&it.post_start, &it.pre_stop]);
+        let hooks = hooks.flatten().map(|it| (&it.http_get, &it.tcp_socket));
+        let hosts = probes.chain(hooks).flat_map(|(http, tcp)| {
+            let http = http.iter().flat_map(|it| &it.host);
+            http.chain(tcp.iter().flat_map(|it| &it.host))
+        });
+        hosts.filter(|host| !host.is_empty()).collect()
+    })?;
+    let verb = if names.len() == 1 { "uses" } else { "use" };
+    let what = plural("probe or lifecycle host", used.len());
+    let detail = format!("{} {verb} {what} {}", words(&names), quoted(&used));
+    Some(Violation::new("probe or lifecycle host", detail))
 }
 
-fn privileged(pod: PodView<'_>) -> Option<Violation> {
-    let names = named(pod, |container| {
-        container["securityContext"]["privileged"] == true
-    });
-    (!names.is_empty()).then(|| {
-        let detail = format!(
-            "{} must not set securityContext.privileged=true",
-            words(&names)
-        );
-        Violation::new("privileged", detail)
-    })
+fn privileged(pod: &Pod) -> Option<Violation> {
+    let by = pod.setters(|it| it.privileged == Some(true))?;
+    let detail = format!("{by} must not set securityContext.privileged=true");
+    Some(Violation::new("privileged", detail))
 }
 
-fn proc_mount(pod: PodView<'_>) -> Option<Violation> {
-    let kind = |container: &Value| {
-        container["securityContext"]["procMount"]
-            .as_str()
+fn proc_mount(pod: &Pod) -> Option<Violation> {
+    let (names, kinds) = pod.offenders(|_, it| {
+        it.proc_mount
+            .iter()
             .filter(|kind| *kind != "Default")
-            .map(str::to_owned)
-    };
-    let names = named(pod, |container| kind(container).is_some());
-    let kinds: Vec<String> = all(pod)
-        .filter_map(|(_, container)| kind(container))
-        .collect();
-    (!names.is_empty()).then(|| {
-        let kinds = quoted(&distinct(kinds.iter().map(String::as_str)));
-        let detail = format!(
-            "{} must not set securityContext.procMount to {kinds}",
-            words(&names)
-        );
-        Violation::new("procMount", detail)
-    })
+            .collect()
+    })?;
+    let (who, kinds) = (words(&names), quoted(&kinds));
+    let detail = format!("{who} must not set securityContext.procMount to {kinds}");
+    Some(Violation::new("procMount", detail))
 }
 
-fn selinux(pod: PodView<'_>) -> Option<Violation> {
-    let options = |holder: &Value| holder["securityContext"]["seLinuxOptions"].clone();
-    let foreign = |options: &Value| {
-        let kind = options["type"].as_str().unwrap_or("");
-        (!SELINUX_TYPES.contains(&kind)).then(|| kind.to_owned())
+fn selinux(pod: &Pod) -> Option<Violation> {
+    fn foreign(options: &SELinuxOptions) -> Option<&str> {
+        options
+            .type_
+            .as_deref()
+            .filter(|kind| !SELINUX_TYPES.contains(kind))
+    }
+    let given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
+    let bad = |context: &SecurityContext| {
+        let options = context.se_linux_options.as_ref();
+        options.is_some_and(|it| foreign(it).is_some() || given(&it.user) || given(&it.role))
     };
-    let given =
-        |options: &Value, field: &str| options[field].as_str().is_some_and(|text| !text.is_empty());
-    let bad = |holder: &Value| {
-        let options = options(holder);
-        foreign(&options).is_some() || given(&options, "user") || given(&options, "role")
-    };
-    let by = setters(bad(pod.spec), &named(pod, bad))?;
-    let every: Vec<Value> = std::iter::once(options(pod.spec))
-        .chain(all(pod).map(|(_, container)| options(container)))
-        .collect();
-    let kinds: Vec<String> = every.iter().filter_map(foreign).collect();
-    let kinds = distinct(kinds.iter().map(String::as_str));
+    let by = pod.setters(bad)?;
+    let every = || pod.contexts().flat_map(|it| &it.se_linux_options);
+    let kinds = distinct(every().filter_map(foreign));
     let mut data = Vec::new();
     if !kinds.is_empty() {
         data.push(format!(
@@ -251,10 +215,11 @@ fn selinux(pod: PodView<'_>) -> Option<Violation> {
             quoted(&kinds)
         ));
     }
-    for field in ["user", "role"] {
-        if every.iter().any(|options| given(options, field)) {
-            data.push(format!("{field} may not be set"));
-        }
+    if every().any(|it| given(&it.user)) {
+        data.push("user may not be set".to_owned());
+    }
+    if every().any(|it| given(&it.role)) {
+        data.push("role may not be set".to_owned());
     }
     let detail = format!(
         "{by} set forbidden securityContext.seLinuxOptions: {}",
@@ -263,26 +228,24 @@ fn selinux(pod: PodView<'_>) -> Option<Violation> {
     Some(Violation::new("seLinuxOptions", detail))
 }
 
-fn seccomp(pod: PodView<'_>) -> Option<Violation> {
-    let unconfined =
-        |holder: &Value| holder["securityContext"]["seccompProfile"]["type"] == "Unconfined";
-    let by = setters(unconfined(pod.spec), &named(pod, unconfined))?;
+fn seccomp(pod: &Pod) -> Option<Violation> {
+    let by = pod.setters(|it| seccomp_type(it) == Some("Unconfined"))?;
     let detail = format!("{by} must not set securityContext.seccompProfile.type to \"Unconfined\"");
     Some(Violation::new("seccompProfile", detail))
 }
 
-fn sysctls(pod: PodView<'_>) -> Option<Violation> {
-    let names: Vec<&str> = items(&pod.spec["securityContext"]["sysctls"])
-        .iter()
-        .filter_map(|sysctl| sysctl["name"].as_str())
+fn sysctls(pod: &Pod) -> Option<Violation> {
+    let all = pod.spec.security_context.as_ref()?.sysctls.iter().flatten();
+    let names: Vec<&str> = all
+        .map(|it| it.name.as_str())
         .filter(|name| !SYSCTLS.contains(name))
         .collect();
     (!names.is_empty()).then(|| Violation::new("forbidden sysctls", names.join(", ")))
 }
 
-fn windows(pod: PodView<'_>) -> Option<Violation> {
-    let host = |holder: &Value| holder["securityContext"]["windowsOptions"]["hostProcess"] == true;
-    let by = setters(host(pod.spec), &named(pod, host))?;
+fn windows(pod: &Pod) -> Option<Violation> {
+    let by =
+        pod.setters(|it| it.windows_options.as_ref().and_then(|it| it.host_process) == Some(true))?;
     let detail = format!("{by} must not set securityContext.windowsOptions.hostProcess=true");
     Some(Violation::new("hostProcess", detail))
 }

@@ -1,40 +1,130 @@
-//! Iterates over a pod's containers and formats their names for messages.
+//! A pod as the checks read it, and the formatting of container names for messages.
 
+use std::collections::BTreeMap;
+
+use corten_api::codec::Decode;
+use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, SecurityContext};
 use serde_json::Value;
 
-use super::PodView;
-
-/// All containers: init, plain, ephemeral.
-pub(super) fn all<'a>(pod: PodView<'a>) -> impl Iterator<Item = (&'a str, &'a Value)> {
-    ["initContainers", "containers", "ephemeralContainers"]
-        .into_iter()
-        .flat_map(move |list| items(&pod.spec[list]))
-        .map(|container| (container["name"].as_str().unwrap_or(""), container))
+/// A pod or the template of one. It is typed because a misspelt key would read as "not set", which most checks allow.
+pub(super) struct Pod {
+    pub(super) annotations: BTreeMap<String, String>,
+    /// Without its containers.
+    pub(super) spec: PodSpec,
+    /// The pod's own settings, as far as containers have the same ones.
+    pub(super) context: SecurityContext,
+    /// Init, regular and ephemeral containers, each with its settings.
+    pub(super) containers: Vec<(Container, SecurityContext)>,
 }
 
-/// The names of the containers for which this holds.
-pub(super) fn named<'a>(pod: PodView<'a>, holds: impl Fn(&Value) -> bool) -> Vec<&'a str> {
-    all(pod)
-        .filter(|(_, container)| holds(container))
-        .map(|(name, _)| name)
-        .collect()
+impl Pod {
+    pub(super) fn read(pod: &Value) -> serde_json::Result<Self> {
+        let PodTemplateSpec { metadata, spec } = PodTemplateSpec::from_value(pod)?;
+        let mut spec = spec.unwrap_or_default();
+        let mut all = spec.init_containers.take().unwrap_or_default();
+        all.append(&mut spec.containers);
+        all.extend(
+            spec.ephemeral_containers
+                .take()
+                .into_iter()
+                .flatten()
+                .map(|it| Container {
+                    name: it.name,
+                    security_context: it.security_context,
+                    ports: it.ports,
+                    liveness_probe: it.liveness_probe,
+                    readiness_probe: it.readiness_probe,
+                    startup_probe: it.startup_probe,
+                    lifecycle: it.lifecycle,
+                    ..Container::default()
+                }),
+        );
+        let with_context = |mut container: Container| {
+            let context = container.security_context.take().unwrap_or_default();
+            (container, context)
+        };
+        let own = spec.security_context.clone().unwrap_or_default();
+        Ok(Self {
+            annotations: metadata.and_then(|it| it.annotations).unwrap_or_default(),
+            spec,
+            context: SecurityContext {
+                app_armor_profile: own.app_armor_profile,
+                run_as_non_root: own.run_as_non_root,
+                run_as_user: own.run_as_user,
+                se_linux_options: own.se_linux_options,
+                seccomp_profile: own.seccomp_profile,
+                windows_options: own.windows_options,
+                ..SecurityContext::default()
+            },
+            containers: all.into_iter().map(with_context).collect(),
+        })
+    }
+
+    /// The pod's settings, then those of each container.
+    pub(super) fn contexts(&self) -> impl Iterator<Item = &SecurityContext> {
+        std::iter::once(&self.context).chain(self.containers.iter().map(|(_, context)| context))
+    }
+
+    /// The names of the containers for whose settings this holds.
+    pub(super) fn named(&self, holds: impl Fn(&SecurityContext) -> bool) -> Vec<&str> {
+        let found = self.containers.iter().filter(|(_, context)| holds(context));
+        found
+            .map(|(container, _)| container.name.as_str())
+            .collect()
+    }
+
+    /// Names those for whose settings this holds: `pod`, containers or both; `None` if there are none.
+    pub(super) fn setters(&self, holds: impl Fn(&SecurityContext) -> bool) -> Option<String> {
+        let names = self.named(&holds);
+        let pod = holds(&self.context).then(|| "pod".to_owned());
+        let containers = (!names.is_empty()).then(|| words(&names));
+        pod.into_iter()
+            .chain(containers)
+            .reduce(|pod, containers| format!("{pod} and {containers}"))
+    }
+
+    /// The names of the containers with forbidden values, and those values, sorted; `None` if there are none.
+    pub(super) fn offenders<'a, T: Ord>(
+        &'a self,
+        forbidden: impl Fn(&'a Container, &'a SecurityContext) -> Vec<T>,
+    ) -> Option<(Vec<&'a str>, Vec<T>)> {
+        let (mut names, mut values) = (Vec::new(), Vec::new());
+        for (container, context) in &self.containers {
+            let own = forbidden(container, context);
+            names.extend((!own.is_empty()).then_some(container.name.as_str()));
+            values.extend(own);
+        }
+        values.sort();
+        values.dedup();
+        (!names.is_empty()).then_some((names, values))
+    }
+
+    /// What is wrong if containers add capabilities other than `allowed`.
+    pub(super) fn added_capabilities(&self, allowed: &[&str]) -> Option<String> {
+        let (names, added) = self.offenders(|_, context| {
+            let added = context
+                .capabilities
+                .iter()
+                .flat_map(|it| it.add.iter().flatten());
+            added
+                .filter(|name| !allowed.contains(&name.as_str()))
+                .collect()
+        })?;
+        let (who, added) = (words(&names), quoted(&added));
+        Some(format!(
+            "{who} must not include {added} in securityContext.capabilities.add"
+        ))
+    }
+}
+
+/// The type of the seccomp profile, if one is set.
+pub(super) fn seccomp_type(context: &SecurityContext) -> Option<&str> {
+    Some(&context.seccomp_profile.as_ref()?.type_)
 }
 
 /// `container "a"` or `containers "a", "b"`.
 pub(super) fn words(names: &[&str]) -> String {
     format!("{} {}", plural("container", names.len()), quoted(names))
-}
-
-/// Names the offenders: `pod`, containers or both; `None` if there are none.
-pub(super) fn setters(pod: bool, names: &[&str]) -> Option<String> {
-    let mut setters = Vec::new();
-    if pod {
-        setters.push("pod".to_owned());
-    }
-    if !names.is_empty() {
-        setters.push(words(names));
-    }
-    (!setters.is_empty()).then(|| setters.join(" and "))
 }
 
 pub(super) fn plural(word: &str, count: usize) -> String {
@@ -57,12 +147,4 @@ pub(super) fn quoted<S: AsRef<str>>(names: &[S]) -> String {
 pub(super) fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let set: std::collections::BTreeSet<&str> = names.collect();
     set.into_iter().collect()
-}
-
-pub(super) fn items(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-pub(super) fn texts(value: &Value) -> impl Iterator<Item = &str> {
-    items(value).iter().filter_map(Value::as_str)
 }

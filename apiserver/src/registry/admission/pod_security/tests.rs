@@ -28,7 +28,7 @@ fn says(level: Level, pointer: &str, value: Value) -> String {
         };
     }
     at[last] = value;
-    describe(&evaluate(level, view_of_pod(&pod)))
+    describe(&evaluate(level, &Pod::read(&pod).expect("a pod")))
 }
 
 #[test]

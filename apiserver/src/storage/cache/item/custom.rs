@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use corten_api::custom::{CustomKind, field_at};
+use corten_api::json::Get;
 use serde_json::Value;
 
 use super::Item;
@@ -38,7 +39,7 @@ impl CustomIndex {
     /// Also sorts the object's fields, as upstream sends them.
     pub(super) fn of(kind: &CustomKind, object: &mut Value) -> Box<Self> {
         object.sort_all_objects();
-        let api_version = object["apiVersion"].as_str().unwrap_or_default();
+        let api_version = object.text("apiVersion");
         let names = kind
             .definition()
             .version(api_version)
