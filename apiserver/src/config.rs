@@ -157,66 +157,6 @@ pub struct Checked {
 }
 
 impl Config {
-    /// Merges two configurations; values set in `self` take precedence.
-    #[must_use]
-    pub fn over(self, below: Self) -> Self {
-        let list =
-            |mine: Vec<String>, other: Vec<String>| if mine.is_empty() { other } else { mine };
-        let paths =
-            |mine: Vec<PathBuf>, other: Vec<PathBuf>| if mine.is_empty() { other } else { mine };
-        Self {
-            bind_address: self.bind_address.or(below.bind_address),
-            secure_port: self.secure_port.or(below.secure_port),
-            advertise_address: self.advertise_address.or(below.advertise_address),
-            advertise_file: self.advertise_file.or(below.advertise_file),
-            node_name: self.node_name.or(below.node_name),
-            store_endpoints: list(self.store_endpoints, below.store_endpoints),
-            store_cafile: self.store_cafile.or(below.store_cafile),
-            store_certfile: self.store_certfile.or(below.store_certfile),
-            store_keyfile: self.store_keyfile.or(below.store_keyfile),
-            tls_cert_file: self.tls_cert_file.or(below.tls_cert_file),
-            tls_private_key_file: self.tls_private_key_file.or(below.tls_private_key_file),
-            client_ca_file: self.client_ca_file.or(below.client_ca_file),
-            kubelet_client_certificate: self
-                .kubelet_client_certificate
-                .or(below.kubelet_client_certificate),
-            kubelet_client_key: self.kubelet_client_key.or(below.kubelet_client_key),
-            kubelet_certificate_authority: self
-                .kubelet_certificate_authority
-                .or(below.kubelet_certificate_authority),
-            service_account_key_file: paths(
-                self.service_account_key_file,
-                below.service_account_key_file,
-            ),
-            service_account_signing_key_file: self
-                .service_account_signing_key_file
-                .or(below.service_account_signing_key_file),
-            service_account_issuer: self.service_account_issuer.or(below.service_account_issuer),
-            api_audiences: list(self.api_audiences, below.api_audiences),
-            service_cluster_ip_range: self
-                .service_cluster_ip_range
-                .or(below.service_cluster_ip_range),
-            service_node_port_range: self
-                .service_node_port_range
-                .or(below.service_node_port_range),
-            encryption_key_file: self.encryption_key_file.or(below.encryption_key_file),
-            max_requests_inflight: self.max_requests_inflight.or(below.max_requests_inflight),
-            max_mutating_requests_inflight: self
-                .max_mutating_requests_inflight
-                .or(below.max_mutating_requests_inflight),
-            enable_priority_and_fairness: self
-                .enable_priority_and_fairness
-                .or(below.enable_priority_and_fairness),
-            front_proxy: self.front_proxy.over(below.front_proxy),
-            watch_cache_budget: self.watch_cache_budget.or(below.watch_cache_budget),
-            security: self.security.over(below.security),
-            audit_log_path: self.audit_log_path.or(below.audit_log_path),
-            startup_wait_seconds: self.startup_wait_seconds.or(below.startup_wait_seconds),
-            store_discovery: self.store_discovery.or(below.store_discovery),
-            shutdown_delay_seconds: self.shutdown_delay_seconds.or(below.shutdown_delay_seconds),
-        }
-    }
-
     /// Validates the settings and reports all errors together.
     pub fn check(&self) -> Result<Checked, ConfigError> {
         let mut faults = Vec::new();
@@ -384,7 +324,7 @@ mod tests {
             secure_port: Some(2),
             ..Config::default()
         };
-        let both = flags.over(file);
+        let both = corten_base::config::with_flags(&file, &flags).unwrap();
         assert_eq!(both.secure_port, Some(2));
         assert_eq!(both.service_account_issuer.as_deref(), Some("x"));
     }

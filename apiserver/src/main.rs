@@ -18,12 +18,15 @@ struct Args {
 
 fn main() -> std::io::Result<ExitCode> {
     let Args { common, flags } = Args::parse();
-    let role = common.run("corten-apiserver", async |shutdown| {
-        let config = flags.over(common.load::<Config>()?);
-        let server = Server::build(&config).await?;
-        tracing::info!(address = %server.address()?, "serving");
-        server.run(shutdown).await?;
-        Ok(())
-    });
+    let role = common.run(
+        "corten-apiserver",
+        &flags,
+        async |config: Config, shutdown| {
+            let server = Server::build(&config).await?;
+            tracing::info!(address = %server.address()?, "serving");
+            server.run(shutdown).await?;
+            Ok(())
+        },
+    );
     Ok(corten_apiserver::runtime()?.block_on(role))
 }

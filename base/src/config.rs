@@ -1,9 +1,10 @@
-//! Configuration files: TOML, unknown keys refused. Flags and environment are clap's job; a component merges them over the
-//! file's values (defaults < file < environment < flags) and checks once.
+//! Configuration files in TOML, and flags on top of them: defaults < file < environment < flags. Unknown keys are refused.
 
 use std::path::{Path, PathBuf};
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use toml::{Table, Value};
 
 /// Why a configuration could not be used.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +45,62 @@ pub fn load<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result<T, Con
     })
 }
 
+/// `config` with every flag that was given. `flags` has the keys of `config`; `None` and an empty list mean "not given".
+///
+/// # Errors
+/// A value that TOML cannot hold, such as a path that is not UTF-8.
+pub fn with_flags<C: Serialize + DeserializeOwned>(
+    config: &C,
+    flags: &impl Serialize,
+) -> Result<C, ConfigError> {
+    fn retain_given(flags: &mut Table) {
+        flags.retain(|_, value| {
+            if let Value::Table(inner) = value {
+                retain_given(inner);
+            }
+            value.as_array().is_none_or(|list| !list.is_empty())
+        });
+    }
+    let mut flags = to_table(flags)?;
+    retain_given(&mut flags);
+    with_overrides(config, flags)
+}
+
+/// `config` with the values of `overrides`. Tables are merged, and everything else is replaced.
+///
+/// # Errors
+/// A key or a type that `config` does not have.
+pub fn with_overrides<C: Serialize + DeserializeOwned>(
+    config: &C,
+    overrides: Table,
+) -> Result<C, ConfigError> {
+    let mut table = to_table(config)?;
+    merge(&mut table, overrides);
+    // Through text, so that the decoder of `load` serves here too.
+    toml::from_str(&table.to_string()).map_err(|error| invalid(error.message()))
+}
+
+/// The settings as a table, which prints as the file that gives them.
+///
+/// # Errors
+/// A value that TOML cannot hold.
+pub fn to_table(config: &impl Serialize) -> Result<Table, ConfigError> {
+    Table::try_from(config).map_err(invalid)
+}
+
+fn merge(base: &mut Table, overrides: Table) {
+    for (key, value) in overrides {
+        match (base.get_mut(&key), value) {
+            (Some(Value::Table(base)), Value::Table(value)) => merge(base, value),
+            (_, value) => drop(base.insert(key, value)),
+        }
+    }
+}
+
+fn invalid(error: impl ToString) -> ConfigError {
+    ConfigError::Invalid(vec![error.to_string()])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,5 +124,27 @@ mod tests {
             "{error}"
         );
         assert_eq!(load::<Sample>(None).expect("defaults"), Sample::default());
+    }
+
+    #[test]
+    fn only_the_flags_that_are_given_override_the_file() {
+        let file: Table = "port = 1\nname = 'a'\n[client]\nca = 'x'\nservers = ['s']"
+            .parse()
+            .unwrap();
+        #[derive(Serialize)]
+        struct Flags {
+            port: Option<u16>,
+            name: Option<String>,
+            client: Table,
+        }
+        let flags = Flags {
+            port: Some(2),
+            name: None,
+            client: "ca = 'y'\nservers = []".parse().unwrap(),
+        };
+        let expected: Table = "port = 2\nname = 'a'\n[client]\nca = 'y'\nservers = ['s']"
+            .parse()
+            .unwrap();
+        assert_eq!(with_flags(&file, &flags).unwrap(), expected);
     }
 }

@@ -3,10 +3,14 @@
 //! Invariant: a fatal error goes to stderr as well as to the log, which may not be initialized yet.
 
 use std::error::Error;
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::config::{self, ConfigError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::config;
 use crate::shutdown::Shutdown;
 use crate::telemetry::{self, TelemetryConfig};
 
@@ -19,30 +23,31 @@ pub struct Common {
     /// Configuration file (TOML); flags win over it.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Print the configuration that results from file and flags, and exit.
+    #[arg(long)]
+    dump_config: bool,
     #[command(flatten)]
     telemetry: TelemetryConfig,
 }
 
 impl Common {
-    /// The settings in the file; defaults without one.
-    ///
-    /// # Errors
-    /// The file cannot be read, or has keys that are not known.
-    pub fn load<C: serde::de::DeserializeOwned + Default>(&self) -> Result<C, ConfigError> {
-        config::load(self.config.as_deref())
-    }
-
-    /// Runs a role until it returns. SIGTERM and SIGINT trigger its shutdown token.
-    pub async fn run(
+    /// Runs a role with the settings of the file and of `flags` until it returns. SIGTERM and SIGINT trigger its shutdown
+    /// token.
+    pub async fn run<C: Serialize + DeserializeOwned + Default>(
         &self,
         name: &'static str,
-        role: impl AsyncFnOnce(Shutdown) -> Result<(), Failure>,
+        flags: &impl Serialize,
+        role: impl AsyncFnOnce(C, Shutdown) -> Result<(), Failure>,
     ) -> ExitCode {
         let result = async {
+            let config = config::with_flags(&config::load(self.config.as_deref())?, flags)?;
+            if self.dump_config {
+                return Ok(write!(std::io::stdout(), "{}", config::to_table(&config)?)?);
+            }
             let _guard = telemetry::init(&self.telemetry, name)?;
             let shutdown = Shutdown::new();
             shutdown.on_signals()?;
-            let result = role(shutdown).await;
+            let result = role(config, shutdown).await;
             if let Err(error) = &result {
                 tracing::error!("{}", chain(error.as_ref()));
             }

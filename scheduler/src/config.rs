@@ -45,7 +45,7 @@ impl Default for Config {
 }
 
 /// Flags; what is given wins over the file.
-#[derive(Clone, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, Serialize, clap::Args)]
 pub struct Flags {
     #[command(flatten)]
     pub client: ClientConfig,
@@ -70,21 +70,6 @@ pub struct Flags {
 }
 
 impl Config {
-    /// This configuration with the flags put over it.
-    #[must_use]
-    pub fn overridden_by(mut self, flags: Flags) -> Self {
-        self.client = self.client.overridden_by(&flags.client);
-        self.scheduler_name = flags.scheduler_name.unwrap_or(self.scheduler_name);
-        self.admin_listen = flags.admin_listen.or(self.admin_listen);
-        self.admin_cert = flags.admin_cert.or(self.admin_cert);
-        self.admin_key = flags.admin_key.or(self.admin_key);
-        self.leader_elect = flags.leader_elect.unwrap_or(self.leader_elect);
-        self.percentage_of_nodes_to_score = flags
-            .percentage_of_nodes_to_score
-            .unwrap_or(self.percentage_of_nodes_to_score);
-        self
-    }
-
     /// Validates the configuration and reports all errors together.
     pub fn check(&self) -> Result<(), ConfigError> {
         let mut faults = Vec::new();

@@ -20,10 +20,13 @@ struct Args {
 #[tokio::main]
 async fn main() -> ExitCode {
     let Args { common, flags } = Args::parse();
-    let role = common.run("corten-scheduler", async |shutdown| {
-        let config = common.load::<Config>()?.overridden_by(flags);
-        Scheduler::build(config, None)?.run(shutdown).await?;
-        Ok(())
-    });
+    let role = common.run(
+        "corten-scheduler",
+        &flags,
+        async |config: Config, shutdown| {
+            Scheduler::build(config, None)?.run(shutdown).await?;
+            Ok(())
+        },
+    );
     role.await
 }

@@ -8,6 +8,7 @@ mod settings;
 
 use std::path::PathBuf;
 
+use corten_base::config::{to_table, with_overrides};
 use corten_store_core::check;
 use serde::{Deserialize, Serialize};
 
@@ -229,23 +230,14 @@ impl Config {
         file: Self,
         flags: Self,
         given: &clap::ArgMatches,
-    ) -> Result<Self, serde_json::Error> {
-        let mut merged = serde_json::to_value(file)?;
-        let flags = serde_json::to_value(flags)?;
-        if let (Some(merged), Some(flags)) = (merged.as_object_mut(), flags.as_object()) {
-            for (name, value) in flags {
-                let source = given.value_source(&name.replace('-', "_"));
-                if source.is_some_and(|source| source != clap::parser::ValueSource::DefaultValue) {
-                    merged.insert(name.clone(), value.clone());
-                }
-            }
-        }
-        serde_json::from_value(merged)
-    }
-
-    /// The configuration as a file would have it.
-    pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        toml::to_string_pretty(self)
+    ) -> Result<Self, corten_base::config::ConfigError> {
+        // These flags have etcd's defaults, so only clap knows which were given.
+        let mut flags = to_table(&flags)?;
+        flags.retain(|name, _| {
+            let source = given.value_source(&name.replace('-', "_"));
+            source.is_some_and(|source| source != clap::parser::ValueSource::DefaultValue)
+        });
+        with_overrides(&file, flags)
     }
 }
 

@@ -74,7 +74,7 @@ fn run() -> anyhow::Result<()> {
     if args.dump_config {
         #[expect(clippy::print_stdout, reason = "asked for on the command line")]
         {
-            println!("{}", config.to_toml()?);
+            println!("{}", corten_base::config::to_table(&config)?);
         }
         return Ok(());
     }
@@ -100,13 +100,8 @@ fn run() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    let mut telemetry_config = args.telemetry;
-    // openraft logs every step of every election at info level.
-    telemetry_config
-        .log_level
-        .get_or_insert_with(|| "info,openraft=error".to_owned());
     let result = runtime.block_on(async {
-        let _guard = telemetry::init(&telemetry_config, "corten-store")?;
+        let _guard = telemetry::init(&args.telemetry, "corten-store")?;
         let shutdown = Shutdown::new();
         shutdown.on_signals()?;
         let store = Store::build(config).await?;

@@ -39,20 +39,6 @@ impl FrontProxy {
         }
     }
 
-    pub(super) fn over(self, below: Self) -> Self {
-        Self {
-            requestheader_client_ca_file: self
-                .requestheader_client_ca_file
-                .or(below.requestheader_client_ca_file),
-            requestheader_allowed_names: match self.requestheader_allowed_names {
-                none if none.is_empty() => below.requestheader_allowed_names,
-                names => names,
-            },
-            proxy_client_cert_file: self.proxy_client_cert_file.or(below.proxy_client_cert_file),
-            proxy_client_key_file: self.proxy_client_key_file.or(below.proxy_client_key_file),
-        }
-    }
-
     /// This server's certificate for aggregated servers. Fails if its three files are set only in part.
     pub(crate) fn client(&self) -> Result<Option<TlsFiles>, ConfigError> {
         let (cert, key) = (&self.proxy_client_cert_file, &self.proxy_client_key_file);

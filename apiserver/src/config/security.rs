@@ -38,27 +38,3 @@ pub struct Security {
     #[arg(long)]
     pub encryption_kms_endpoint: Option<String>,
 }
-
-impl Security {
-    pub(super) fn over(self, below: Self) -> Self {
-        Self {
-            authentication_config: self.authentication_config.or(below.authentication_config),
-            authentication_token_webhook_config_file: self
-                .authentication_token_webhook_config_file
-                .or(below.authentication_token_webhook_config_file),
-            authorization_webhook_config_file: self
-                .authorization_webhook_config_file
-                .or(below.authorization_webhook_config_file),
-            audit_policy_file: self.audit_policy_file.or(below.audit_policy_file),
-            audit_webhook_config_file: self
-                .audit_webhook_config_file
-                .or(below.audit_webhook_config_file),
-            audit_log_maxsize: self.audit_log_maxsize.or(below.audit_log_maxsize),
-            audit_log_maxbackup: self.audit_log_maxbackup.or(below.audit_log_maxbackup),
-            audit_log_maxage: self.audit_log_maxage.or(below.audit_log_maxage),
-            encryption_kms_endpoint: self
-                .encryption_kms_endpoint
-                .or(below.encryption_kms_endpoint),
-        }
-    }
-}

@@ -331,7 +331,10 @@ fn manifests_and_configurations() {
         auto_compaction_retention: "1h30m".to_owned(),
         ..Config::default()
     };
-    let toml = config.to_toml().expect("written").into_bytes();
+    let toml = corten_base::config::to_table(&config)
+        .expect("written")
+        .to_string()
+        .into_bytes();
     let json = serde_json::to_vec(&config).expect("written");
     let corpus = [manifest.to_vec(), toml, json];
     run("manifest and configuration", &corpus, nothing, |bytes| {

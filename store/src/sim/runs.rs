@@ -1,11 +1,11 @@
-//! The tests that run seeds of the store's simulation: a few in `make test`, any number with `make sim-store`.
+//! The tests that run seeds of the store's simulation: a few in `make test`, any number with `make sim SUITE=store`.
 
 use corten_sim_platform::seeds::{self, Outcome, Simulation};
 
 use super::world::{Plan, World};
 
 const STORE: Simulation = Simulation {
-    verb: "sim-store",
+    suite: "store",
     test: "sim::runs::one_seed_holds",
 };
 
@@ -20,7 +20,7 @@ fn the_same_seed_twice_gives_the_same_log() {
 }
 
 #[test]
-#[ignore = "make sim-store runs it"]
+#[ignore = "make sim SUITE=store runs it"]
 fn more_seeds_hold() {
     STORE.run_requested();
 }
